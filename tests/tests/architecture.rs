@@ -39,9 +39,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("display", "types wire runtime audit_file"),
     // Owns a node's private keys. Its ciphers come from `seal`.
     ("keeper", "types seams seal runtime"),
-    // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the
-    // protocol (`wire`), TLS (`runtime`). A separate crate, because both servers and `cluster init` create and store
-    // identities in the same way.
+    // Creates and stores a node's identity. It is a separate crate, because control nodes, edges and `cluster init` all
+    // need it. It uses `seal` for tokens and envelope keys, `state` for the signer set, `wire` for the protocol, and
+    // `runtime` for TLS.
     ("enrol", "types seams seal state wire runtime keeper"),
     ("feed", "types seams state storage wire"),
     ("lookup", "types seams seal state oidc storage wire"),
@@ -51,7 +51,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("backup", "types seams seal state storage wire feed"),
     // Runs workers beside an edge. The edge tells it what to run.
     ("workers", "types seams runtime"),
-    // Reaches a control node only through the public operations, so it cannot apply different rules.
+    // The dashboard uses only a control node's public API, so it cannot bypass the API's rules.
     ("dashboard", "types seams wire import_file runtime audit_file pkce display"),
     (
         "control",
@@ -203,8 +203,8 @@ fn crates_have_only_their_allowed_workspace_dependencies() {
 
         for dependency in package.dependencies.iter().filter(|dependency| member_names.contains(&dependency.name)) {
             let to = dependency.name.as_str();
-            // A crate's tests may use more crates than the crate itself, and may enable other features of it. But only
-            // the tools may use `tests`.
+            // Dev-dependencies are exempt from the table. The exception is the `tests` crate, which only tool crates
+            // are allowed to use.
             let for_tests = dependency.kind == DependencyKind::Development && to != "tests";
             if !for_tests && !allowed.contains(&to) {
                 violations.push(format!("{name} depends on {to}, which the plan does not allow"));
@@ -366,7 +366,7 @@ fn product_build_enables_no_test_features() {
 
 /// Every deliberate bug needs a line in the product that switches it on, and a test that names it.
 #[test]
-fn every_deliberate_bug_has_an_injection_point_and_a_test() {
+fn every_deliberate_bug_is_injected_and_tested() {
     let is_test = |path: &str| {
         path.starts_with("tests/")
             || path.starts_with("crates/simulation/")
@@ -394,7 +394,7 @@ fn every_deliberate_bug_has_an_injection_point_and_a_test() {
 }
 
 #[test]
-fn unmaintained_libraries_have_only_listed_dependents() {
+fn unmaintained_libraries_gain_no_new_dependents() {
     let all = names(None);
     for (name, through) in UNMAINTAINED {
         assert!(all.contains(*name), "{name} is gone: remove its exception");
@@ -503,7 +503,7 @@ fn doc_comments_contain_no_untested_examples() {
 }
 
 #[test]
-fn sources_respect_line_limit_and_crates_have_headers() {
+fn source_files_follow_length_and_header_rules() {
     let mut violations = Vec::new();
     for path in list_tracked_files().iter().filter(|path| path.ends_with(".rs")) {
         let text = fs::read_to_string(root().join(path)).expect("a source can be read");

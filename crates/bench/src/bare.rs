@@ -84,7 +84,7 @@ impl BareVoter {
         Ok(Arc::new(bare))
     }
 
-    /// Writes a new value to a secret. The command has a request id, like a client's.
+    /// Writes a new value to a secret. The command carries a request id, as a real client's write does.
     pub(crate) async fn set(&self, number: u32) -> Result<()> {
         let secret = *self.secrets.get(number as usize).context("no such secret")?;
         let request = Some(RequestKey { id: RequestId::from_bytes(OsEntropy.id()), fingerprint: OsEntropy::bytes() });

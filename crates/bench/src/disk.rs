@@ -67,7 +67,7 @@ impl CountingDisk {
         Ok(Self { clock, syncs: Arc::new([empty()?, empty()?, empty()?, empty()?]) })
     }
 
-    /// Returns the syncs since the last call, by purpose.
+    /// Returns the latencies of all syncs since the last call, grouped by the purpose of the synced file.
     pub(crate) fn take(&self) -> Result<Vec<(FilePurpose, Latencies)>> {
         FilePurpose::ALL
             .into_iter()
@@ -80,7 +80,7 @@ impl CountingDisk {
     }
 }
 
-/// Returns a report row for each purpose that had syncs.
+/// Returns a report row for each kind of file that was synced at least once.
 pub(crate) fn rows(syncs: &[(FilePurpose, Latencies)], elapsed: Duration) -> Vec<Measurement> {
     let non_empty = syncs.iter().filter(|(_, latencies)| latencies.count() > 0);
     non_empty.map(|(purpose, latencies)| Measurement::new(purpose.name(), 1, latencies, Some(elapsed))).collect()
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn fdatasync_is_counted_once_by_file_purpose() {
+    fn each_fdatasync_is_counted_exactly_once() {
         let dir = tempfile::tempdir().unwrap();
         let disk = CountingDisk::new(RealClock::new()).unwrap();
         let log = dir.path().join("feed");

@@ -1,5 +1,5 @@
 //! The environment of every benchmark: a temporary directory on a real disk, and full nodes with real sockets and TLS.
-//! Callers run on dedicated threads, so a call crosses threads where it would normally cross processes.
+//! The clients that generate load run in the same process as the nodes, but on separate threads.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

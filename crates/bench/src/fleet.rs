@@ -152,8 +152,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Adds edges that follow the voters until there are `edges` of them, and waits until all are ready. They are named
-    /// `edge-1` and so on.
+    /// Adds edges until the fleet has `edges` edges, and waits until all are ready. The edges replicate directly from
+    /// the voters, and are named `edge-1` and so on.
     pub async fn grow_edges(&mut self, edges: u16, bar: &ProgressBar) -> Result<()> {
         let existing = self.names(Role::Edge).len();
         let wanted = usize::from(edges);
@@ -179,7 +179,8 @@ impl Fleet {
         self.add_edges(vec![(name.to_owned(), topology)], &ProgressBar::hidden()).await.map(|()| tls)
     }
 
-    /// Starts either new edges or new relays, lets them join, and waits until all are ready.
+    /// Adds the given nodes to the cluster, and waits until all are ready. The list must hold only edges or only
+    /// relays.
     pub(crate) async fn add_edges(&mut self, edges: Vec<(String, EdgeTopology)>, bar: &ProgressBar) -> Result<()> {
         let role = if edges.iter().any(|(_, topology)| topology.listen.is_some()) {
             v1::NodeRole::Relay

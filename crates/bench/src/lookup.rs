@@ -165,8 +165,8 @@ const TRANSPORTS: [Transport<'static>; 5] =
 /// The response timeout of a framed lookup.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Opens the connections and waits for the edge's first checkpoint, before which the replica's age is unknown. A lookup
-/// with a minimum position blocks until then.
+/// Opens the connections and waits until the edge has received its first checkpoint. To wait, it sends a lookup with a
+/// minimum position, which blocks until the edge knows its replica's age.
 async fn wait_for_first_response(
     environment: &Environment,
     client: &Client,
@@ -412,7 +412,7 @@ impl DirectLookups {
         Ok(rows)
     }
 
-    /// Measures the cost of reading the clock, which every other in-process latency includes once.
+    /// Measures the cost of reading the clock. Every latency that is measured inside the edge includes one such read.
     fn measure_clock(&self) -> Result<Measurement> {
         let mut latencies = Latencies::new()?;
         for _ in 0..DIRECT_LOOKUPS {

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_change_in_a_batch_is_timestamped_once_measurement_begins() {
+    async fn batched_changes_each_get_a_timestamp() {
         let milestones = Milestones::new(RealClock::new(), 2, 3);
         let control = milestones.control();
         let edges = milestones.edges();

@@ -26,7 +26,7 @@ use crate::{
 const WARM_UP_WRITES: u32 = 20;
 /// The limit on concurrent writes at a fixed rate.
 const MAX_IN_FLIGHT: usize = 256;
-/// The number of writes at the end of each round that wait for their receipt.
+/// The number of writes at the end of each round for which the client waits until every edge has the value.
 const RECEIPTS: u32 = 20;
 /// A write must be live at every edge within this time.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(30);

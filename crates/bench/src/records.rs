@@ -19,7 +19,7 @@ const CONNECTIONS: usize = 4;
 /// The maximum number of concurrent calls.
 const CONCURRENCY: usize = 64;
 pub(crate) const SECRETS_PER_CALL: u32 = 200;
-/// All edges must hold the records within this time.
+/// How long to wait for the benchmark's records to reach all edges.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A benchmark's account, store and secrets, with an operator client that writes to them.

@@ -29,7 +29,7 @@ impl Latencies {
 
     /// Adds the latencies of another measurement.
     pub(crate) fn add(&mut self, other: &Self) {
-        // Both have the same bounds, so nothing can be out of range.
+        // This cannot fail, because all histograms have the same bounds.
         let _ = self.0.add(&other.0);
     }
 
@@ -60,7 +60,7 @@ pub(crate) struct Measurement {
     /// Whether this is a sub-row of the nearest top-level row above it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) part: bool,
-    /// Further figures, by name.
+    /// Additional results that are specific to this measurement, keyed by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) also: BTreeMap<&'static str, f64>,
 }
@@ -256,7 +256,7 @@ impl Report {
     }
 }
 
-/// Returns the number of decimals to print. A ratio needs two to be compared with a target.
+/// Returns the number of decimals to print. Ratios get two decimals, so that they can be compared with their targets.
 fn count_decimals(name: &str, value: f64) -> usize {
     match value {
         _ if name.starts_with("ratio") => 2,

@@ -21,7 +21,7 @@ use crate::{
     usage,
 };
 
-/// The number of concurrent calls while filling.
+/// The number of concurrent calls that create the secrets.
 const FILLERS: u32 = 4;
 const EDGE: &str = "edge-1";
 const MIB: f64 = (1 << 20) as f64;
@@ -87,8 +87,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
         fleet.stop_node(EDGE).await?;
         fleet.wipe_data(EDGE)?;
 
-        // A control node caches recent changes for lagging edges, possibly the whole history. A restart clears the
-        // cache, which forces it to send a snapshot.
+        // Restart the control nodes, so that the edge receives a snapshot. Otherwise they might replay the whole
+        // history from their cache of recent changes.
         for name in fleet.leader_first().await?.into_iter().filter(|name| *name != restarted) {
             fleet.stop_node(&name).await?;
             fleet.start_node(&name).await?;

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_stat_parser_handles_process_name_with_spaces_and_parentheses() {
+    fn stat_parser_accepts_unusual_process_names() {
         assert_eq!(count_ticks("7 (a ) b) S 1 2 3 4 5 6 7 8 9 10 100 23 0 0"), 123);
         assert_eq!(count_ticks(""), 0);
     }

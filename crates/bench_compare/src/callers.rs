@@ -64,7 +64,8 @@ impl Latencies {
 /// The results of one caller, or the sum over all callers.
 pub(crate) struct Tally {
     pub(crate) times: Latencies,
-    /// The number of operations. It includes the warm-up, like the CPU time that is divided by it.
+    /// The number of operations, used to compute the CPU time per operation. It includes the warm-up, because the
+    /// measured CPU time does too.
     pub(crate) operations: u64,
 }
 
@@ -106,7 +107,7 @@ async fn repeat_call<F: Future<Output = ()>>(span: Span, batch_size: u32, mut ca
     }
 }
 
-/// One case of one system, such as `etcd` with 64 writers.
+/// One workload measured on one system, such as 64 writers on `etcd`.
 pub(crate) struct Case<'a> {
     pub(crate) case: String,
     pub(crate) system: &'a str,

@@ -135,7 +135,7 @@ impl Framed {
         self.frames.get(self.records.request(number)).await.expect("a lookup").value.len()
     }
 
-    /// Sends all lookups at once, and returns the sum of the lengths of their values.
+    /// Sends all lookups without waiting between them. Returns the total length of the values.
     pub(crate) async fn get_all(&mut self, numbers: Vec<u32>) -> usize {
         let requests = numbers.into_iter().map(|number| self.records.request(number)).collect();
         let outcomes = self.frames.get_each(requests).await.expect("a response");
@@ -157,7 +157,7 @@ impl Pipelined {
         Self { records: reader.records.clone(), requests, replies, tag: 0 }
     }
 
-    /// Sends all lookups at once, and returns the sum of the lengths of their values.
+    /// Sends all lookups without waiting between them. Returns the total length of the values.
     pub(crate) async fn get_all(&mut self, numbers: Vec<u32>) -> usize {
         let count = numbers.len();
         for number in numbers {

@@ -20,7 +20,7 @@ use crate::{cinnabar::Cinnabar, process::TIMEOUT};
 
 const CONCURRENT_JOINS: usize = 4;
 
-/// The steps of a change at an edge.
+/// How far an edge has got with processing a change.
 #[derive(Clone, Copy)]
 pub(crate) enum Milestone {
     Verified,

@@ -23,8 +23,8 @@ use crate::{
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest gap between two acknowledged writes that does not count as an outage.
 const GAP_MAX: Duration = Duration::from_millis(500);
-/// How long writes must succeed without an outage to count as recovered from a partial fault. One success is not
-/// enough, because it may fall between two slow syncs.
+/// How long writes must keep succeeding before a cluster counts as recovered from a partial fault, such as a slow disk.
+/// A single success proves nothing, because that write may have slipped in between two slow syncs.
 const STEADY_FOR: Duration = Duration::from_secs(7);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of rounds for faults that leave the leader sending heartbeats. These are slow to measure.

@@ -100,7 +100,7 @@ impl Load {
             .expect("a file");
 
         let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
-        // Run for at least two seconds, because Vault can spend one on 64 TLS handshakes on a busy machine.
+        // Run for at least two seconds, because on a busy machine Vault can need a whole second for 64 TLS handshakes.
         let seconds = plan.duration.max(Duration::from_secs(2)).as_secs();
         wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json"]);
 
@@ -219,7 +219,7 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str
     [writes, reads].map(|section| section.with_ratios_to(AUDITED_VAULT))
 }
 
-/// Stores and binds Vault's first key as an import from Vault would.
+/// Copies the first secret of the Vault benchmark into Cinnabar and binds it, as an import from Vault would.
 async fn add_imported_secret(cinnabar: &Cinnabar, value: &str) {
     let client = cinnabar.leader(1).await;
     let account = cinnabar.fleet.account().to_owned();

@@ -172,7 +172,7 @@ fn main() -> ExitCode {
     let began = clock.monotonic();
     let progress = |step: &str| eprintln!("{:4} s: {step}", (clock.monotonic() - began).as_secs());
     let report = threads.block_on(async {
-        // A signal drops the measurement, which kills the servers that it has started.
+        // On a signal, the `run` future is dropped, which kills the servers that it has started.
         tokio::select! {
             report = run(&plan, progress) => Some(report),
             () = interrupted() => None,

@@ -130,7 +130,7 @@ impl Section {
         Self { title: title.to_owned(), note: note.to_owned(), by, reference: reference.to_owned(), rows }
     }
 
-    /// Adds the ratios to a further system, if it was measured.
+    /// Adds each row's ratio to `system`, as a second baseline. Does nothing if `system` was not measured.
     pub(crate) fn with_ratios_to(mut self, system: &str) -> Self {
         let references: Vec<Row> = self.rows.iter().filter(|row| row.system == system).cloned().collect();
         for row in &mut self.rows {

@@ -1,5 +1,5 @@
-//! Decides what is measured and in which order. Each round measures every system in turn, so that other work on the
-//! machine affects all.
+//! Decides what is measured and in which order. Each round measures every system in turn, so that background load on
+//! the machine affects all systems equally.
 
 use std::time::Duration;
 

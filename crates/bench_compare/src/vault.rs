@@ -33,7 +33,8 @@ pub(crate) struct Vault {
 }
 
 impl Vault {
-    /// Starts the nodes with their data below `dir`, waits until all vote, and stores `value` under the first key.
+    /// Starts the nodes with their data below `dir`, and waits until all are voters. Then stores `value` as the
+    /// benchmark's first secret.
     pub(crate) async fn start(program: &Path, dir: &Path, value: &str) -> Self {
         let mut ports = Ports::default();
         let addresses: Vec<_> = (0..NODES).map(|_| [(); 2].map(|()| ports.claim().expect("a port"))).collect();
@@ -123,7 +124,8 @@ impl Vault {
         self.nodes.iter().map(Peer::pid).collect()
     }
 
-    /// Waits for an active node. A standby would forward each request to it, and so understate Vault's rate.
+    /// Waits for Vault's leader, and returns its address. Measuring a standby node would be unfair, because a standby
+    /// forwards each request to the leader.
     pub(crate) async fn find_active(&mut self) -> SocketAddr {
         self.address = wait_until("an active node of Vault", async || {
             let status = self.try_call(self.address, "status")?;

@@ -118,8 +118,8 @@ impl Executor {
     }
 
     fn poll_task(&self, id: u64, context: &mut Context<'_>) {
-        // The task leaves the map while it runs, so that it can spawn others. If it is missing, it was woken after it
-        // finished.
+        // Take the task out of the map while polling it, because spawning a new task also borrows the map. A task that
+        // is not in the map has already finished.
         let Some(mut future) = self.tasks.borrow_mut().remove(&id) else { return };
 
         if future.as_mut().poll(context).is_pending() {

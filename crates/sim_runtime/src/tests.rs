@@ -25,8 +25,9 @@ fn runtime_passes_the_openraft_suite() {
     openraft::rt::testing::Suite::<SimRuntime>::test_all();
 }
 
+/// Timers with the same deadline fire in the order in which they were created.
 #[test]
-fn timers_fire_by_deadline_then_creation() {
+fn timers_fire_in_deadline_order() {
     SimRuntime::run(async {
         let mut sleeps = [1, 2, 1].map(|hours| SimRuntime::sleep(Duration::from_hours(hours)));
         sleeps.reverse();

@@ -63,8 +63,8 @@ impl<T> Clone for Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        // The last sender wakes the receivers before it closes the channel. That is safe with one thread, because they
-        // run only after this drop.
+        // Wake the receivers, so that they notice that the channel is closed. It closes only after this function
+        // returns, but the runtime has one thread, so no receiver runs before then.
         if self.inner.sender_count() == 1 {
             self.waiters.notify_waiters();
         }

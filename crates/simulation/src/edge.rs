@@ -40,7 +40,7 @@ const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// The capacity of the cache of prepared lookups. It is small, so that evictions occur.
 const PREPARED_MAX: usize = 128;
 
-/// Sizes small enough to exercise every code path within ten seconds.
+/// An edge's size limits. They are small, so that a ten-second run rotates log segments and writes snapshots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EdgeSizes {
     /// The size of a log segment.
@@ -128,8 +128,8 @@ struct Running {
     epochs: Arc<Epochs>,
 }
 
-/// Publishes states to the edge's readers, as the `edge` crate does. The shared key ring already holds all keys, so
-/// only the state is published.
+/// Makes each new state of the replica visible to lookups. Unlike a real edge, it has no keys to install, because all
+/// simulated nodes share one complete key ring.
 struct Readers {
     node: NodeId,
     serving: Arc<Serving>,
@@ -143,7 +143,7 @@ impl Publish for Readers {
         }
 
         self.serving.publish(served.clone());
-        // Readers ignore a state that is older than the one they see.
+        // Notify the oracle only if the state is now being served. A state older than the current one is ignored.
         if self.serving.position() == Some(served.state.position()) {
             self.shared.oracle.on_edge_published(self.node, &served);
         }

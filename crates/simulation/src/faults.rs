@@ -28,7 +28,7 @@ use super::{
     voter::{Change, Voter},
 };
 
-/// A fault that a focused run repeats.
+/// A fault that a run can inject repeatedly, to provoke a specific deliberate bug.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum InjectedFault {
     Voter(VoterFault),
@@ -54,11 +54,11 @@ pub(crate) enum VoterFault {
     SetClock,
     /// The process dies while it receives a snapshot from the leader.
     CrashInSnapshot,
-    /// The disk is lost, and a voter with a new id replaces this one.
+    /// The voter loses its disk, and is replaced by a voter with a new id.
     Replace,
-    /// A new voter replaces this one while it is still healthy.
+    /// A healthy voter is replaced by a new voter.
     Swap,
-    /// All voters crash at once, as when a site loses power.
+    /// All voters crash simultaneously, as when a site loses power.
     CrashAll,
     Storage(StorageFault),
 }
@@ -107,7 +107,7 @@ pub(super) struct Lane<'a> {
     /// disks slow down before all voters lose power.
     kill_entropy: SimEntropy,
     earliest_end: Duration,
-    /// The lane stops at this time, even without enough coverage.
+    /// Fault injection stops at this time, even if the run has had too few faults or writes.
     latest_end: Duration,
     has_enough_coverage: &'a (dyn Fn() -> bool + Sync),
 }
@@ -115,7 +115,7 @@ pub(super) struct Lane<'a> {
 /// How long to wait for an edge's stream to a voter to close or open. A partition may prevent either.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A lane may run for this multiple of its minimum duration while the run still has too few faults or writes.
+/// Limits how far a run with too few faults or writes is extended, as a multiple of its minimum duration.
 const DURATION_FACTOR_MAX: u32 = 4;
 /// How often a lane checks whether it can stop, once its minimum duration has passed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -609,9 +609,11 @@ impl<'a> Lane<'a> {
         cut(false);
     }
 
-    /// Starts an edge that may have lost data that it had acknowledged. The edge first connects to the voter with its
-    /// newest acknowledgement, which must raise the `went_back` alert. Then all voters are made to forget the old
-    /// acknowledgements. Both steps are needed because simulated voters, unlike real ones, do not share edge status.
+    /// Starts an edge that may have lost acknowledged data.
+    ///
+    /// Simulated voters do not share edge status, so two extra steps are needed. First, the edge connects to the voter
+    /// that received its newest acknowledgement, which must raise the `went_back` alert. Then the edge's old
+    /// acknowledgements are cleared on all voters.
     async fn restart_after_data_loss(&self, edge: &Edge) {
         let sim = self.sim;
         let alerts_before = sim.alerts.went_back();
@@ -687,8 +689,8 @@ impl<'a> Lane<'a> {
         self.entropy.number() % below
     }
 
-    /// Sleeps for a random time, but no longer than the lane runs. Otherwise one lane's last fault would keep a healthy
-    /// cluster writing for seconds, which is the most expensive part of a run.
+    /// Sleeps for a random time, and wakes early when fault injection ends. Sleeping on would prolong the run, and
+    /// simulating the additional writes is expensive.
     async fn pause(&self, max_ms: u64) {
         let end = elapsed() + Duration::from_micros(1 + self.draw(max_ms * 1_000));
         while elapsed() < end && !self.is_finished() {

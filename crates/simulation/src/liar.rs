@@ -29,8 +29,8 @@ pub enum Lie {
     Alters,
     /// Sends a false chain hash for an earlier position with each snapshot.
     InventsChainPoints,
-    /// Rejects subscribers with unproven claims that would hold at every upstream, such as that the subscriber is
-    /// revoked.
+    /// Rejects subscribers with a false reason that would make them give up on all upstreams, such as "you are
+    /// revoked".
     Rejects,
     /// Keeps its subscribers queued, and sends nothing else.
     Queues,
@@ -150,7 +150,7 @@ impl Liar {
         self.count_forged(forged).unwrap_or_else(|| vec![message])
     }
 
-    /// Writes the newest position into a report, and keeps the old signature.
+    /// Forges a report, so that a node appears to have the newest position. The signature is left unchanged.
     fn inflate(&self, signed: &SignedReport) -> SignedReport {
         let (position, hash) = self.oracle.acknowledged_point();
         let report = NodeReport::decode(signed.report_encoded.clone()).unwrap_or_default();

@@ -167,7 +167,7 @@ struct Simulation {
     oracle: Oracle,
     history: History,
     alerts: Alerts,
-    /// The number of alerts that injected data loss explains.
+    /// The number of alerts that were raised correctly, because a fault made an edge lose data.
     justified_alerts: AtomicU64,
     /// Set while an edge restarts after data loss. Alerts from that period are added to `justified_alerts` afterwards.
     expects_alerts: AtomicBool,
@@ -188,7 +188,7 @@ impl Simulation {
     fn new(seed: u64, plan: Plan, history: History, alerts: Alerts) -> Self {
         let draws = SimEntropy::new(seed ^ 0x5eed);
         let draw = |from: u64, below: u64| from + draws.number() % (below - from);
-        // Focused runs use the smallest sizes.
+        // A run that targets one deliberate bug always takes the lower bound instead of a random size.
         let draw_size = |from: u64, below: u64| if plan.focus.is_some() { from } else { draw(from, below) };
 
         let network = Network::new(draws.number(), draw(300, 6_000), history.clone());
@@ -357,7 +357,8 @@ impl Simulation {
         self.network.begin_lie(relay, Liar::new(lie, seed, self.oracle.clone(), self.history.clone()));
     }
 
-    /// Breaks the part of the environment that the plan names.
+    /// Deliberately breaks the environment as `plan.broken` specifies, for example with disks that only pretend to
+    /// sync.
     fn apply_sabotage(&self, seed: u64) {
         match self.plan.broken {
             Broken::Nothing | Broken::UnseenRollback => {}
@@ -559,8 +560,8 @@ impl Simulation {
         }
     }
 
-    /// Checks that voters that have applied the same entries hold the same records, including those that no edge
-    /// receives.
+    /// Checks that all voters hold identical records once they have applied the same log entries. This includes the
+    /// records that are not replicated to edges.
     async fn check_voters_agree(&self) {
         let all = || self.fleet.alive().iter().filter_map(|voter| voter.local_state()).collect::<Vec<_>>();
         // Ticks keep adding entries, but at some moment all voters have applied the same ones.

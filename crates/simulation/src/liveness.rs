@@ -24,8 +24,8 @@ const COMMIT_BOUND: Duration = Duration::from_secs(10);
 const LARGE_WRITE_BYTES: usize = 500_000;
 const SMALL_WRITE_BYTES: usize = 7_000;
 const SLOW_SYNC: Duration = Duration::from_secs(5);
-/// The pause before the lasting fault, so that earlier faults have no effect any more. It outlasts a leader's backoff
-/// after two resignations, and the time for which a voter remembers a slow sync.
+/// The pause before the liveness check, which lets the effects of earlier faults wear off. It is longer than a leader's
+/// backoff after two resignations, and longer than a voter remembers a slow sync.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 impl Simulation {

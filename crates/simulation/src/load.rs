@@ -64,7 +64,7 @@ pub(super) struct Clients {
     pub(super) stop: AtomicBool,
 }
 
-/// Everything that one consumer may look up, as far as its writer knows.
+/// The tokens, secrets and bindings that a writer has created for one consumer. Readers build their lookups from them.
 pub(super) struct Known {
     pub(super) consumer: ConsumerRef,
     /// Valid tokens, and some that were revoked.
@@ -362,7 +362,7 @@ impl Client {
         let named = ConsumerTarget { account, kind: writer.consumer.kind, name: writer.consumer.name.clone() };
         let caller =
             |named| authenticator.verify_caller(&ProvenPeer::default(), Some(text.expose()), named).expect("a token");
-        // These lookups happen on every edge, so they must not count as readers in a rollout.
+        // Mark the lookups as inspections. They run on every edge, and would otherwise affect the health of rollouts.
         let caller = |named| caller(named).with_mark(wire::ReaderKind::Inspection, None);
         let known = Token { hash, caller: caller(None), naming: caller(Some(named)) };
 
@@ -483,9 +483,11 @@ impl Client {
         }
     }
 
-    /// Checks a rejection against `expect`. The cluster remembers most rejections by request id, so every other attempt
-    /// is rejected too, and the write is never applied. `NotFound` and `Denied` are evaluated again on every attempt,
-    /// so an earlier attempt that is still in flight may yet succeed.
+    /// Checks a rejection against `expect`.
+    ///
+    /// Most rejections are final, because the cluster stores them by request id and returns them for every retry.
+    /// `NotFound` and `Denied` are not stored. After one of those two, an earlier attempt that is still in flight can
+    /// still succeed.
     fn handle_rejection(
         &self,
         id: WriteId,
@@ -552,7 +554,8 @@ impl Client {
         loop {
             match self.send(&body, request).await {
                 Attempt::Done(reply) => return Some(reply.position),
-                // The bootstrap command has no request id, so a retry finds the cluster that the first attempt created.
+                // `AlreadyExists` means that an earlier attempt succeeded. The bootstrap command has no request id, so
+                // the cluster cannot recognise a retry.
                 Attempt::Rejected(RejectionKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => {
                     return None;
                 }

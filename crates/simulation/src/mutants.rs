@@ -13,7 +13,8 @@ use super::{
     run,
 };
 
-/// The number of seeds to try. A focused run finds its bug under nearly every seed.
+/// The number of seeds to try for each deliberate bug. A few are enough, because the bug's plan triggers it with nearly
+/// every seed.
 const TRIES: u64 = 4;
 
 const CALM: Plan = Plan::focus_on(&[]);

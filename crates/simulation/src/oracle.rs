@@ -54,7 +54,7 @@ pub(super) enum Intent {
     Create { store: StoreId, secret: SecretId, value: ValueId, comment: String },
     /// A new value for a secret.
     Set { secret: SecretId, value: ValueId },
-    /// Another comment for a secret.
+    /// A new comment for a secret.
     Edit { secret: SecretId, comment: String },
     /// The deletion of a secret.
     Delete { secret: SecretId },
@@ -92,11 +92,11 @@ struct EdgeModel {
     checkpoint: Option<UnixMillis>,
     /// True until the running process publishes its first state.
     is_starting: bool,
-    /// Set when the edge has lost its log. It may then withhold its state until it has certainly caught up with what it
-    /// last published.
+    /// Set when the edge has lost its log. The edge is then allowed to serve nothing until it has caught up with the
+    /// position that it served before.
     has_lost_log: bool,
-    /// Set when the edge is behind a position that it once acknowledged. The voters' records of this edge are ignored
-    /// until they have forgotten that acknowledgement.
+    /// Set when the edge has lost data that it had acknowledged. The voters still hold the old acknowledgements, so the
+    /// oracle ignores them until they are cleared.
     has_stale_acks: bool,
 }
 
@@ -363,11 +363,12 @@ impl Oracle {
         let mut model = lock(&self.model);
         let known = model.edges.entry(edge).or_default();
         known.is_starting = true;
-        // The latest checkpoints may not have been persisted, so the edge may accept them again.
+        // A restart can lose the edge's latest checkpoints, so accepting one of them a second time is not a violation.
         known.checkpoint = None;
     }
 
-    /// Records that an edge reopens its disk. It may accept the latest checkpoints again.
+    /// Records that an edge reopens its disk. Afterwards the edge is allowed to accept a checkpoint that it has already
+    /// seen.
     pub(super) fn on_edge_reopen(&self, edge: NodeId) {
         lock(&self.model).edges.entry(edge).or_default().checkpoint = None;
     }
@@ -389,8 +390,8 @@ impl Oracle {
         lock(&self.model).edges.insert(edge, EdgeModel { has_stale_acks: true, ..EdgeModel::default() });
     }
 
-    /// Records that an edge has lost its log and its table. It must never publish an older state than before, so it may
-    /// withhold its state until it has caught up.
+    /// Records that an edge has lost its log and its table. An edge must never serve an older state than before, so it
+    /// is now allowed to serve nothing until it has caught up.
     pub(super) fn on_edge_log_lost(&self, edge: NodeId) {
         let mut model = lock(&self.model);
         let known = model.edges.entry(edge).or_default();
@@ -399,7 +400,7 @@ impl Oracle {
         known.has_stale_acks = true;
     }
 
-    /// Records that all voters have forgotten what an edge acknowledged before it lost data.
+    /// Records that all voters have discarded the acknowledgements that an edge sent before it lost data.
     pub(super) fn on_edge_forgotten(&self, edge: NodeId) {
         lock(&self.model).edges.entry(edge).or_default().has_stale_acks = false;
     }
@@ -621,8 +622,8 @@ impl Expected {
                     expected.values.push(ExpectedValue { value: *value, written: done, version })
                 }
                 Intent::Edit { comment, .. } => match done {
-                    // A secret has one comment at a time. An acknowledged edit rules out all earlier comments, except
-                    // those of edits with an unknown outcome.
+                    // An acknowledged edit overwrites the secret's earlier comments. An edit with an unknown outcome
+                    // could have been applied later, so its comment remains possible.
                     Happened::Yes => {
                         let open = writes.iter().filter(|other| other.done_at(at) == Happened::Unknown);
                         let open = open.filter_map(|other| {

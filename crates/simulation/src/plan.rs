@@ -9,7 +9,7 @@ use super::{Lie, Trick, faults::InjectedFault};
 /// The lowest supported bandwidth: 1 Mbit/s.
 pub(super) const BYTES_PER_SECOND_MIN: u64 = 125_000;
 
-/// A part of the environment that is deliberately broken, and must not go unnoticed.
+/// A part of the simulated environment that is broken on purpose, to test that the problem is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
     Nothing,
@@ -21,7 +21,7 @@ pub enum Broken {
     /// A man in the middle constantly tampers with messages, using one trick per edge. The edges must reject the
     /// result.
     InTheMiddle([Trick; 3]),
-    /// All relays constantly misbehave in this way. No node may be deceived.
+    /// All relays constantly send the given kind of false message. The other nodes must not be deceived.
     Liars(Lie),
     /// A voter's disk is rolled back while every node that could detect it is down. The voters must agree in the end,
     /// or raise a divergence alert.

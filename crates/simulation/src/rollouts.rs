@@ -39,9 +39,9 @@ struct RolloutDriver {
     store: StoreId,
     consumer: ConsumerRef,
     secrets: [(SecretId, SecretName); 2],
-    /// The edges on which each secret's service runs. There may be none.
+    /// For each secret, the edges on which a service reads it. A set can be empty.
     services: [BTreeSet<NodeId>; 2],
-    /// When a service first got each candidate, and whether that is a bad value.
+    /// For each candidate, when a service first read it, and whether its value is one of the deliberately bad ones.
     tried: BTreeMap<(SecretId, Version), (Duration, bool)>,
 }
 

@@ -18,8 +18,8 @@ use openraft::{AsyncRuntime, OptionalSend};
 use seams::{BoxFuture, Spawn};
 use sim_runtime::SimRuntime;
 
-/// Sleeps up to this length are treated as disk I/O. It is the longest that a voter's log waits for its disk between
-/// two group commits. Apart from retries, nothing else sleeps so briefly.
+/// The longest simulated disk write between two group commits. A slow-disk fault lengthens every sleep up to this
+/// duration. Apart from retries, only disk I/O sleeps so briefly.
 pub(super) const DISK_WORK_MAX: Duration = Duration::from_millis(3);
 
 thread_local! {
@@ -280,7 +280,8 @@ impl AsyncRuntime for NodeRuntime {
         self.0.block_on(future)
     }
 
-    /// Rejects the work, because there is no other thread. This exposes callers that were not configured to run inline.
+    /// Always fails, because the simulation has only one thread. The error reveals any component that was not
+    /// configured to run its blocking work inline.
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, std::io::Error>> + Send
     where
         F: FnOnce() -> T + Send + 'static,
@@ -302,7 +303,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kill_stops_only_the_tasks_of_that_process() {
+    fn killing_one_process_leaves_other_processes_running() {
         let mut runtime = NodeRuntime::with_seed(1);
         let counts = Arc::new(Mutex::new((0, 0)));
 

@@ -7,7 +7,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 /// The edge ids. Voter ids start at 1.
 pub(super) const EDGES: [NodeId; 3] = [NodeId::new(51), NodeId::new(52), NodeId::new(53)];
 
-/// The number of revisions between two chain hashes that voters and relays retain to detect forks.
+/// Voters and relays retain one chain hash per this many revisions, and use those hashes to detect forks.
 pub(super) const CHAIN_POINT_INTERVAL: u64 = 16;
 
 /// The names of the secrets that are rolled out together.

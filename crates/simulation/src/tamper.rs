@@ -34,7 +34,7 @@ impl Trick {
         Self::ChangesSnapshots,
     ];
 
-    /// Returns the average number of matching messages for each one that is tampered with.
+    /// Returns N such that, on average, one in N applicable messages is tampered with.
     const fn one_in(self) -> u64 {
         match self {
             Self::DropsChangeSets | Self::RepeatsBatches | Self::TurnsBits | Self::TurnsSignatures => 10,

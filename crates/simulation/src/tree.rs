@@ -47,7 +47,8 @@ pub(super) fn lay_out_flat() -> Vec<TreeNode> {
         .into()
 }
 
-/// Returns the layout of a run with relays. The preference cycle has two relays, or all three.
+/// Returns the layout of a run with relays. The relays prefer each other as upstreams, which forms a cycle. The cycle
+/// has three relays if `has_long_cycle` is set, and two otherwise.
 pub(super) fn lay_out_tree(has_long_cycle: bool) -> Vec<TreeNode> {
     let [inner, leaf, other] = EDGES;
     let [top, second] = RELAYS;

@@ -27,8 +27,8 @@ impl Simulation {
         }
         let image = voter.disk.image();
 
-        // Raise the term a few times, so that the history that will be lost can end in a higher term than its
-        // replacement.
+        // Raise the Raft term a few times. This covers the case in which the lost log entries have a higher term than
+        // the entries that replace them.
         for _ in 0..self.draws.number() % 4 {
             voter.transfer().await;
         }

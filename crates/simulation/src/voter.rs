@@ -43,7 +43,7 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 const DEADLINE: Duration = Duration::from_secs(2);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Sizes small enough to exercise every code path within ten seconds.
+/// A voter's size limits. They are small, so that a ten-second run rotates log segments and sends snapshots.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VoterSizes {
     /// The number of recent change sets kept for edges that catch up. An edge that is further behind gets a snapshot.
@@ -136,8 +136,8 @@ pub(super) enum Change {
     Remove(NodeId),
 }
 
-/// Passes applied changes to the oracle and then to the publisher. The oracle must be first, because the publisher
-/// sends them to the edges at once.
+/// Passes applied changes to the oracle and then to the publisher. The oracle must learn of a change before any edge
+/// does, and the publisher sends it to the edges immediately.
 struct Listener {
     node: NodeId,
     publisher: Arc<Publisher>,
@@ -238,7 +238,7 @@ impl Voter {
             }
         };
 
-        // A former leader must not have forgotten its term.
+        // A voter must never restart with a lower term than the last one in which it was leader.
         let term = consensus.status().term;
         let led = self.term_led.load(Ordering::Relaxed);
         if term < led {
@@ -407,7 +407,7 @@ impl Voter {
         self.current_process().map(|running| running.acks)
     }
 
-    /// Forgets the acknowledgements of an edge whose disk is gone.
+    /// Discards the acknowledgements of an edge that has lost its disk.
     pub(super) fn forget(&self, edge: NodeId) {
         if let Some(running) = self.current_process() {
             running.acks.forget(edge);

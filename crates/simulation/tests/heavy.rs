@@ -36,7 +36,7 @@ fn heavy_guarantees_hold_without_relays() {
 }
 
 #[test]
-fn heavy_guarantees_hold_when_three_relays_prefer_each_other_in_a_cycle() {
+fn heavy_guarantees_hold_with_cyclic_relay_configuration() {
     run_until_covered(3);
 }
 
@@ -71,7 +71,7 @@ fn heavy_simulation_checks_each_kind_of_rollout_decision() {
 }
 
 #[test]
-fn heavy_voters_converge_or_alert_after_an_undetected_disk_rollback() {
+fn heavy_disk_rollback_never_causes_silent_divergence() {
     let mut alerts = 0;
     for seed in 1..=10 {
         let report = run(seed, Plan::UNSEEN_ROLLBACK, false);
@@ -83,7 +83,7 @@ fn heavy_voters_converge_or_alert_after_an_undetected_disk_rollback() {
 }
 
 #[test]
-fn heavy_guarantees_hold_with_dropped_altered_and_replayed_messages() {
+fn heavy_guarantees_hold_despite_message_tampering() {
     assert_tampering_is_rejected(4, [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints]);
 }
 

@@ -118,7 +118,7 @@ fn build_test_case(alert: &str, series: &str, samples: &str, minutes: u32) -> Va
 }
 
 #[test]
-fn each_alert_fires_on_the_first_occurrence_of_its_condition() {
+fn each_alert_fires_on_its_first_event() {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/prometheus-rules.yml");
     let text = fs::read_to_string(&rules).unwrap();
     let alerts: BTreeSet<_> = text.lines().filter_map(|line| line.trim().strip_prefix("- alert: Cinnabar")).collect();

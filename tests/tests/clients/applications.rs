@@ -27,7 +27,7 @@ fn curl(cluster: &Cluster, path: &str, extra_args: &[&str]) -> (String, Vec<u8>)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exec_service_survives_edge_restarts_outages_and_updates() {
+async fn service_under_exec_survives_edge_outages() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.create_defaults().await;
@@ -128,7 +128,7 @@ async fn curl_lookup_returns_value_or_error_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn service_access_guide_examples_read_a_secret() {
+async fn examples_in_service_access_guide_work() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.create_defaults().await;
@@ -171,7 +171,7 @@ print("too large" if len(value) > 1 << 20 else value.decode())
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root: an edge gives credentials only to root, as which systemd runs"]
-async fn systemd_unit_gets_its_credential_or_fails_to_start() {
+async fn edge_serves_credentials_to_systemd_units() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.create_defaults().await;
@@ -215,7 +215,7 @@ async fn systemd_unit_gets_its_credential_or_fails_to_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn usage_reports_last_read_and_unused_secrets() {
+async fn usage_report_identifies_unused_secrets() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.create_defaults().await;

@@ -13,7 +13,7 @@ use tests::{
 use wire::internal::{ReadsReport, reads_client::ReadsClient};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn https_and_relay_serve_after_six_days_without_control_plane() {
+async fn https_lookups_survive_long_control_plane_outage() {
     let (_dir, clock, mut fleet) = start(&[]).await;
     let created =
         fleet.cli.ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"]).await.json();
@@ -30,7 +30,7 @@ async fn https_and_relay_serve_after_six_days_without_control_plane() {
     })
     .await;
 
-    // The serving certificate does not authenticate RPCs.
+    // The edge's HTTPS server certificate must not be accepted as a client certificate for RPCs.
     let files = runtime::config::TlsFiles {
         cert: identity.join("node.pem.serving"),
         key: identity.join("node.key"),

@@ -87,7 +87,7 @@ async fn browser_submits_any_value_without_leaking_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_browser_adds_issuer_and_signs_in_with_sso() {
+async fn heavy_dashboard_sso_login_works_in_browser() {
     let fleet = start(1, 0, None).await;
     let provider = Provider::start(&fleet.dir().join("provider")).await;
     fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;
@@ -95,7 +95,7 @@ async fn heavy_browser_adds_issuer_and_signs_in_with_sso() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_browser_behind_nginx_populates_three_environments() {
+async fn heavy_dashboard_works_behind_nginx() {
     let home = tempfile::tempdir().unwrap();
     let mut ports = Ports::default();
     let marker = random_alphanumeric(40);

@@ -122,7 +122,7 @@ fn check_report(report: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_sdks_receive_responses_streams_and_gateway_errors() {
+async fn heavy_provider_sdks_work_through_the_gateway() {
     let fixture = Fixture::new().await;
     let fleet = &fixture.cluster.fleet;
     let user = Programs::new(&fleet.dir().join("application"), "").without("SSL_CERT_FILE").with(&[
@@ -143,8 +143,8 @@ async fn heavy_sdks_receive_responses_streams_and_gateway_errors() {
     }
 }
 
-/// Makes the request of the example in Cloudflare's announcement, with `cf-aig-authorization` added. At `/own`, it also
-/// sends its own key, as the example does.
+/// A Worker that sends the example request from Cloudflare's announcement, with a `cf-aig-authorization` header added.
+/// When called at `/own`, it also sends its own API key.
 const WORKER: &str = r#"
 export default {
   async fetch(request, env) {
@@ -162,7 +162,7 @@ export default {
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_calls_gateway_with_its_own_api_key_or_the_stored_one() {
+async fn worker_calls_a_provider_through_the_gateway() {
     let fixture = Fixture::new().await;
     let cluster = &fixture.cluster;
     let base = &fixture.base;

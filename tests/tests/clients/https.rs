@@ -5,7 +5,7 @@ use std::{fs, process::Command};
 use tests::process::{Cluster, run};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn https_connection_serves_values_before_and_after_error() {
+async fn https_connection_stays_usable_after_an_error() {
     let mut cluster = Cluster::prepare(1);
     cluster.start_control().await;
     cluster.start_edge(1).await;

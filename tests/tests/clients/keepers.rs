@@ -82,7 +82,7 @@ async fn expect_start_fails(fleet: &mut Fleet, node: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn decrypting_node_keys_requires_the_nodes_keeper_or_the_recovery_key() {
+async fn stolen_disk_reveals_no_private_keys() {
     let devices = tempfile::tempdir().unwrap();
     let device_path = |name: &str| devices.path().join(name);
     let hsms = CONTROLS.map(|node| SoftHsm::new(&device_path(node)));
@@ -182,7 +182,8 @@ async fn decrypting_node_keys_requires_the_nodes_keeper_or_the_recovery_key() {
     until_all_unreachable(&fleet).await;
     hsms[0].write_pin(None);
 
-    // control-2 has lost its root, and starts with the recovery key. The two nodes then form a quorum.
+    // control-2 has lost the root key in its HSM, so it starts with the recovery key. It then forms a quorum with
+    // control-1.
     hsms[1].delete_key("root-1");
     expect_start_blocks(&mut fleet, "control-2", "no AES key has the label").await;
     fleet.stop("control-2").await;
@@ -208,7 +209,7 @@ async fn decrypting_node_keys_requires_the_nodes_keeper_or_the_recovery_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_keeper_migration_survives_kills_restore_and_unlock() {
+async fn heavy_node_keys_survive_interrupted_keeper_migration() {
     let mut fleet = Fleet::start(1, 1).await;
     let position = fleet.operator().create_bound("DB", b"kept").await;
     fleet.operator().until_live(position).await;

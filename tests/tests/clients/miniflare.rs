@@ -16,7 +16,7 @@ const WORKER: &str = r#"export default { async fetch(request, env) {
 } }"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_with_kv_and_d1_reads_its_secrets_and_keeps_its_data() {
+async fn documented_kv_and_d1_recipe_works() {
     let fleet = Fleet::start(1, 1).await;
     let mut ports = Ports::default();
     let programs = Programs::new(&fleet.dir().join("project"), &fleet.credentials().0).with(&[

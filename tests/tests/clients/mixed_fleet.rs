@@ -309,7 +309,7 @@ async fn check_fleet(controls: usize, edges: usize, services: &[Service], rounds
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn small_fleet_promotes_good_values_and_rolls_back_bad_ones() {
+async fn small_fleet_promotes_only_good_values() {
     let services = [
         Service { name: "shop", kind: Kind::Exec, edges: &[2, 3] },
         Service { name: "proxy", kind: Kind::Render, edges: &[1, 2] },
@@ -320,7 +320,7 @@ async fn small_fleet_promotes_good_values_and_rolls_back_bad_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_large_fleet_promotes_good_values_and_rolls_back_bad_ones() {
+async fn heavy_large_fleet_promotes_only_good_values() {
     let services = [
         Service { name: "shop", kind: Kind::Exec, edges: &[1, 4, 5, 6] },
         Service { name: "pay", kind: Kind::Exec, edges: &[8] },

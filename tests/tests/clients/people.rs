@@ -11,7 +11,7 @@ use tests::{
 const DASHBOARD: &str = "https://secrets.example";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sso_login_grants_group_roles_in_cli_and_dashboard() {
+async fn sso_login_grants_roles_by_group_membership() {
     let extra =
         FleetOptions { dashboard: true, dashboard_url: Some(DASHBOARD.to_owned()), direct: true, ..Default::default() };
     let fleet = Fleet::start_with(2, 0, extra).await;
@@ -100,8 +100,9 @@ async fn sso_login_grants_group_roles_in_cli_and_dashboard() {
     assert!(["rule=staff", r#"href="/tokens""#].iter().all(|link| choice.text().contains(link)), "{}", choice.text());
 }
 
+/// Also covers signing in through a proxy, and after a key rotation.
 #[tokio::test(flavor = "multi_thread")]
-async fn confidential_client_signs_in_through_proxy_after_key_rotation() {
+async fn sso_login_works_with_a_client_secret() {
     let home = tempfile::tempdir().unwrap();
     let mut ports = Ports::default();
     let secret = format!("{}+/~:", random_alphanumeric(30));

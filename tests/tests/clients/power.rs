@@ -115,7 +115,7 @@ fn directory_entries_and_contents_are_synced_separately() {
 }
 
 #[test]
-fn power_cut_restores_unlinked_socket_as_socket() {
+fn power_cut_undoes_unsynced_socket_deletion() {
     use std::os::unix::{fs::FileTypeExt, net::UnixListener};
 
     let (_dir, power, data) = fixture(false);
@@ -126,7 +126,7 @@ fn power_cut_restores_unlinked_socket_as_socket() {
 }
 
 #[test]
-fn power_cut_loses_synced_writes_when_the_disk_ignores_syncs() {
+fn ignored_syncs_do_not_make_writes_durable() {
     let (_dir, power, data) = fixture(true);
     let before = read_tree(&data);
 

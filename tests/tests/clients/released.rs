@@ -78,7 +78,7 @@ impl Release {
 }
 
 #[tokio::test]
-async fn data_from_each_release_opens_and_returns_the_same_responses() {
+async fn data_from_earlier_releases_stays_readable() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
@@ -96,7 +96,7 @@ async fn data_from_each_release_opens_and_returns_the_same_responses() {
 
 /// Migrations run when the feature level rises. Their result has to survive a restart and a backup.
 #[tokio::test]
-async fn data_from_each_release_migrates_to_the_highest_feature_level() {
+async fn old_data_survives_raising_the_feature_level() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
@@ -111,7 +111,7 @@ async fn data_from_each_release_migrates_to_the_highest_feature_level() {
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // Restoring the release's backup returns the cluster to the old level, and the edge must follow.
+        // Restoring the release's backup returns the cluster to the old feature level, and the edge must follow.
         control.kill();
         cluster.restore_backup("state.cbsnap").await;
         let control = cluster.start_control().await;
@@ -128,12 +128,12 @@ async fn data_from_each_release_migrates_to_the_highest_feature_level() {
 }
 
 #[tokio::test]
-async fn data_from_the_oldest_release_survives_keeper_and_key_rotation() {
+async fn data_from_oldest_release_survives_key_rotation() {
     add_keeper_and_rotate([releases().find(is_oldest).unwrap()]).await;
 }
 
 #[tokio::test]
-async fn heavy_data_from_later_releases_survives_keeper_and_key_rotation() {
+async fn heavy_data_from_newer_releases_survives_key_rotation() {
     add_keeper_and_rotate(releases().filter(|release| !is_oldest(release))).await;
 }
 
@@ -219,7 +219,7 @@ async fn wait_for_old_values(release: &Release, cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn dev_cluster_created_by_an_earlier_release_keeps_its_secret() {
+async fn dev_cluster_keeps_its_secret_after_upgrade() {
     for release in releases() {
         let mut dev = Dev::new();
         let unpacked = tempfile::tempdir().unwrap();
@@ -297,7 +297,7 @@ fn uncomment(sample: &str) -> String {
 }
 
 #[test]
-fn released_commands_messages_and_routes_still_exist() {
+fn every_released_api_name_still_exists() {
     let offered = surface::list_surface();
     for release in releases() {
         let file = release.dir.join("surface.txt");

@@ -33,7 +33,7 @@ fn post_failure(fleet: &Fleet, consumer: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn application_failures_roll_back_candidate() {
+async fn reported_application_failure_triggers_a_rollback() {
     let mut fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
     let exec = |script| {
@@ -67,7 +67,7 @@ async fn application_failures_roll_back_candidate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rollout_fails_when_exec_or_render_cannot_deliver_the_candidate() {
+async fn undeliverable_candidate_fails_the_rollout() {
     let fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
 

@@ -245,7 +245,7 @@ fn join_states(group: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_database_user_is_kept_while_its_password_has_holders() {
+async fn rotator_keeps_database_users_still_in_use() {
     let mut fixture = Fixture::start("postgres", 1, 2).await;
     let guide = guide_commands();
     assert!(fixture.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
@@ -263,7 +263,8 @@ async fn old_database_user_is_kept_while_its_password_has_holders() {
     fixture.shorten_overlap().await;
     let old = fixture.assert_only_login().await;
 
-    // A plain `exec` and a frozen edge each keep the old user alive, until the deadline.
+    // A service under a plain `exec` and a frozen edge both still hold the old password. Either one makes the rotator
+    // keep the old database user until the deadline.
     let plain = fixture.start_service("plain", "edge-1", "", "$PORT").await;
     let behind = fixture.start_service("behind", "edge-2", "--on-change restart", "$PORT").await;
     fixture.fleet.freeze("edge-2");
@@ -293,7 +294,7 @@ async fn old_database_user_is_kept_while_its_password_has_holders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn custom_recipe_must_succeed_before_the_secret_is_updated() {
+async fn failed_recipe_leaves_the_secret_unchanged() {
     let fixture = Fixture::start("none", 1, 1).await;
     let once = format!("{ROTATE}; {RUN} --once");
     let get = "cinnabar -q secret set default/SYNC --wait <<<$RANDOM >&2; cinnabar exec shop --edge ../edge-1.sock \
@@ -328,7 +329,7 @@ async fn custom_recipe_must_succeed_before_the_secret_is_updated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_database_user_is_kept_for_holders_on_a_silent_or_removed_edge() {
+async fn rotator_waits_for_holders_on_unreachable_edges() {
     let mut fixture = Fixture::start("none", 1, 1).await;
     fixture.set_recipe(&[]);
     fixture
@@ -364,7 +365,7 @@ async fn old_database_user_is_kept_for_holders_on_a_silent_or_removed_edge() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_database_connections_succeed_throughout_rotations_with_faults() {
+async fn heavy_password_rotation_causes_no_failed_connections() {
     let mut fixture = Fixture::start("postgres", 3, 2).await;
     fixture.shorten_overlap().await;
     fixture.write("crash", CRASHING_RECIPE);
@@ -438,7 +439,7 @@ async fn heavy_database_connections_succeed_throughout_rotations_with_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_cluster_and_database_restores_leave_one_working_user() {
+async fn heavy_rotator_recovers_after_backups_are_restored() {
     let mut fixture = Fixture::start("postgres", 1, 1).await;
     fixture.shorten_overlap().await;
     let rotator = fixture.spawn("rotator", RUN);
@@ -512,8 +513,9 @@ async fn heavy_cluster_and_database_restores_leave_one_working_user() {
     drop(service);
 }
 
+/// Covers the database sessions of MySQL and Redis.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_mysql_and_redis_sessions_are_closed_only_after_leak() {
+async fn heavy_rotator_closes_sessions_only_after_a_leak() {
     let mysql =
         ("mysql", "sh'o`p", r#"MYSQL_PWD=$password exec mysql --no-defaults -u "$user" shop -e "DO SLEEP($1)""#);
     let redis = (

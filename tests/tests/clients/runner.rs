@@ -111,8 +111,9 @@ async fn last_working_version_serves_until_replacement_starts() {
     assert_eq!(visitor.request("/", &[(OVERRIDES, "api=\"1\"")], "").await.version, "4");
 }
 
+/// A Worker loses access when its secret is deleted, or when its edge is revoked or stale.
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_stops_when_its_secret_is_deleted_or_its_edge_is_revoked_or_stale() {
+async fn worker_stops_after_losing_access_to_secrets() {
     let fixture = Fixture::new("").await;
     let api = |withdrawn| {
         worker("api", &[&version("1", "return new Response(env.KEY)", &[own_secret(Some("one"), withdrawn)])])
@@ -201,8 +202,9 @@ async fn websocket_survives_deploy_of_bound_worker() {
     read_until(&mut socket, "echo hi").await;
 }
 
+/// Also checks that the Cache API and logging work inside the sandbox.
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_sandbox_blocks_loopback_and_provides_cache_api_and_logs() {
+async fn worker_sandbox_blocks_loopback_connections() {
     let fixture = Fixture::new("network = [\"private\"]\n").await;
     let script = "if (request.method == 'POST') return new Response('denied', { status: 401 });
         const url = new URL(request.url);
@@ -259,12 +261,12 @@ async fn deploy(fleet: &Fleet, name: &str, body: &str, binding: v1::worker_bindi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consecutive_deploys_under_load_fail_no_request() {
+async fn requests_succeed_during_consecutive_deploys() {
     deploy_in_a_row(10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_many_consecutive_deploys_fail_no_request() {
+async fn heavy_requests_succeed_during_many_consecutive_deploys() {
     deploy_in_a_row(tests::drill_parameter("CINNABAR_DRILL_DEPLOYS", 50)).await;
 }
 

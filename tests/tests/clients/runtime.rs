@@ -33,8 +33,9 @@ fn worker_config(name: &str) -> String {
     format!("name = \"{name}\"\nmain = \"index.js\"\ncompatibility_date = \"2025-09-01\"\n")
 }
 
+/// Also checks that a broken Worker does not affect other Workers.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_all_module_kinds_run_and_broken_workers_are_isolated() {
+async fn heavy_runner_supports_every_module_kind() {
     const NEW: Wrangler = Wrangler::New;
     let cluster = TestCluster::new(1).await;
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;

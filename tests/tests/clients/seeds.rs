@@ -187,7 +187,7 @@ async fn list_names(rest: &mut Rest, secrets: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cloudflare_guide_commands_and_requests_work_as_printed() {
+async fn cloudflare_guide_examples_work_as_printed() {
     let cluster = TestCluster::new(0).await;
     let pipelines: Vec<_> = BLOCKS.iter().filter(|block| block.shell.contains("npx")).collect();
     replay(&cluster, "theirs", Wrangler::New.call(), &pipelines, |block| block.wrangler).await;

@@ -176,7 +176,7 @@ async fn supervisor_stops_process_tree_on_restart_and_exit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn server_under_wrapper_script_can_drain_workers() {
+async fn server_behind_wrapper_script_shuts_down_gracefully() {
     let mut fixture = Fixture::start().await;
     fs::write(fixture.dir.path().join("server.sh"), SERVER).unwrap();
     let front = fixture.run(&format!("exec {}", fixture.supervise("sh -c 'sh server.sh; true'")));
@@ -250,8 +250,9 @@ async fn terminal_input_and_job_control_reach_command() {
     fixture.until_logged(&format!("{expected} shell 148 again SIGTERM 9")).await;
 }
 
+/// Also checks that the supervisor reaps orphaned processes.
 #[tokio::test(flavor = "multi_thread")]
-async fn supervisor_reaps_orphans_and_postpones_restart_while_the_program_is_missing() {
+async fn supervisor_postpones_restart_while_executable_is_missing() {
     let mut fixture = Fixture::start().await;
     let script = "#!/bin/sh\n(true & echo $! >orphan); echo $KEY >>log; exec sleep 1000\n";
     fs::write(fixture.dir.path().join("start"), script).unwrap();

@@ -95,7 +95,7 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn vault_python_client_reads_bound_secrets_while_the_control_plane_is_down() {
+async fn vault_client_reads_during_control_plane_outage() {
     let mut fixture = Fixture::start().await;
     fixture.run_cli("key domain create eu").await;
     fixture.run_cli("quota set --stores 20").await;
@@ -195,7 +195,7 @@ async fn vault_python_client_reads_bound_secrets_while_the_control_plane_is_down
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_vault_clients_read_the_same_data_from_an_imported_mount() {
+async fn heavy_import_from_vault_preserves_what_clients_read() {
     let mut fixture = Fixture::start().await;
     let tools = installed("ecosystem").join("files");
     let address = fixture.ports.claim().unwrap();

@@ -28,7 +28,7 @@ fn config(store: &str, bindings: &[(&str, &str)]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_guide_migration_and_rotation_fail_no_request() {
+async fn heavy_requests_succeed_during_secret_migration_and_rotation() {
     let cluster = TestCluster::new(1).await;
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));

@@ -60,7 +60,7 @@ async fn start_runners(fleet: &Fleet, workerd: &Path) -> [Runner; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_deployed_worker_gets_new_values_and_survives_a_control_plane_outage() {
+async fn heavy_worker_receives_new_values_without_redeploy() {
     const NEW: Wrangler = Wrangler::New;
     let mut cluster = TestCluster::new(2).await;
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;

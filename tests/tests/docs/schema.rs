@@ -47,7 +47,7 @@ pub(crate) struct Key {
     pub(crate) name: String,
     pub(crate) kind: String,
     pub(crate) meaning: String,
-    /// A file that has the section must set the key.
+    /// Whether the key is mandatory whenever its section is present.
     pub(crate) required: bool,
     /// The default as TOML.
     pub(crate) default: Option<String>,

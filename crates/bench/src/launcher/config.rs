@@ -45,7 +45,8 @@ impl NodeConfig<'_> {
 
     /// Renders an edge's configuration. The last section is `[control]`.
     ///
-    /// `reader` is the account and consumer pattern that the current uid may read as. Without it, the node only relays.
+    /// `reader` is an account and a consumer pattern. The current uid is allowed to read as any matching consumer. If
+    /// `reader` is `None`, the node is only a relay.
     pub fn render_edge(&self, edge: &EdgeTopology, reader: Option<(&str, &str)>) -> String {
         let socket = self.directory.join(format!("{}.sock", self.name));
         let uid = rustix::process::getuid().as_raw();

@@ -53,7 +53,7 @@ mod tests {
         let port = ports.claim().unwrap().port();
         assert!(TcpListener::bind((CLAIM_ADDRESS, port)).is_err());
 
-        // The server may listen, stop, and listen again.
+        // A claimed port can be bound repeatedly, as it is when a server restarts.
         for _ in 0..2 {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         }

@@ -58,8 +58,8 @@ async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<StartupCost> 
     let mut fleet = run.fill(fleet, secrets).await?.fleet;
     let bar = run.environment.bar("starting an empty edge", 2);
 
-    // A voter caches recent changes, possibly the whole history. A restart clears the cache, which forces it to send a
-    // snapshot.
+    // Restart the voters, so that the edge receives a snapshot. Otherwise they might replay the whole history from
+    // their cache of recent changes.
     for voter in fleet.leader_first().await? {
         fleet.stop_node(&voter).await?;
         fleet.start_node(&voter).await?;

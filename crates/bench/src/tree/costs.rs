@@ -19,8 +19,9 @@ use crate::{
 const CONTROL_RATE: u32 = 10;
 /// Changes per second in all scenarios except `control`: slow enough that no node can batch a change with the next.
 const UNBATCHED_RATE: u32 = 20;
-/// The pause between two timed receipts, per edge. A control node rate-limits its receipt queries by the same amount,
-/// so without the pause each receipt would queue behind the previous one.
+/// The pause between two measured waits for a receipt, to be multiplied by the number of edges. A control node leaves
+/// this much time between its queries for the edges' positions. Without the pause, the benchmark would measure that
+/// rate limit.
 const RECEIPT_PAUSE_PER_EDGE: Duration = Duration::from_micros(200);
 /// The number of read reports sent to measure the average cost of one report.
 const READER_REPORTS: usize = 200;
@@ -53,8 +54,8 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
     let addresses =
         run.add_relays(&mut cluster.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
 
-    // Only the first follower fetches the state. The others start at its position, because 1,000 transfers would be
-    // slow and add no information.
+    // Only the first follower downloads the records. The other followers start at the position that it reached, because
+    // 1,000 downloads would be slow.
     let mut followers = Followers::new(run.environment.clock);
     for (number, identity) in identities.iter().enumerate() {
         followers.add(identity, Upstream::Relay(addresses[number % relays]), followers.first_head())?;

@@ -37,7 +37,7 @@ use wire::{
 use super::setup::Run;
 use crate::{fleet::Fleet, records::Records};
 
-/// The number of edges that join at once. With more, most joins would race for the same node id and have to retry.
+/// The number of edges that join concurrently. With more, most joins would race for the same node id and have to retry.
 const CONCURRENT_JOINS: usize = 2;
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
 /// How long all followers may take to reach a position.

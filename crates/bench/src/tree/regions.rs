@@ -210,7 +210,7 @@ async fn disrupt(run: &Run<'_>, fleet: &mut Fleet, disruption: Disruption, deadl
 /// The positions that a watch has seen, each with its time.
 type WatchHistory = Arc<Mutex<Vec<(Position, Duration)>>>;
 
-/// A watch and a reader at each edge. Their tasks exit only on error.
+/// Two background tasks per edge: one watches a secret, and one reads it repeatedly. They exit only on error.
 struct Readers {
     clock: RealClock,
     seen: Vec<WatchHistory>,

@@ -22,7 +22,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(300);
 #[derive(Clone, Copy)]
 pub(super) struct Sizes {
     pub(super) voters: u8,
-    /// The number of relays in the `control` scenario, and of the directly connected edges they are compared with.
+    /// The number of relays in the `control` scenario. For comparison, the scenario also connects this many edges
+    /// directly to the voters.
     pub(super) relays: usize,
     pub(super) edges_behind_relays: usize,
     /// The interval at which each edge behind a relay reports. Measurements last this long, so that they include the
@@ -38,7 +39,7 @@ pub(super) struct Sizes {
     /// The one-way latency from the control plane to each region.
     pub(super) delays_ms: &'static [u64],
     pub(super) edges_in_region: usize,
-    /// The length of each measurement of the regions.
+    /// How long each measurement of propagation to the regions lasts.
     pub(super) phase: Duration,
     pub(super) storm_relays: usize,
     pub(super) storm_edges: usize,

@@ -18,7 +18,8 @@ use wire::v1;
 
 const PLAIN: &str = "export default { fetch: () => new Response('ok') };";
 const READER: &str = "export default { async fetch(request, env) { return new Response(await env.API_KEY.get()); } };";
-/// The number of requests to one Worker before switching to the other. They alternate to see the same machine load.
+/// The number of consecutive requests to one Worker. The benchmark alternates between a Worker that reads a secret and
+/// one that does not, so that both see the same machine load.
 const REQUESTS_PER_TURN: usize = 50;
 
 /// Measures workers that read secrets.

@@ -14,7 +14,7 @@ const RELAY_FAULTS: [EdgeFault; 6] = [
 
 impl Lane<'_> {
     pub(super) async fn crash_all_relays(&self) {
-        // A relay cannot serve subscribers until it has a state.
+        // Wait until every relay has a replica, because it cannot serve subscribers without one.
         wait_until(
             || self.sim.relays().all(|relay| relay.status().is_some_and(|status| status.durable.is_some())),
             FAULT_DURATION,

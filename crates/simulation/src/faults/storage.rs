@@ -48,7 +48,8 @@ impl Lane<'_> {
             return;
         }
 
-        // If one more voter with data loss would leave no intact quorum, pick a voter that is already being repaired.
+        // A quorum of voters must keep their data. If no further voter can be spared, inject the fault into one that
+        // has already lost data.
         let mut unrepaired = sim.list_unrepaired();
         let has_spare_voter = unrepaired.len() < (sim.fleet.alive().len() - 1) / 2;
         let voter = if has_spare_voter { voter } else { unrepaired.pop().unwrap_or(voter) };
@@ -169,8 +170,8 @@ impl Simulation {
             .collect()
     }
 
-    /// Splits the other voters into two halves. Each has a quorum only together with `voter`. The leader is in the
-    /// second.
+    /// Splits all running voters except `voter` into two halves. Each half needs `voter` to form a quorum. The leader
+    /// is in the second half.
     pub(crate) fn split_others(&self, voter: &Voter) -> (Vec<Arc<Voter>>, Vec<Arc<Voter>>) {
         let leader = self.fleet.leader().map(|(_, leader)| leader.node);
         let mut first: Vec<_> = self.fleet.running().into_iter().filter(|other| other.node != voter.node).collect();

@@ -9,8 +9,8 @@ use tests::process::{Cli, Ports, Server, WallClock, until};
 
 use super::Release;
 
-/// How long after the release stored its data the fake clock starts. The clock must never be earlier than the nodes'
-/// last write.
+/// The fake clock starts this many seconds after the old release wrote its data, so that the nodes never see time go
+/// backwards.
 const UPGRADED_AFTER_SECONDS: i64 = 60;
 /// The name of the keeper in a release's data, and of its key file.
 pub(super) const RELEASED_KEEPER: &str = "keeper";

@@ -78,9 +78,9 @@ impl FailoverClient {
 /// The acknowledged writes of one writer.
 #[derive(Default)]
 struct WriteHistory {
-    /// The ids of the secrets that it created, by name.
+    /// The ids of the secrets that the writer created, by name.
     created: BTreeMap<String, String>,
-    /// The versions of its own secret, in the order of its writes.
+    /// The versions that the writer's updates created, in the order of the writes.
     versions: Vec<u64>,
     last_value: String,
 }

@@ -186,7 +186,7 @@ impl Victim {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_node_with_a_corrupt_file_recovers_or_exits_with_repair_advice() {
+async fn heavy_file_corruption_is_repaired_or_reported() {
     let mut fleet = Fleet::start(3, 2).await;
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
     fleet.operator().create_bound("HEALED", b"0").await;

@@ -9,8 +9,9 @@ use tests::{
 };
 use wire::v1;
 
+/// The key epoch is destroyed before the edge receives it, so the edge must catch up from a snapshot.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_edge_that_missed_destroyed_epoch_catches_up_by_snapshot() {
+async fn heavy_edge_recovers_after_missing_a_key_epoch() {
     let mut fleet = Fleet::start(1, 0).await;
     // With this many domains, the epoch limit is reached quickly, and old epochs are destroyed within seconds.
     let domains: Vec<_> = (1..state::limits::DOMAINS_MAX).map(|number| format!("d{number}")).collect();

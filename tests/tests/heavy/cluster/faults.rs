@@ -118,7 +118,7 @@ async fn until_rejected(thief: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_frozen_or_partitioned_leader_is_replaced_and_rejoins() {
+async fn heavy_unreachable_leader_is_replaced_and_rejoins() {
     let mut fleet = Fleet::start(3, 2).await;
     fleet.operator().create_bound("AFTERWARDS", b"nothing yet").await;
     let (mut writers, readers) = clients(&fleet).await;

@@ -77,9 +77,10 @@ async fn until_readyz_contains(fleet: &mut Fleet, edge: &str, line: &str) {
     .await;
 }
 
+/// A voter whose disk fails must exit. An edge whose disk fails must keep serving.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root: it mounts small disks"]
-async fn heavy_voter_exits_and_edge_keeps_serving_when_their_disks_fail() {
+async fn heavy_cluster_survives_disk_failures_on_individual_nodes() {
     let mut fleet = Fleet::start_with(3, 2, small_segments()).await;
     let operator = fleet.operator();
     operator.try_create("LARGE", &LARGE).await.unwrap();

@@ -11,7 +11,7 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_partitioned_slow_and_lossy_links_lose_no_write() {
+async fn heavy_acknowledged_writes_survive_network_faults() {
     let mut fleet = Fleet::start(3, 2).await;
     let (mut writers, readers) = clients(&fleet).await;
 

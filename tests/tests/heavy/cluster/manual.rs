@@ -39,13 +39,14 @@ impl Drill {
         Self { procedure, acknowledged_before: writers.acknowledged(), readers }
     }
 
-    /// Prints the row, and fails the test if a write was lost or a read has failed.
+    /// Prints the procedure's results as a table row. Fails the test if a write was lost or a read failed.
     pub(super) async fn finish(self, fleet: &Fleet, writers: &mut Writers) {
         let procedure = self.procedure;
         assert_eq!(self.end_with_losses(fleet, writers).await, 0, "{procedure} lost writes");
     }
 
-    /// Prints the row, and returns the number of lost writes. It fails the test if a read has failed.
+    /// Prints the procedure's results as a table row, and returns the number of lost writes. Fails the test if a read
+    /// failed.
     #[expect(clippy::print_stdout, reason = "a drill shows what each procedure costs")]
     async fn end_with_losses(self, fleet: &Fleet, writers: &mut Writers) -> u64 {
         writers.until_acknowledged(WRITES).await;
@@ -119,7 +120,7 @@ async fn log_in_as_new(fleet: &Fleet, name: &str) {
     log_in(fleet, created["token"].as_str().unwrap()).await;
 }
 
-/// Waits until the CA is one whose key no revoked node knows, and every node has a certificate from that CA.
+/// Waits until the CA has been replaced after a revocation, and every node has a certificate from the new CA.
 async fn until_certified(fleet: &Fleet) {
     until("all nodes to have new certificates", async || {
         let shown = json(fleet, &["cluster", "ca", "show"]).await;

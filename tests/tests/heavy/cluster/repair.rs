@@ -3,6 +3,6 @@
 use tests::support::repair::recover_from_the_only_intact_voter;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_one_corrupt_voter_of_two_waits_for_the_operator() {
+async fn heavy_corruption_in_two_voter_cluster_requires_manual_repair() {
     recover_from_the_only_intact_voter(2).await;
 }

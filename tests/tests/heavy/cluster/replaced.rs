@@ -17,7 +17,7 @@ async fn who_am_i(client: &Client) -> Result<String, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_replacing_every_voter_keeps_data_and_client_trust() {
+async fn heavy_clients_keep_working_after_all_voters_are_replaced() {
     let mut fleet = Fleet::start(3, 2).await;
     let first = context(&fleet);
     let file = fleet.dir().join("trust.pem");
@@ -63,7 +63,8 @@ async fn heavy_replacing_every_voter_keeps_data_and_client_trust() {
     assert!(lost.contains("certificate"), "{lost}");
     who_am_i(&Client::new(initial_config().trust_file(&file)).unwrap()).await.unwrap();
 
-    // The third disk is known to be destroyed, so the CA is kept and no client has to follow.
+    // The third voter's disk is known to be destroyed, so the CA key cannot leak from it. The CA is therefore not
+    // rotated.
     let before = show_ca(&fleet).await;
     fleet.kill("control-3");
     fleet.lose_disk("control-3");

@@ -138,8 +138,8 @@ async fn heavy_running_edges_follow_a_control_plane_restored_from_backup() {
     let rejected = fleet.cli.expect(1, &["snapshot", "verify", &text(&corrupt)]).await;
     assert!(rejected.stderr.contains("is corrupt: "), "{rejected:?}");
 
-    // Changes after the save are lost with the control plane, but the edges still hold them. One of them is the key
-    // epoch that begins when a node is revoked.
+    // Make changes that the backup lacks, so that the edges will be ahead of the restored control plane. Revoking a
+    // node also starts a new key epoch.
     fleet.add_edge("edge-gone").await;
     fleet.cli.ok(&["node", "revoke", "edge-gone", "--yes"]).await;
     fleet.kill("edge-gone");

@@ -75,8 +75,9 @@ fn find_release() -> std::path::PathBuf {
         .into()
 }
 
+/// A voter that has lost data recovers it from a leader that still runs the previous release.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_voter_repairs_lost_data_from_a_leader_running_the_previous_release() {
+async fn heavy_voter_repair_works_across_mixed_releases() {
     let mut fleet =
         Fleet::start_with(3, 1, FleetOptions { release: Some(find_release()), ..FleetOptions::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
@@ -97,7 +98,7 @@ async fn heavy_voter_repairs_lost_data_from_a_leader_running_the_previous_releas
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_rolling_upgrade_under_load_fails_no_request() {
+async fn heavy_requests_succeed_during_a_rolling_upgrade() {
     let extra = FleetOptions { held_sockets: true, release: Some(find_release()), ..FleetOptions::default() };
     let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
     for voter in ["control-2", "control-3"] {

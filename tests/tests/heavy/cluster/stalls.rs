@@ -9,7 +9,7 @@ use tests::{
 use wire::ErrorKind;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
+async fn heavy_hung_disk_suspends_lookups_on_control_node() {
     let uid = rustix::process::getuid().as_raw();
     let account = Fleet::ACCOUNT;
     let control = format!(
@@ -34,8 +34,9 @@ async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
     until("lookups to resume", look_up).await;
 }
 
+/// The leader must not resign, because no quorum of voters has working disks.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_leader_keeps_leading_and_reports_a_stall_when_no_quorum_has_working_disks() {
+async fn heavy_leader_reports_a_stall_when_most_disks_hang() {
     stall_quorum(2).await;
     stall_quorum(3).await;
 }

@@ -8,8 +8,8 @@ use tests::{
 };
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
-/// How long to wait for a receipt. It is short, so that the edges' periodic reports cannot make the test pass by chance
-/// three times in a row.
+/// How long to wait for a receipt. With a long timeout, the edges' periodic reports would satisfy the wait even if
+/// on-demand reports were broken.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]

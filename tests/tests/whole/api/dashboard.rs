@@ -31,7 +31,7 @@ async fn count_versions(fleet: &Fleet) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_sets_security_headers_and_prevents_csrf_and_replay() {
+async fn dashboard_guards_against_csrf_and_form_replay() {
     let fleet = start(1, 0, None).await;
     let address = fleet.dashboard("control-1");
     let pages = sign_in(&fleet, &fleet.credentials().1).await;
@@ -220,8 +220,9 @@ async fn dashboard_sessions_and_bindings_are_consistent_across_nodes() {
     .await;
 }
 
+/// Covers a form that was only partly applied, and a form whose page is out of date.
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_handles_stale_and_partly_applied_forms() {
+async fn dashboard_forms_are_safe_to_resubmit() {
     let fleet = start(1, 0, None).await;
     let operator = fleet.operator();
     let pages = sign_in(&fleet, &fleet.credentials().1).await;

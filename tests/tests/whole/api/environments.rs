@@ -33,7 +33,7 @@ async fn connect_with(fleet: &Fleet, grants: &[(&str, &str)]) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secret_never_becomes_a_plain_variable_or_vice_versa() {
+async fn secrets_and_plain_variables_never_change_kind() {
     let fleet = &Fleet::start(1, 1).await;
     succeed(fleet, "PORT=80\nDB=one\n", "secret import default - --plain PORT").await;
 
@@ -82,8 +82,9 @@ async fn secret_never_becomes_a_plain_variable_or_vice_versa() {
     );
 }
 
+/// The copy is also audited in both the source store and the target store.
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_between_stores_is_authorized_and_audited_in_both_stores() {
+async fn copying_a_secret_requires_access_to_both_stores() {
     let fleet = &Fleet::start(1, 1).await;
     for line in [
         "secret create default/DB",
@@ -138,7 +139,7 @@ async fn copy_between_stores_is_authorized_and_audited_in_both_stores() {
         assert_eq!((found.total, found.secrets[0].store_name.as_str()), (1, store));
     }
 
-    // A copy counts as exposed to the edges that held its source.
+    // An edge that held the original secret knows the copy's value too, so the copy counts as exposed to that edge.
     succeed(fleet, "", "secret copy default/DB europe/COPIED").await;
     succeed(fleet, "value", "secret create europe/NATIVE").await;
     let exposed = succeed(fleet, "", "node exposure edge-1").await.to_string();

@@ -180,7 +180,7 @@ async fn removed_pod_edge_can_rejoin_from_its_old_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocation_warns_of_rule_that_could_readmit_machine() {
+async fn revocation_warns_if_the_machine_could_rejoin() {
     let fleet = Fleet::start(1, 1).await;
     Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;

@@ -34,7 +34,7 @@ async fn start_load_balancer(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn remote_readers_survive_token_renewal_failover_and_ca_rotation() {
+async fn remote_readers_survive_failover_and_credential_rotation() {
     let mut fixture = Fixture::start(2, FleetOptions::default()).await;
     let first = fixture.issue_token("shop").await;
     let edges = [fixture.url("edge-1"), fixture.url("edge-2")].join(",");
@@ -63,8 +63,8 @@ async fn remote_readers_survive_token_renewal_failover_and_ca_rotation() {
     change(&fixture, 4).await;
 
     fixture.fleet.start_node("edge-1").await;
-    // An edge presents its cross-signed chain until its next renewal, so only a second rotation makes the first CA
-    // useless.
+    // Rotate the CA twice. After one rotation, clients that trust only the original CA can still connect, because the
+    // edge presents a certificate chain that the original CA cross-signed.
     for _ in 0..2 {
         fixture.operate("cluster ca rotate --yes").await;
         fixture.until_output("cluster ca show", "\"behind\":[]").await;
@@ -293,8 +293,9 @@ struct PublishedKeys {
     fetches: u64,
 }
 
+/// Also checks that the refreshes are rate-limited.
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_jwt_signing_key_triggers_a_rate_limited_key_set_fetch() {
+async fn unknown_jwt_key_triggers_a_jwks_refresh() {
     let [old, new, unpublished] = ["old", "new", "unpublished"].map(|id| LocalIssuer::es256(id).unwrap());
     let published = Arc::new(Mutex::new(PublishedKeys { json: old.keys_json(), fetches: 0 }));
     let bearer = tempfile::NamedTempFile::new().unwrap();

@@ -19,7 +19,7 @@ async fn until_ok(fleet: &Fleet, stdin: &[u8], arguments: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reset_time_recovers_from_future_clocks_without_losing_writes() {
+async fn resetting_cluster_time_undoes_a_clock_jump() {
     let (_dir, clock, mut fleet) = start(&["control-2".into(), "control-3".into()]).await;
     let ana = fleet
         .cli

@@ -6,7 +6,7 @@ use tests::process::{Fleet, Role};
 
 /// A CI pipeline knows only one address, and runs wrangler or curl.
 #[tokio::test(flavor = "multi_thread")]
-async fn context_env_fails_over_from_its_only_configured_address() {
+async fn context_env_prints_a_reachable_control_node() {
     let mut fleet = Fleet::start(3, 0).await;
     let leader = fleet.leader().await;
     let names = fleet.names(Role::Control);

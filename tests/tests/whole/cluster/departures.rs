@@ -22,8 +22,9 @@ async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
     }
 }
 
+/// Also checks that the edge's name becomes available again.
 #[tokio::test(flavor = "multi_thread")]
-async fn departed_edge_frees_its_name_and_stays_revocable() {
+async fn edge_can_be_revoked_after_leaving_the_cluster() {
     let mut fleet = Fleet::start_with(1, 2, FleetOptions { direct: true, ..FleetOptions::default() }).await;
     let mut ports = Ports::default();
     put_behind_relay(&mut fleet, &mut ports).await;

@@ -30,7 +30,7 @@ async fn start_from_older_disk(fleet: &mut Fleet, node: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_reports_each_failing_node_through_quorum_loss() {
+async fn doctor_reports_each_failing_node() {
     let mut fleet = Fleet::start(3, 1).await;
     fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("first.cbsnap"))]).await;
 
@@ -86,7 +86,7 @@ async fn doctor_reports_each_failing_node_through_quorum_loss() {
     fleet.kill(&leader);
     until_diagnosed(&fleet, &[("no_majority", &survivor), ("control_silent", &leader)]).await;
 
-    // A node that starts without a quorum accepts no token, like one whose lease has expired.
+    // A node that restarts without a quorum rejects all tokens. A running node does the same once its lease expires.
     fleet.kill(&survivor);
     fleet.launch(&survivor);
     let addresses: BTreeMap<_, _> = fleet.names(Role::Control).into_iter().zip(fleet.endpoints()).collect();

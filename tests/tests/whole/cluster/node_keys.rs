@@ -36,7 +36,7 @@ fn launch_thief(fleet: &mut Fleet, node: &str, stolen: &Files) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_keys_stolen_before_a_keeper_was_added_are_rejected_and_reported() {
+async fn adding_a_keeper_invalidates_stolen_node_keys() {
     let mut fleet = Fleet::start(3, 1).await;
     fleet.operator().until_live(fleet.operator().create_bound("DB", b"before").await).await;
 
@@ -69,8 +69,9 @@ async fn node_keys_stolen_before_a_keeper_was_added_are_rejected_and_reported() 
     assert!(signed.stderr.contains("signer set"), "{signed:?}");
 }
 
+/// This holds even for a thief who also has the root key.
 #[tokio::test(flavor = "multi_thread")]
-async fn replaced_node_key_cannot_unwrap_the_new_kek_even_with_the_root_key() {
+async fn old_node_key_cannot_unwrap_new_kek() {
     let mut fleet = Fleet::start(1, 0).await;
     let envelope_key = fleet.data("control-1").join("identity/envelope.key");
     let stolen = fs::read(&envelope_key).unwrap();
@@ -84,8 +85,9 @@ async fn replaced_node_key_cannot_unwrap_the_new_kek_even_with_the_root_key() {
     until_diagnosed(&fleet, &[("control_locked", "control-1")]).await;
 }
 
+/// The restore learns of the key replacement from an audit export.
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
+async fn replaced_node_keys_stay_invalid_after_restore() {
     let mut fleet = Fleet::start(1, 1).await;
     fleet.operator().until_live(fleet.operator().create_bound("DB", b"before").await).await;
     let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));

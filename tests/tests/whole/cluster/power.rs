@@ -28,7 +28,7 @@ async fn track_durable_position(operator: Operator, durable: Arc<Mutex<Position>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cut_of_all_nodes_loses_no_acknowledged_write() {
+async fn acknowledged_writes_survive_total_power_loss() {
     let mut fleet =
         Fleet::start_with(3, 2, FleetOptions { disks: Disks::LoseUnsynced, ..FleetOptions::default() }).await;
     fleet.operator().create_bound("RECEIPTS", b"a value").await;

@@ -133,7 +133,7 @@ async fn edge_fails_over_between_relays_and_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_reports_an_edge_whose_relay_does_not_tunnel_its_requests() {
+async fn doctor_detects_relay_that_does_not_forward_requests() {
     let mut fleet = start_control_node().await;
     fleet.add_to_tree("top", Tier::Relay, &[]).await;
     let original = fs::read_to_string(fleet.config("top")).unwrap();

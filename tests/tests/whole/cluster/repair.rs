@@ -26,7 +26,7 @@ async fn find_leader_and_followers(fleet: &Fleet) -> [String; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleted_voter_log_loses_no_acknowledged_write() {
+async fn acknowledged_writes_survive_deleting_one_raft_log() {
     let mut fleet = start_cluster(3, 1, "").await;
     let [leader, wiped, lagging] = find_leader_and_followers(&fleet).await;
     fleet.stop(&lagging).await;
@@ -56,7 +56,7 @@ async fn deleted_voter_log_loses_no_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_voter_in_turn_repairs_a_corrupt_log() {
+async fn each_voter_repairs_its_corrupt_log() {
     let mut fleet = start_cluster(3, 0, "").await;
 
     // Each repair needs the vote of the node that was repaired before it.
@@ -75,7 +75,7 @@ async fn every_voter_in_turn_repairs_a_corrupt_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_replaces_its_corrupt_snapshot_for_a_lagging_follower() {
+async fn leader_rebuilds_its_corrupt_snapshot() {
     let mut fleet = start_cluster(3, 0, SHORT_LOG).await;
     let [leader, other, lagging] = find_leader_and_followers(&fleet).await;
     fleet.stop(&lagging).await;
@@ -86,7 +86,8 @@ async fn leader_replaces_its_corrupt_snapshot_for_a_lagging_follower() {
         (version, _) = operator.set("DB", version.to_string().as_bytes()).await;
     }
 
-    // Without a quorum, the leader applies nothing, so it writes no newer file by chance.
+    // Stop another voter, so that the leader has no quorum. Otherwise it could apply more entries and happen to write a
+    // new snapshot file.
     fleet.stop(&other).await;
     flip_bit(list_files(&fleet, &leader, "snapshots").last().unwrap(), 50);
     fleet.start_node(&lagging).await;
@@ -99,7 +100,7 @@ async fn leader_replaces_its_corrupt_snapshot_for_a_lagging_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corrupt_log_entries_covered_by_a_snapshot_lose_no_data() {
+async fn log_corruption_before_the_snapshot_is_harmless() {
     let mut fleet = start_cluster(3, 0, "").await;
     let nodes = fleet.names(Role::Control);
     let operator = fleet.operator();
@@ -130,7 +131,7 @@ async fn corrupt_log_entries_covered_by_a_snapshot_lose_no_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scrub_repairs_log_of_running_sole_voter() {
+async fn background_scrub_repairs_the_only_voters_log() {
     let mut fleet = start_cluster(1, 0, "\n[voters]\nscrub_every = \"1s\"\n").await;
     let segment = list_files(&fleet, "control-1", "log").remove(0);
     flip_bit(&segment, 50);
@@ -164,8 +165,9 @@ async fn running_voter_rewrites_its_deleted_files_from_memory() {
     }
 }
 
+/// The first voter's disk is rolled back to an image that was taken before the other voters joined.
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_exits_when_its_disk_is_rolled_back_to_before_its_peers_joined() {
+async fn voter_exits_after_reverting_to_single_node_state() {
     let mut fleet = start_cluster(1, 0, "").await;
     let first_node = "control-1";
     fleet.stop(first_node).await;
@@ -199,7 +201,7 @@ async fn voter_exits_when_its_disk_is_rolled_back_to_before_its_peers_joined() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sole_voter_with_a_corrupt_log_exits_and_changes_nothing() {
+async fn sole_voter_exits_on_log_corruption() {
     let mut fleet = start_cluster(1, 0, "").await;
     let node = "control-1";
     stop_and_corrupt_log(&mut fleet, node, 50).await;
@@ -217,12 +219,13 @@ async fn sole_voter_with_a_corrupt_log_exits_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_corrupt_voters_of_three_wait_for_the_operator() {
+async fn corruption_on_most_voters_requires_manual_repair() {
     recover_from_the_only_intact_voter(3).await;
 }
 
+/// An undetected disk rollback makes the cluster lose a write. The one voter that still has the write must stop.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_stops_when_it_holds_a_write_lost_in_an_undetected_disk_rollback() {
+async fn voter_stops_when_its_log_has_diverged() {
     let mut fleet = start_cluster(3, 1, "").await;
     let [holder, rolled_back, lagging] = find_leader_and_followers(&fleet).await;
     fleet.stop(&lagging).await;

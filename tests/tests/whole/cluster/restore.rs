@@ -9,7 +9,7 @@ use tests::{
 use types::Generation;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_ignores_superseded_control_plane_and_new_cluster() {
+async fn edge_follows_only_the_restored_control_plane() {
     let mut fleet = Fleet::start(1, 1).await;
     let operator = fleet.operator();
     let position = operator.create_bound("KEPT", b"as it was saved").await;
@@ -101,7 +101,7 @@ async fn edge_ignores_superseded_control_plane_and_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn second_restore_with_supersede_keeps_edges_and_earlier_revocations() {
+async fn second_restore_preserves_earlier_revocations() {
     let mut fleet = Fleet::start(1, 2).await;
     fleet.operator().create_bound("DB", b"saved").await;
     let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.dir().join(name)));

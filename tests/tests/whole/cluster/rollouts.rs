@@ -21,8 +21,9 @@ async fn until_inspected(fleet: &Fleet, value: &str) {
     .await;
 }
 
+/// The restore learns of the abort and the pause from an audit export.
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_reapplies_rollout_abort_and_pause_from_the_audit_export() {
+async fn rollouts_stay_aborted_or_paused_after_restore() {
     let mut fleet = Fleet::start(1, 1).await;
     let [backup, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let config = text(&fleet.config("control-1"));
@@ -70,7 +71,7 @@ async fn restore_reapplies_rollout_abort_and_pause_from_the_audit_export() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn render_still_counts_towards_rollout_health_after_an_edge_restart() {
+async fn render_resumes_health_reporting_after_edge_restart() {
     let mut fleet = start(1).await;
     // The second stage adds no edge, but the canary must report its health once more.
     roll_out(&fleet, "new", "canary=true,100%", "100ms").await;
@@ -95,7 +96,7 @@ async fn render_still_counts_towards_rollout_health_after_an_edge_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rollout_waits_while_child_of_crashed_command_lingers() {
+async fn rollout_waits_for_leftover_child_processes() {
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "2s").await;
     until_inspected(&fleet, "wrong").await;
@@ -115,8 +116,9 @@ async fn rollout_waits_while_child_of_crashed_command_lingers() {
     until_rollout(&fleet, RolloutState::Failed, 1, "exited with code 3").await;
 }
 
+/// The command fails with the rollout's candidate. The secret was unbound meanwhile, so the old value is unavailable.
 #[tokio::test(flavor = "multi_thread")]
-async fn exec_exits_if_candidate_fails_without_fallback_value() {
+async fn exec_exits_when_no_fallback_value_exists() {
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "wrong").await;
@@ -140,7 +142,7 @@ async fn exec_exits_if_candidate_fails_without_fallback_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn staged_import_is_promoted_with_the_allowed_number_of_silent_edges() {
+async fn rollout_tolerates_the_allowed_number_of_unresponsive_edges() {
     let mut fleet = start(1).await;
     fleet.add_to_tree("edge-2", Tier::Edge, &[]).await;
     until_read(&fleet, "edge-2", "old").await;
@@ -154,8 +156,9 @@ async fn staged_import_is_promoted_with_the_allowed_number_of_silent_edges() {
     assert!(run.code == 0 && run.stderr.contains("promoted"), "{run:?}");
 }
 
+/// The command fails with the old value too, so the candidate is not to blame and the rollout waits.
 #[tokio::test(flavor = "multi_thread")]
-async fn rollout_waits_when_the_command_fails_with_both_old_and_new_values() {
+async fn unrelated_outage_does_not_fail_the_rollout() {
     let fleet = start(1).await;
     let [socket, plan, file, outage, runs] =
         [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
@@ -182,7 +185,7 @@ async fn rollout_waits_when_the_command_fails_with_both_old_and_new_values() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancelled_candidate_is_unreadable_until_its_rollout_is_retried() {
+async fn cancelling_a_rollout_makes_its_candidate_unreadable() {
     let fleet = start(1).await;
     let run = async |stdin: &str, command: &str| {
         let run = fleet.cli.pipe(stdin.as_bytes(), &command.split(' ').collect::<Vec<_>>()).await;
@@ -216,7 +219,7 @@ async fn cancelled_candidate_is_unreadable_until_its_rollout_is_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn supervisor_tries_a_failed_candidate_again_when_the_rollout_is_retried() {
+async fn supervisor_runs_candidate_again_after_rollout_retry() {
     let fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
     let fixed = text(&fleet.dir().join("fixed"));

@@ -17,7 +17,7 @@ async fn assert_unconfirmed(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_with_hung_disk_is_replaced_and_rejects_clients() {
+async fn leader_with_hung_disk_is_replaced() {
     let mut fleet = start_cluster(3, 0).await;
     let hung = fleet.leader().await;
 
@@ -40,7 +40,7 @@ async fn leader_with_hung_disk_is_replaced_and_rejects_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sole_voter_whose_disk_hangs_reports_the_stall() {
+async fn sole_voter_reports_its_hung_disk() {
     stall_quorum(1).await;
 }
 
@@ -108,7 +108,7 @@ async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cloned_edges_are_reported_and_do_not_confirm_receipts() {
+async fn cloned_edges_cannot_confirm_receipts() {
     let mut fleet = start_cluster(1, 1).await;
     fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;

@@ -311,7 +311,8 @@ async fn restore_merges_revocations_from_several_audit_exports() {
         ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.dir().join(name)));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
 
-    // The first history has a revocation and a token roll. The exports `early` and `late` miss the entry between them.
+    // Before any restore, revoke one token and roll a token. One audit entry falls into the gap between the exports
+    // `early` and `late`.
     fleet.cli.ok(&["token", "revoke", "nightly"]).await;
     fleet.cli.ok(&["audit", "export", &early]).await;
     fleet.cli.ok(&["consumer", "create", "worker/between"]).await;
@@ -342,8 +343,8 @@ async fn restore_merges_revocations_from_several_audit_exports() {
     assert_eq!(report["withdrawn"][1]["id"], rolled.as_str());
     assert!(report["to_check"].to_string().contains("are missing from the exports"), "{report}");
 
-    // The second history begins with a restore that was run without the audit exports. Its export is signed by a node
-    // that is not in the backup.
+    // Restore without the audit exports, which starts a second audit history. The export of that history is signed by a
+    // node that the backup does not contain.
     fleet.cli.ok(&restore).await;
     fleet.start_node("control-1").await;
     until_new_authority(&fleet).await;

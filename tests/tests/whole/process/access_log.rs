@@ -100,7 +100,7 @@ async fn access_log_records_every_protocol_without_leaking_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn access_log_reports_dropped_entries_once_it_is_writable_again() {
+async fn access_log_reports_dropped_entries_after_recovery() {
     let (mut cluster, path) = start().await;
     cluster.take_edge(1).stop().await;
     fs::remove_dir_all(&path).unwrap();
@@ -161,7 +161,7 @@ async fn newly_joined_control_node_reports_no_lost_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn usage_tracks_holders_across_edge_restart_and_crash() {
+async fn holders_stay_tracked_across_edge_restarts() {
     const USAGE: &str = "secret usage default/DB";
     let (mut cluster, _) = start().await;
     let cli = cluster.cli().await;

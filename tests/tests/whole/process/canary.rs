@@ -14,7 +14,7 @@ use tests::{
 };
 
 #[tokio::test]
-async fn values_and_tokens_leak_into_no_file_or_output() {
+async fn values_and_tokens_are_never_leaked() {
     let ExercisedCluster { cluster, operator, needles, said, shown, token_file } = use_values_everywhere().await;
     drop(operator);
 
@@ -51,8 +51,8 @@ async fn values_and_tokens_leak_into_no_file_or_output() {
     assert_search_finds_planted_needles(&cluster, &search, &needles, &token_files);
 }
 
-/// Plants each form of each needle in a file of an edge, and expects the search to find it. A search that always finds
-/// nothing would otherwise pass as well.
+/// Proves that the leak scan works. Writes every encoding of each searched value into a file of an edge, and expects
+/// the scan to find it.
 fn assert_search_finds_planted_needles(
     cluster: &Cluster,
     search: &Search,
@@ -79,13 +79,13 @@ fn assert_search_finds_planted_needles(
 }
 
 #[tokio::test]
-async fn canary_leaked_to_file_output_or_argument_is_found() {
+async fn leak_scan_covers_files_output_and_arguments() {
     leave_canary_everywhere(&["cmdline of leaky", "what a client was told", "a file's name"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root: it reads the memory and the environment of a hardened process"]
-async fn canary_leaked_to_memory_or_environment_is_found() {
+async fn leak_scan_covers_memory_and_environment() {
     leave_canary_everywhere(&["environ of leaky", "the memory of leaky"]).await;
 }
 

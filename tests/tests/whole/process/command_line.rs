@@ -9,7 +9,7 @@ use tests::{
 };
 
 #[tokio::test]
-async fn wrangler_commands_import_and_login_work_against_dev() {
+async fn common_cli_commands_work_against_dev_cluster() {
     let mut dev = Dev::new();
     dev.serve().await;
     let cli = dev.cli();

@@ -11,7 +11,7 @@ const WRITERS: usize = 4;
 const WRITES: usize = 40;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn killed_control_node_keeps_acknowledged_writes_exactly_once() {
+async fn acknowledged_writes_survive_killing_the_control_node() {
     let mut cluster = Cluster::start(2).await;
     let operator = cluster.operator();
     operator.create_defaults().await;

@@ -21,7 +21,7 @@ use tests::{
 use types::UnixMillis;
 
 #[tokio::test]
-async fn dev_cluster_restarts_with_expired_certificates_and_serves_cli() {
+async fn dev_cluster_works_after_its_certificates_expire() {
     let mut dev = Dev::new();
     let first = dev.once().await;
     for words in [

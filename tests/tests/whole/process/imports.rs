@@ -19,7 +19,7 @@ async fn count_entries(cli: &Cli, action: &str) -> usize {
 }
 
 #[tokio::test]
-async fn certificate_and_key_change_together_or_not_at_all() {
+async fn import_updates_certificate_and_key_atomically() {
     let mut dev = Dev::new();
     dev.serve().await;
     let cli = dev.cli();
@@ -68,7 +68,7 @@ async fn certificate_and_key_change_together_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn import_below_feature_level_8_warns_and_updates_secrets_one_by_one() {
+async fn import_is_not_atomic_below_feature_level_8() {
     let dir = tempfile::tempdir().unwrap();
     let [data, context, log] =
         ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());

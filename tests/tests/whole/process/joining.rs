@@ -265,8 +265,8 @@ async fn edge_needs_its_token_only_to_join() {
         rejected.log()
     );
 
-    // This is the state after a crash before the certificate was written. The same key with the same token gets a
-    // certificate again, and this does not count as another use.
+    // Simulate a crash just before the certificate was written. An edge that retries with its original key and join
+    // token gets a new certificate, without consuming another use of the token.
     let first = fixture.certificate("edge-1");
     assert!(edge.stop().await.success());
     fs::remove_file(fixture.at("edge-1/identity/node.pem")).unwrap();

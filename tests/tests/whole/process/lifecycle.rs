@@ -126,7 +126,7 @@ const INVALID_CONFIGS: &[(&str, &str, &str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn config_errors_name_file_line_and_key() {
+async fn config_errors_point_to_the_invalid_line() {
     let mut cluster = Cluster::prepare(1);
     let cli = Cli::new(&cluster.cli_dir(), &cluster.cli_dir().join("contexts.toml"));
 
@@ -184,8 +184,9 @@ async fn fails_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
     server.log()
 }
 
+/// Covers a newer file format, data that does not belong to this node, and key files that other users can read.
 #[tokio::test]
-async fn startup_rejects_newer_format_foreign_data_and_readable_keys() {
+async fn startup_rejects_incompatible_or_insecure_files() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.create_defaults().await;

@@ -45,7 +45,7 @@ async fn render_and_watch_resume_after_token_replacement() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_that_fails_to_render_blocks_the_other_files_in_its_set() {
+async fn one_render_failure_blocks_all_related_files() {
     let machine = Machine::start(&[("CERT", "cert"), ("OTHER", "other")]).await;
     let plan = |key: &str| {
         machine.plan(&format!(
@@ -103,8 +103,9 @@ async fn only_the_failed_hook_is_retried() {
     );
 }
 
+/// Covers a destroyed value, an edited template and a deleted output file.
 #[tokio::test(flavor = "multi_thread")]
-async fn file_is_rendered_again_after_a_destroy_a_template_edit_or_its_deletion() {
+async fn render_rewrites_outdated_or_missing_files() {
     let machine = Machine::start(&[("SIGN", "old")]).await;
     machine.operator.until_live(machine.operator.set("SIGN", b"new").await.1).await;
 

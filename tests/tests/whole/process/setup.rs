@@ -329,7 +329,7 @@ async fn app_create_validates_first_and_never_overwrites() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_node_rejoins_a_restored_cluster_after_its_data_is_wiped() {
+async fn wiped_control_node_rejoins_a_restored_cluster() {
     let mut fixture = Fixture::with_cluster().await;
     fixture.join("two", "control", "--keeper file,path=~/key").await;
     fixture.until_readiness_contains("two", "[+] voter").await;
@@ -357,7 +357,7 @@ async fn control_node_rejoins_a_restored_cluster_after_its_data_is_wiped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_cluster_serves_remote_readers_at_the_printed_addresses() {
+async fn addresses_printed_during_setup_serve_remote_readers() {
     let mut fixture = Fixture::new();
     let first = fixture.set_up(0, "one", "init --advertise 127.0.0.4").await;
     fixture.start("one");

@@ -22,7 +22,7 @@ async fn heavy_documented_routine_procedures_work_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_documented_revocation_procedures_work_under_load() {
     let fleet = Fleet::start(3, 3).await;
-    // The writer needs a token of its own, because the first one will be stolen.
+    // The writer needs its own token, because the test will revoke the first operator's token as stolen.
     let (_, first) = fleet.credentials();
     log_in_as_new(&fleet, "writer").await;
     let mut site = Site::start_writer(fleet).await;

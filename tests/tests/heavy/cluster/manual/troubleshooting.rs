@@ -12,7 +12,7 @@ use super::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_documented_fixes_for_lost_tokens_disk_rollback_and_clock_skew_work() {
+async fn heavy_runbooks_fix_token_disk_and_clock_problems() {
     let mut site = Site::start(2, FleetOptions::default()).await;
     site.run("No token works", recover_token).await;
     site.run("Verification failures: a voter with an older disk", start_voter_with_older_disk).await;
@@ -51,7 +51,7 @@ async fn heavy_documented_recovery_from_temporary_outages_works() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_documented_fixes_for_a_failed_keeper_and_changed_addresses_work() {
+async fn heavy_runbooks_fix_keeper_and_address_problems() {
     let roots = tempfile::tempdir().unwrap();
     for node in ["control-1", "control-2", "control-3"].into_iter().chain(EDGES) {
         runtime::write_secret_file(&roots.path().join(node), &[7; 32]).unwrap();
