@@ -32,12 +32,12 @@ pub struct AuditBegin {
     /// The sequence number of the oldest entry that the node holds, where the export starts. 0 if the log is empty, or
     /// if the export has a start time.
     pub held_from: u64,
-    /// True if the export has every entry of its time range: no other filter applied, and the caller could see
-    /// everything. Only such an export can be verified.
+    /// True if the export has every entry of its time range. This means that it was filtered by nothing but time, and
+    /// that the caller was allowed to see all entries. An export can be verified only if this is true.
     pub whole: bool,
     /// The last entry that the node deleted because of its age or to free space.
     pub cut: Option<AuditCutLine>,
-    /// The keys of nodes that may sign, as the exporting node knows them.
+    /// The public keys of the nodes that are allowed to sign the audit log, according to the exporting node.
     pub signers: Vec<AuditSignerLine>,
 }
 
@@ -70,7 +70,7 @@ pub struct AuditEnd {
     /// The sequence number of the last entry, or 0 for none.
     pub sequence: u64,
     pub hash: String,
-    /// The node's signature over the beginning and the end of the entries, in hex.
+    /// The exporting node's signature, in hex. It covers where the exported range of entries begins and ends.
     pub signature: String,
     /// The number of entries.
     pub entries: u64,
@@ -86,7 +86,7 @@ pub struct AuditEntryLine {
     pub outcome: String,
     pub position: Option<String>,
     pub refusal: Option<String>,
-    /// The stable name of the rejection's reason. Entries have one since feature level 8.
+    /// The stable name of the reason why the request was rejected. Absent in entries written below feature level 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -107,7 +107,8 @@ pub struct AuditEntryLine {
     pub index: u64,
     pub previous: String,
     pub hash: String,
-    /// The stored bytes in Base64. Only exports have them, and only if the caller may see the whole entry.
+    /// The entry as the node stores it, in Base64. Present only in exports, and only if the caller is allowed to see
+    /// the whole entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored: Option<String>,
 }

@@ -65,7 +65,8 @@ impl Fields {
         Ok(Self(fields))
     }
 
-    /// Returns the last field of this name, so that a later one can override a hidden default.
+    /// Returns the value of the field `name`. If the name occurs several times, the last value wins, so a visible input
+    /// can override a hidden input that holds the default.
     pub(crate) fn bytes(&self, name: &str) -> &[u8] {
         self.0.iter().rfind(|(key, _)| key == name).map_or(&[], |(_, value)| value)
     }
@@ -120,7 +121,8 @@ impl Fields {
         self.text("request_id")
     }
 
-    /// Derives a request id for a form's second write. Like the first id, it is stable across resubmissions.
+    /// Derives a second request id from the form's id, for forms that perform two writes. Resubmitting the form
+    /// produces the same id.
     pub(crate) fn second_request_id(&self) -> String {
         let first: Vec<u8> = types::from_hex(&self.request_id()).unwrap_or_default();
         types::to_hex(&first.iter().map(|byte| !byte).collect::<Vec<_>>())

@@ -62,8 +62,8 @@ impl Problem {
     }
 
     pub(crate) fn render(&self) -> Markup {
-        // A write may have been applied even though no response arrived. The script then keeps the form's request id,
-        // so a retry is safe.
+        // After a timeout or a similar error, the write may still have been applied. `script.js` then reuses the form's
+        // request id, so that a retry cannot apply the write twice.
         let is_undecided =
             self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
 

@@ -96,7 +96,8 @@ impl PageRequest {
         self.allowed_here.operations.iter().any(|allowed| allowed == operation)
     }
 
-    /// Like [`Self::may`], but also true if the operation is allowed in only one store of the account.
+    /// Returns true if the user is allowed to perform `operation` on the current account, or on at least one of its
+    /// stores.
     pub(crate) fn may_within(&self, operation: &str) -> bool {
         self.allowed_here.within.iter().any(|allowed| allowed == operation)
     }
@@ -180,7 +181,7 @@ impl PageRequest {
         self.other_url_with(&self.path, changes)
     }
 
-    /// Like [`Self::url_with`], but carries this page's query over to another path.
+    /// Returns `path` with the current page's query parameters, after applying `changes` to them.
     pub(crate) fn other_url_with(&self, path: &str, changes: &[(&str, &str)]) -> String {
         let is_kept =
             |name: &str| !["done", "at", "undo"].contains(&name) && changes.iter().all(|(changed, _)| *changed != name);

@@ -44,8 +44,8 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("/assets/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 
-/// Marks requests from `script.js`. They get 204 instead of 303, so that the script can read the redirect target
-/// without loading that page twice.
+/// The header that marks requests from `script.js`. A redirect for such a request has status 204 instead of 303. The
+/// browser would follow a 303 by itself, and the target page would be loaded twice.
 const FROM_SCRIPT: &str = "x-cinnabar-script";
 
 /// Serves the dashboard at `origin`, such as `https://secrets.example.com`. `operations` has the gRPC services of a

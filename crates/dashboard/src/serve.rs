@@ -142,7 +142,8 @@ async fn serve_browser(
     }
 }
 
-/// Fails a body that arrives too slowly, so that it is never mistaken for a complete one.
+/// Wraps `body` so that reading it fails after `time_limit`. The error prevents a partial body from being treated as
+/// complete.
 fn with_body_timeout(body: Body, time_limit: Duration) -> Body {
     let deadline = Instant::now() + time_limit;
     Body::from_stream(stream::try_unfold(body.into_data_stream(), move |mut rest| async move {
@@ -151,7 +152,8 @@ fn with_body_timeout(body: Body, time_limit: Duration) -> Body {
     }))
 }
 
-/// Reloads the certificate when it is renewed. Failures are retried, because the key may be written a moment later.
+/// Reloads the certificate when it is renewed. A failed reload is retried, because the new key file may be written just
+/// after the new certificate.
 async fn watch_certificate(tls: BrowserTls, mut is_failing: bool, stop: CancellationToken) {
     while timeout(POLL_INTERVAL, stop.cancelled()).await.is_err() {
         is_failing = reload_certificate(&tls, is_failing);

@@ -12,7 +12,7 @@ use wire::ErrorKind;
 use crate::{api::Api, problem::Problem};
 
 pub(crate) const SESSION_COOKIE: &str = "cinnabar-session";
-/// The user's most recent account, to which the navigation links lead.
+/// The cookie that remembers which account the user last opened. The navigation links lead to that account.
 pub(crate) const ACCOUNT_COOKIE: &str = "cinnabar-account";
 /// Holds the state of an SSO sign-in while the browser is at the provider.
 pub(crate) const SIGN_IN_COOKIE: &str = "cinnabar-sign-in";

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_listing_is_sorted_and_reflects_rename_and_removal() {
+    fn directory_listing_returns_current_names_in_order() {
         let temporary = tempfile::tempdir().unwrap();
         for name in ["c", "a", "b"] {
             RealDisk.open(&temporary.path().join(name), OpenMode::CreateNew).unwrap();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_write_leaves_old_content_and_no_temporary_file() {
+    fn unfinished_write_keeps_the_old_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.cbsnap");
         let write = |content: &[u8], finish: bool| {

@@ -43,8 +43,8 @@ pub fn find_shared_names(entries: &[AuditEntryLine]) -> BTreeSet<&str> {
     shared
 }
 
-/// Formats a caller so that it cannot be mistaken for another. If the name alone could mislead, a prefix of the token
-/// id is appended.
+/// Formats the caller of an audit entry. Appends the start of the token id if the name is ambiguous: either several
+/// tokens have that name (`shared`), or the system itself uses it.
 pub fn describe_caller(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) -> String {
     let is_misleading =
         |name: &str| shared.contains(name) || types::PrincipalName::new(name).is_ok_and(|name| name.is_of_system());

@@ -2,8 +2,8 @@
 
 use wire::v1::FindingKind;
 
-/// The CLI reports this finding and [`UNREACHABLE`] itself when no control node returns a diagnosis. The fields are the
-/// kind, the likely causes and the remedy.
+/// The `cinnabar doctor` finding for a control node that is not serving requests, as `(kind, likely causes, remedy)`.
+/// The CLI creates this finding itself when no control node returns a diagnosis.
 pub const NOT_SERVING: (&str, &str, &str) = (
     "control_not_serving",
     "The node has had no quorum since startup or for longer than the lease, has a stalled disk, is lagging, or is \

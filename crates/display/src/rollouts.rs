@@ -62,7 +62,8 @@ pub fn name_secrets(rollout: &v1::Rollout) -> String {
     format!("{}/{first}{}", rollout.store_name, if rollout.secrets.len() > 1 { " and others" } else { "" })
 }
 
-/// Lists the secrets whose candidate has no evidence of use yet, as in `DB (worker/pay), API_KEY (no known reader)`.
+/// Lists the secrets of a rollout whose new version is not known to have been used yet. Example:
+/// `DB (worker/pay), API_KEY (no known reader)`.
 pub fn describe_untried(rollout: &v1::Rollout) -> Option<String> {
     if rollout.gathering {
         return None;

@@ -75,8 +75,9 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
 
     let mut tree = Vec::<Branch<'_>>::new();
     let mut visited = BTreeSet::new();
-    // Stale reports can make nodes appear to replicate from each other in a cycle. The first unvisited node of a cycle
-    // is treated as a root.
+    // Each node reports its own upstream, and some reports are out of date. If A used to replicate from B, and B now
+    // replicates from A, the two can appear as a cycle that no root leads to. So after the real roots, treat each
+    // unvisited node as a root.
     for root in followers.remove(&None).unwrap_or_default().into_iter().chain(sorted) {
         let mut stack = vec![(root, None)];
         while let Some((node, parent)) = stack.pop() {
@@ -122,8 +123,8 @@ pub fn describe_below(below: SubtreeSummary) -> String {
     text
 }
 
-/// Summarises by relay the edges that lack a change, such as `100 behind relay-2 (silent)`. Lists at most `limit`
-/// relays.
+/// Describes how many edges below each relay have not received a write, such as `100 behind relay-2 (silent)`. Lists at
+/// most `limit` relays.
 pub fn describe_missing(relays: &[MissingBehindRelay], limit: usize) -> String {
     let describe = |relay: &MissingBehindRelay| {
         format!("{} behind {}{}", relay.edges, relay.relay, if relay.silent { " (silent)" } else { "" })

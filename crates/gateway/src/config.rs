@@ -138,7 +138,7 @@ const WEEK_MS: u128 = 7 * 24 * 3_600_000;
 
 impl Default for GatewayConfig {
     fn default() -> Self {
-        // Both ports are next to those of `worker run`.
+        // The default `listen` and `health` ports are adjacent to the default ports of `cinnabar worker run`.
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             account: AccountId::from_bytes(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff_u128.to_be_bytes()),

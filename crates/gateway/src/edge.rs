@@ -14,8 +14,8 @@ use zeroize::Zeroizing;
 use self::{link::Link, remote::RemoteLink};
 use crate::{GatewayConfig, key::Key, response::RequestError};
 
-/// The maximum number of attempts to read all of a request's keys at the same position. Retries are rare, because the
-/// lookups are pipelined.
+/// The maximum number of attempts to read a request's API keys. An attempt is repeated if the edge's position changes
+/// between two of the lookups. That is rare, because the lookups are sent together.
 const READ_ATTEMPTS_MAX: usize = 16;
 
 enum Transport {
@@ -34,7 +34,7 @@ impl Transport {
 
 pub(crate) struct Edge {
     link: Transport,
-    /// The gateway reads as this consumer.
+    /// The consumer identity with which the gateway reads API keys: `gateway/NAME`.
     consumer: v1::ConsumerRef,
     store: String,
     binding: String,

@@ -43,7 +43,8 @@ pub(crate) struct Gateway {
 
 /// The connection on which a request arrived.
 pub(crate) struct Origin {
-    /// The UNIX socket, where group membership replaces the token. `None` on the TCP listener.
+    /// The UNIX socket on which the request arrived, or `None` for TCP. Callers on a UNIX socket need no token, because
+    /// the socket's file permissions control access.
     pub(crate) socket: Option<Arc<Socket>>,
     pub(crate) peer: Peer,
     pub(crate) activity: Activity,
@@ -134,8 +135,8 @@ impl Gateway {
         filter_response(response, keys, record).await
     }
 
-    /// Reports to the edge whether the upstream accepted a candidate key. Responses to other keys are counted too, so
-    /// that errors that already occurred are not blamed on the candidate.
+    /// Reports to the edge whether the upstream accepted an API key that is being rolled out. Requests that use no such
+    /// key are tracked as a baseline, so that an upstream that was already failing does not fail the rollout.
     async fn report_to_rollouts(&self, upstream: &Upstream, keys: &[Key], response: &mut Response<PeekedBody>) {
         let health = &upstream.key_health;
         let status = response.status();

@@ -10,7 +10,8 @@ pub(crate) const KEY_BYTES_MIN: usize = 4;
 pub(crate) struct Key {
     bytes: Zeroizing<Vec<u8>>,
     pub(crate) version: u64,
-    /// If the key is a rollout candidate, the lookup request that identifies it when reporting its result to the edge.
+    /// Set only if the key is a rollout candidate. The gateway uses this lookup request to tell the edge which key
+    /// succeeded or failed.
     pub(crate) candidate: Option<Box<v1::GetRequest>>,
 }
 

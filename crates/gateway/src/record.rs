@@ -13,14 +13,15 @@ use seams::Clock;
 use crate::request::OpenRequest;
 
 const SEGMENTS_LOGGED_MAX: usize = 12;
-/// Longer path segments are redacted, because they could be tokens or provider keys.
+/// The length of the longest path segment that is logged. Longer segments are redacted, because they could be tokens or
+/// API keys.
 const SEGMENT_BYTES_MAX: usize = 26;
 
 pub(crate) struct RequestRecord {
     /// `KIND/NAME` or `socket/UPSTREAM`. `None` for an unauthenticated caller.
     pub(crate) caller: Option<Arc<str>>,
     pub(crate) upstream: Option<Arc<str>>,
-    /// The version of the first secret. `None` if the caller sent its own key.
+    /// The version of the first API key that the gateway added to the request. `None` if the caller sent its own key.
     pub(crate) key_version: Option<u64>,
     pub(crate) status: Option<StatusCode>,
     /// `answered`, `caller_left`, `upstream_broke`, `idle`, or the code of a rejection.

@@ -34,7 +34,8 @@ pub(crate) async fn filter_response(
     let status = head.status;
     let mut headers = head.headers;
 
-    // Of an authentication error, forward only the error code, and only if it contains no key.
+    // An authentication error may quote part of the API key, so its body is not forwarded. Keep only the provider's
+    // error code, after checking that the code contains no key.
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
         let code = error_code::read_error_code(&body.peek().await)
             .filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
@@ -70,8 +71,9 @@ fn is_encoded(headers: &HeaderMap) -> bool {
 
 /// Removes unsafe response headers, and masks keys in the others. Returns true if a value was masked.
 fn filter_headers(headers: &mut HeaderMap, masker: &Masker) -> bool {
-    // A cookie would be a credential in itself, `alt-svc` advertises another route to the upstream, and range requests
-    // are not supported.
+    // Remove `set-cookie`, because a session cookie could grant the same access as the API key. Remove `alt-svc`,
+    // because it advertises a route that bypasses the gateway. Remove `accept-ranges`, because the gateway does not
+    // support range requests.
     remove_hop_headers(headers, |name, _| {
         matches!(name, "set-cookie" | "alt-svc" | "accept-ranges") || masker.mask_text(name.as_bytes()).is_some()
     });

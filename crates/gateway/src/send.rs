@@ -19,7 +19,7 @@ use crate::{
     response::RequestError,
 };
 
-/// The pool itself closes a connection that has been unused for this many seconds.
+/// The idle timeout of the HTTP client's connection pool.
 const POOL_IDLE_SECONDS: u64 = 30;
 
 pub(crate) async fn send_once(
@@ -58,7 +58,8 @@ pub(crate) async fn send_once(
     })?;
     record.observe_first_byte();
 
-    // Avoid reusing a connection just as the upstream closes it.
+    // If the upstream's idle timeout is no longer than the pool's, stop using the connection early. Otherwise a request
+    // could be sent just as the upstream closes the connection.
     if let Some(seconds) = read_keep_alive(response.headers())
         && seconds <= POOL_IDLE_SECONDS
     {

@@ -52,8 +52,8 @@ impl ServingThreads {
         Ok(Self { first, others, _stop_guard: stop_guard })
     }
 
-    /// Returns the thread with the fewest connections. Ties go to the first, so sequential callers find warm
-    /// connections.
+    /// Returns the thread with the fewest client connections. A tie goes to the first such thread, so that under light
+    /// load one thread keeps reusing its upstream connections.
     pub(crate) fn choose(&self) -> &ServingThread {
         let count = |thread: &ServingThread| Arc::strong_count(&thread.gateway);
         self.others.iter().fold(&self.first, |best, thread| if count(thread) < count(best) { thread } else { best })

@@ -20,8 +20,8 @@ const ERROR_CHARS_MAX: usize = 200;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignInError {
-    /// The `state` does not match. Anyone can send a browser to the redirect URI, so no part of the request may be
-    /// shown.
+    /// The redirect's `state` parameter does not belong to this sign-in. The redirect may be forged, so its contents
+    /// must not be shown to the user.
     #[error("this sign-in has expired or was started elsewhere")]
     NotOurs,
     #[error("the response came from an unexpected provider")]
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sso_redirect_must_match_the_sign_in_attempt_and_provider() {
+    fn mismatched_sso_redirect_is_rejected() {
         let provider = v1::LoginProvider { url: "https://id.example".into(), ..Default::default() };
         let ours = SignIn::begin();
         let theirs = SignIn::begin();

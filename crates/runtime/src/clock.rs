@@ -42,8 +42,8 @@ impl Default for RealClock {
 impl Clock for RealClock {
     #[expect(clippy::disallowed_methods, reason = "this is the one place where real time enters")]
     fn wall(&self) -> UnixMillis {
-        // Return zero for a clock before 1970, which was never set. Zero is earlier than every stored timestamp, so a
-        // restarted node does not compute an age from it.
+        // A clock before 1970 has never been set, so return zero. Every stored timestamp then appears to be in the
+        // future, which stops a restarted node from using this clock to compute the age of its data.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         UnixMillis::new(to_millis(since))
     }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wall_clock_is_plausible_and_monotonic_clock_never_decreases() {
+    fn real_clock_returns_plausible_times() {
         let clock = RealClock::new();
         assert!(clock.wall() > UnixMillis::new(1_700_000_000_000));
 

@@ -77,7 +77,8 @@ pub enum ConfigError {
     #[error("{path}{}: {key}: {message}", line.map(|line| format!(":{line}")).unwrap_or_default())]
     Check {
         path: PathBuf,
-        /// The line of the key or else of its section header, counted from 1. `None` if there is no unique match.
+        /// The line that sets the key, counted from 1. If the file does not set the key, this is the line of its
+        /// section header. `None` if no single line can be identified.
         line: Option<usize>,
         /// The full dotted key, such as `log.filter`.
         key: &'static str,
@@ -259,7 +260,8 @@ fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
     ends.take(VALUE_LINES_MAX).map(without).find(|rest| rest != text && is_toml(rest))
 }
 
-/// Translates the parser's Rust terms into those of the sample files, without echoing the value.
+/// Rewrites a parser error for operators, by replacing Rust type names with plain words. The result omits the invalid
+/// value.
 fn reword_message(message: &str) -> String {
     if message == "invalid socket address syntax" {
         return "is not an address: use IP:PORT, such as \"127.0.0.1:7500\". Host names such as localhost are not \

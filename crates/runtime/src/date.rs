@@ -60,7 +60,8 @@ fn parse_iso8601(text: &str) -> Result<SignedDuration, TimeError> {
         return Err(TimeError::Impossible);
     }
 
-    // Avoid `Timestamp`: its range stops a day short of 9999-12-31, which people write for "never".
+    // People write 9999-12-31 to mean "never". That date is outside the range of jiff's `Timestamp`, so calculate with
+    // a civil date instead.
     let local = pieces.date().to_datetime(pieces.time().unwrap_or(civil::Time::midnight()));
     Ok(local.duration_since(civil::date(1970, 1, 1).at(0, 0, 0, 0)) - offset)
 }

@@ -53,7 +53,8 @@ pub fn check_writable(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether a file is non-empty and not on a read-only tmpfs, which is where Kubernetes and systemd mount secrets.
+/// Whether the file has contents that may be on a persistent disk. Returns false for an empty file. Also returns false
+/// on a read-only tmpfs, which is where Kubernetes and systemd mount secrets.
 pub fn is_stored_on_disk(path: &Path) -> bool {
     const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
     let is_in_memory = || rustix::fs::statfs(path).is_ok_and(|stat| stat.f_type == TMPFS_MAGIC);
@@ -68,7 +69,7 @@ pub enum SecretFileError {
     /// Users other than the owner can read or write the file.
     #[error("{path} has mode {mode:04o}: others can read it; run: chmod 600 {path}")]
     Mode { path: PathBuf, mode: u32 },
-    /// The same as [`Self::Mode`], for several of a node's keys.
+    /// Several of a node's key files are accessible to users other than their owner.
     #[error(
         "other users can read these node keys; run: chmod 600{}",
         paths.iter().map(|path| format!(" {}", path.display())).collect::<String>()
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_keys_readable_by_others_are_listed_in_one_error() {
+    fn permission_error_lists_every_exposed_key_file() {
         let data = tempfile::tempdir().unwrap();
         let at = |name: &str| data.path().join("identity").join(name);
         fs::create_dir(at("")).unwrap();
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_with_only_lost_and_found_counts_as_empty() {
+    fn empty_directory_check_ignores_lost_and_found() {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("volume");
         let file = dir.path().join("volume/chain");
@@ -293,8 +294,8 @@ mod tests {
         assert_eq!(read_checked_file(&path).unwrap(), b"what it holds\nand more");
 
         let original = fs::read(&path).unwrap();
-        // Skip the bits of the prefix. Flipping one makes the file look as if it had no checksum, which is harmless:
-        // the content is intact, and PEM readers ignore the extra line.
+        // Do not flip bits in `CHECKSUM_PREFIX`. With a corrupt prefix, the file is accepted as a file without a
+        // checksum. That is harmless, because the content is intact and PEM readers ignore the extra line.
         for bit in CHECKSUM_PREFIX.len() * 8..original.len() * 8 {
             let mut bytes = original.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -40,8 +40,8 @@ pub struct Follower<E> {
 }
 
 impl<E: Cause> Follower<E> {
-    /// The first read starts immediately, and each later one `interval` after a success. Use zero if the read itself
-    /// waits for a change.
+    /// Creates a follower that waits for `interval` after each successful read. The first read starts immediately. Pass
+    /// zero if the read itself blocks until something changes.
     pub fn new(clock: Arc<dyn Clock>, interval: Duration) -> Self {
         Self { clock, interval, pause: Duration::ZERO, backoff: RETRY, reported: None }
     }
@@ -126,8 +126,9 @@ mod tests {
         }
     }
 
+    /// Also checks that a repeated error is reported only once.
     #[tokio::test]
-    async fn failed_reads_back_off_and_each_cause_is_reported_once() {
+    async fn failed_reads_are_retried_with_backoff() {
         let clock = Arc::new(RecordingClock::default());
         let mut follower = Follower::new(clock.clone(), Duration::from_secs(5));
 

@@ -125,7 +125,8 @@ impl Check {
         self.set(CheckState::NotReady(reason.into()));
     }
 
-    /// Like [`Check::not_ready`], but also fails `/livez`. Never use this for a failure that can hit all nodes at once.
+    /// Makes both `/readyz` and `/livez` fail, so that the process gets restarted. Never use this for a failure that
+    /// can affect all nodes simultaneously, because they would all be restarted.
     pub fn not_alive(&self, reason: impl Into<String>) {
         self.set(CheckState::NotAlive(reason.into()));
     }
@@ -141,7 +142,7 @@ const CONNECTIONS_MAX: usize = 32;
 /// Maximum connection lifetime. A scraper that uses keep-alive must reconnect after it.
 const CONNECTION_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(200) } else { Duration::from_secs(10) };
 
-/// The interval at which samples are folded into histograms, even if nobody scrapes.
+/// How often buffered metric samples are added to their histograms. This happens even if nobody scrapes `/metrics`.
 const FOLD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves until `cancel` is cancelled, and then closes open connections.
@@ -186,7 +187,8 @@ async fn render_metrics(State((_, metrics)): State<(Readiness, Metrics)>) -> imp
 /// A listener that closes its oldest connection when it reaches [`CONNECTIONS_MAX`].
 struct BoundedListener {
     listener: TcpListener,
-    /// One token per open connection, oldest first. Cancelling a token closes its connection, and vice versa.
+    /// One cancellation token per open connection, oldest first. Cancelling a token closes its connection. A connection
+    /// that closes by itself cancels its token.
     open: VecDeque<CancellationToken>,
 }
 

@@ -11,9 +11,10 @@ use types::{Backoff, jitter_between, roughly, to_millis};
 
 use crate::{TokioSpawn, health::Readiness};
 
-/// A waiting job checks this often whether it may run.
+/// How often a waiting job rechecks the condition that was set with `Jobs::only_while`.
 const TICK: Duration = Duration::from_secs(1);
-/// A job is reported once it has failed for this long, which is more than an election takes.
+/// How long a job must keep failing before it is reported. This is longer than a leader election, so failures during an
+/// election are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// An error that keeps changing is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -117,8 +118,9 @@ impl Jobs {
         }
     }
 
-    /// Returns a runner whose jobs run only while `condition` holds. Once its initial delay has passed, a job is due
-    /// each time the condition becomes true.
+    /// Returns a handle for starting jobs that run only while `condition` is true, for example while this node is the
+    /// leader. Whenever the condition becomes true, such a job runs without waiting for its interval. The initial delay
+    /// still applies.
     #[must_use]
     pub fn only_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { may_run: Arc::new(condition), ..self.clone() }
@@ -129,8 +131,8 @@ impl Jobs {
         self.tasks.spawn(job.name, Box::pin(self.clone().repeat(job, state, run)));
     }
 
-    /// Starts a synchronous, infallible job. A job without a delay runs once before this returns, so its readiness
-    /// checks are already set.
+    /// Runs `check` periodically. If `job.delay` is zero, the first run happens before this method returns, so any
+    /// readiness state that `check` sets is available immediately.
     pub fn watch(&self, job: Job, mut check: impl FnMut() + Send + 'static) {
         if job.delay.is_zero() && (self.may_run)() {
             check();
@@ -252,8 +254,8 @@ impl Jobs {
         now + jitter_between(pause / 2, pause, self.entropy.number())
     }
 
-    /// Returns the time of the next run. Short intervals are aligned to a multiple of their length, so that jobs share
-    /// a thread wake-up, which costs more than most of the jobs themselves.
+    /// Returns the time of a job's next run. For short intervals, the time is rounded to a multiple of the interval, so
+    /// that several jobs wake up together. Waking a thread costs more than running most jobs.
     fn schedule(&self, interval: Duration) -> Duration {
         let now = self.clock.monotonic();
         if interval > TICK {

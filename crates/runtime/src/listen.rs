@@ -64,8 +64,8 @@ pub struct AcceptLimits {
     /// Maximum number of open connections. At the limit, a new connection evicts the oldest that has made no successful
     /// call. If there is none, the new one is closed immediately.
     pub connections_max: usize,
-    /// Maximum number of concurrent TLS handshakes. At the limit, a new one evicts the oldest once that is a second
-    /// old.
+    /// Maximum number of concurrent TLS handshakes. At the limit, a new handshake waits until the oldest one is a
+    /// second old, and then evicts it.
     pub handshakes_max: usize,
     /// A connection whose handshake takes longer is dropped.
     pub handshake_timeout: Duration,
@@ -110,8 +110,8 @@ pub fn accept_tls(
     accept_tcp(listener, limits, tasks, move |stream, address, slot| handshake(stream, tls.clone(), address, slot))
 }
 
-/// Accepts browsers and other HTTP clients without client certificates, under the same limits. Without `tls`,
-/// connections are plaintext, which is only for loopback.
+/// Accepts connections from browsers and other HTTP clients that have no client certificate. If `tls` is `None`, the
+/// connections are unencrypted, so the listener must be on a loopback address.
 pub fn accept_browsers(
     listener: TcpListener,
     tls: Option<BrowserTls>,
@@ -232,7 +232,7 @@ async fn next_tcp(
 ) -> Option<(TcpStream, SocketAddr, Slot)> {
     loop {
         let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
-        // `admit` need not be cancelled at shutdown, because it waits for at most one eviction grace period.
+        // `admit` waits for about a second at most, so there is no need to cancel it at shutdown.
         match slots.admit(SlotOwner::from_address(address)).await {
             Some(slot) => return Some((stream, address, slot)),
             None => count_rejection("full", &address, &io::Error::other("all connections are in use")),

@@ -129,8 +129,8 @@ fn log_ignored_signal(kind: SignalKind) {
     );
 }
 
-/// Whether systemd is waiting for this process to become ready. No operator is present to retry, so the process must
-/// wait for dependencies that are late at boot.
+/// Whether systemd started this process and expects a readiness notification. Such a process should wait for
+/// unavailable dependencies instead of failing, because at boot no operator is there to retry.
 pub fn is_systemd_service() -> bool {
     crate::variable("NOTIFY_SOCKET").is_some()
 }
@@ -165,9 +165,9 @@ fn notify(state: &[NotifyState<'_>]) {
     }
 }
 
-/// Prefixes of the names of threads that run sled: the table's own writer, and sled's threads. A corrupt file can make
-/// sled panic there. The owner of the table catches that, moves the directory aside and rebuilds the table. Calls into
-/// sled on other threads use [`seams::contained`].
+/// Name prefixes of the threads on which a panic does not abort the process. These threads run sled, the on-disk
+/// table's database, which can panic on a corrupt file. The node recovers by moving the table's directory aside and
+/// rebuilding the table. Other threads must call sled through [`seams::contained`].
 pub const TABLE_THREADS: &[&str] = &["table", "sled-"];
 
 /// Makes panics abort the process. A panic means that an invariant is broken, so the node must stop serving.

@@ -15,7 +15,7 @@ pub struct Sampler<T> {
 }
 
 impl<T: Clone + Send + 'static> Sampler<T> {
-    /// Returns the result of `measure`, or the last result if that takes too long.
+    /// Runs `measure` and returns its result. If it times out, returns the result of the previous measurement.
     pub async fn sample(&mut self, measure: impl FnOnce() -> T + Send + 'static) -> T {
         let mut running = self.running.take().unwrap_or_else(|| spawn_blocking(measure));
         match tokio::time::timeout(TIMEOUT, &mut running).await {

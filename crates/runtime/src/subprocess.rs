@@ -1,5 +1,5 @@
-//! Runs an operator's program with a secret on stdin. It gets its own process group, which is killed when it exits or
-//! the call is dropped.
+//! Runs an operator's program with a secret on stdin. The program gets its own process group. The whole group is killed
+//! when the program exits, or when the caller drops the future.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 /// Variables that systemd sets for the node. A child that inherited them could act as the node towards systemd.
 const NOT_INHERITED: [&str; 4] = ["NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"];
-/// Only the end of stderr is kept, and only the start of its last line is shown.
+/// How many bytes from the end of the child's stderr are kept. Error messages quote the last line.
 const STDERR_BYTES_KEPT: usize = 4096;
 const LINE_CHARACTERS_MAX: usize = 400;
 
@@ -71,7 +71,7 @@ pub async fn exchange(
 }
 
 async fn read_output(stdout: impl AsyncRead + Unpin, limit: usize) -> io::Result<Zeroizing<Vec<u8>>> {
-    // Allocate enough at once, because a buffer that grows leaves copies of the key behind.
+    // Allocate the full capacity up front, because growing the buffer would leave copies of the secret in freed memory.
     let mut output = Zeroizing::new(Vec::with_capacity(2 * limit));
     if stdout.take(limit as u64 + 1).read_to_end(&mut output).await? > limit {
         return Err(io::Error::other(format!("it printed more than {limit} bytes")));

@@ -52,7 +52,7 @@ impl TokioSpawn {
         Self { handle, ..self.clone() }
     }
 
-    /// The shutdown token. A component should use a child of it.
+    /// Returns the token that is cancelled at shutdown. Each component should derive its own child token.
     pub fn token(&self) -> &CancellationToken {
         &self.cancel
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn drain_aborts_and_names_stuck_tasks() {
+    async fn drain_aborts_tasks_that_miss_the_deadline() {
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         tasks.spawn("stuck", Box::pin(std::future::pending()));
         tasks.spawn("stuck", Box::pin(std::future::pending()));

@@ -87,7 +87,8 @@ struct LossyWriter<W>(W);
 
 /// A writable pipe accepts at least this many bytes without blocking.
 const PIPE_BYTES: usize = 4096;
-/// How long to wait for a slow reader. If the reader is hung, only the first line waits.
+/// How long a log write waits for a slow reader, such as the other end of a pipe. After a timeout, further lines are
+/// dropped without waiting until the reader catches up.
 const READER_TIMEOUT: Duration = Duration::from_millis(50);
 
 impl<W: std::io::Write + AsFd> LossyWriter<W> {
@@ -121,7 +122,8 @@ impl<W: std::io::Write + AsFd> std::io::Write for LossyWriter<W> {
     }
 }
 
-/// Log targets of released versions, and their names today. The job runner logs on behalf of `control` and `edge`.
+/// Maps log targets of earlier releases to their current names, so that existing log filters keep working. Some
+/// messages of `control` and `edge` now come from the job runner.
 const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("doors", "lookup_server"),
     ("launch", "startup"),
@@ -139,7 +141,7 @@ pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, TelemetryError> {
             RENAMED_TARGETS.iter().filter_map(|(old, new)| Some(format!("{new}{}", directive.strip_prefix(old)?))),
         );
 
-        // Targets match by prefix, and `lookup` must not include `lookup_server`.
+        // A filter matches targets by prefix, so `lookup` would also match `lookup_server`. Rewrite it to `lookup::`.
         let is_lookup = directive.split(['=', '[']).next() == Some("lookup");
         directives.push(if is_lookup { directive.replacen("lookup", "lookup::", 1) } else { directive.to_owned() });
     }
@@ -177,8 +179,8 @@ impl Metrics {
         self.handle.render()
     }
 
-    /// Folds recorded samples into their histograms at each `interval`. Otherwise they would pile up between two
-    /// scrapes. If another server of this process does so already, this waits until that one stops.
+    /// Adds buffered samples to their histograms every `interval`, so that samples do not pile up between scrapes. Only
+    /// one server per process does this at a time. Other callers wait until that server stops.
     pub(crate) async fn fold_regularly(&self, interval: std::time::Duration) {
         let _guard = self.folding.lock().await;
         let mut interval = tokio::time::interval(interval);

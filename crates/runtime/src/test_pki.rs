@@ -234,8 +234,9 @@ mod tests {
         );
     }
 
+    /// Certificates issued before the renewal therefore stay valid.
     #[test]
-    fn test_pki_renewal_keeps_keys_and_old_certificate_valid() {
+    fn renewing_test_certificates_keeps_their_keys() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().join("pki");
         let ensure = |now| {

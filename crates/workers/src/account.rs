@@ -83,7 +83,8 @@ pub(crate) struct WorkerStatus<'a> {
     pub(crate) is_starting: bool,
     /// A deployed version fails to start.
     pub(crate) has_failed_version: bool,
-    /// The worker still calls replaced versions of other workers, because it fails to start with their new ones.
+    /// True if this worker still calls an old version of another worker, because starting it with the new version
+    /// failed.
     pub(crate) is_behind: bool,
 }
 
@@ -113,8 +114,8 @@ impl Account {
         }
     }
 
-    /// Records a failed start, and returns true if the reason has changed. A listening process is kept, unless it
-    /// contains a version that must stop.
+    /// Records a failed start, and returns true if the reason differs from that of the previous failure. A process that
+    /// is already listening for `service` keeps running, unless one of the versions inside it must stop.
     pub(crate) fn note_failed(&mut self, service: &Service, failure: StartFailure) -> bool {
         let must_stop = self
             .started(service)
@@ -137,7 +138,7 @@ impl Account {
             needed.into_iter().filter_map(|service| Some((service.clone(), self.next_step(&service)?))).collect();
 
         for (service, _) in steps.iter().filter(|(_, step)| matches!(step, Step::Keep)) {
-            // The running program is the wanted one again, so forget any failure to start its replacement.
+            // The running program no longer needs replacing, so clear any error from an attempt to replace it.
             if let Some(slot) = self.slot_mut(service) {
                 slot.failure = None;
             }
@@ -150,8 +151,8 @@ impl Account {
         let slot = self.slot(service)?;
         let must_stop = |member: &Service, plan: &VersionPlan| self.must_stop(member, plan);
 
-        // If the process crashed or contains a version that must stop, restart the last working program without such
-        // versions. Other changes wait until it is listening.
+        // Restart the last working program if its process crashed, or if one of the versions inside it must stop. Leave
+        // out the versions that must stop. Any other update is applied after the restarted process is listening.
         if let Some(started) = &slot.started
             && (!slot.is_listening || started.has_member(must_stop))
         {
@@ -165,8 +166,9 @@ impl Account {
             if name == service.worker {
                 calls.insert(name.to_owned(), service.clone());
             } else if called.is_about_to_change() && !self.reaches(name, &service.worker) {
-                // Wait for the called worker's new version. Workers that call each other skip this to avoid a deadlock:
-                // they start without each other, and are then restarted.
+                // Wait until the called worker's new version has started. Two workers that call each other never wait
+                // here, because they would deadlock. They start first, and are restarted later to connect to each
+                // other's new versions.
                 return Some(Step::Wait);
             } else if let Some(lead) = called.running_lead() {
                 calls.insert(name.to_owned(), Service::new(name, lead));
@@ -280,7 +282,8 @@ impl Worker {
         self
     }
 
-    /// Chooses the lead, forgets the versions that are not needed, and returns the others.
+    /// Chooses the lead version, which serves service bindings and fallback traffic. Returns the versions that must
+    /// run, and drops the state that is no longer needed.
     fn choose_versions(&mut self) -> Vec<Service> {
         if let Some(lead) = self.candidates().into_iter().find(|id| self.has_started(id)).map(str::to_owned) {
             if self.plan.is_deployed(&lead) {
@@ -289,7 +292,8 @@ impl Worker {
             self.lead = Some(lead);
         }
 
-        // Run the deployed versions, the lead, and the possible leads up to the first one that has not failed.
+        // Run the deployed versions and the current lead version. Also go through `candidates` in order of preference,
+        // and run each up to and including the first that has not failed.
         let candidates = self.candidates();
         let tried = candidates.iter().position(|id| !self.has_failed(id)).map_or(candidates.len(), |first| first + 1);
         let deployed = self.plan.shares.iter().map(|share| share.version.as_str());
@@ -357,8 +361,8 @@ impl Worker {
         self.lead.as_deref().filter(|id| self.has_started(id))
     }
 
-    /// Whether workers that call this one should wait for its next version to start. False if the change would only
-    /// replace one fallback version with another.
+    /// Whether this worker is about to switch to a version that has not started yet. Workers that call it then wait
+    /// before they start. A switch from one fallback version to another does not count.
     fn is_about_to_change(&self) -> bool {
         let next = self.candidates().into_iter().find(|id| !self.has_failed(id));
         next.is_some_and(|id| !self.has_started(id) && (self.plan.is_deployed(id) || self.running_lead().is_none()))
@@ -384,7 +388,8 @@ impl Worker {
     fn is_withdrawn(&self, version: &VersionPlan) -> bool {
         match self.plan.version(&version.id) {
             Some(planned) => planned.withdrawn_secret().is_some(),
-            // The plan no longer lists this version, so check the secrets of the same name in the other versions.
+            // The plan no longer lists this version, so it does not say whether the version's secrets are withdrawn.
+            // Treat a secret as withdrawn if a listed version has a withdrawn secret of the same name.
             None => {
                 let mut secrets = self.plan.versions.iter().flat_map(VersionPlan::own_secrets);
                 secrets.any(|(name, withdrawn)| withdrawn && version.own_secrets().any(|(held, _)| held == name))

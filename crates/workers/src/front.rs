@@ -57,8 +57,9 @@ const VERSION_KEY: HeaderName = HeaderName::from_static("cloudflare-workers-vers
 const VERSION_OVERRIDES: HeaderName = HeaderName::from_static("cloudflare-workers-version-overrides");
 /// The response header that names the version that served the request.
 const SERVED_BY: HeaderName = HeaderName::from_static("cinnabar-worker-version");
-/// Request number `n` selects its version by the point `n * POINT_STRIDE % 10_000`. This visits every point once, in
-/// large jumps, so versions get their exact traffic shares, spread evenly over time.
+/// Spreads requests over a worker's versions. Each version owns a range of the numbers 0 to 9,999, and request `n` goes
+/// to the owner of `n * POINT_STRIDE % 10_000`. Any 10,000 consecutive requests hit each number once, so the traffic
+/// shares are exact. The stride is large, so that the versions alternate.
 const POINT_STRIDE: u32 = 6_181;
 /// The pause after a failed `accept`. Without it, a process that has no file descriptors left would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -75,7 +76,8 @@ pub(crate) struct Table {
 
 /// The processes that serve a worker.
 pub(crate) struct Versions {
-    /// Each traffic share in basis points, with its version or that version's fallback.
+    /// The traffic shares in basis points, each with the process that serves it. If a share's version is not listening,
+    /// a fallback version serves the share.
     pub(crate) shares: Vec<(u16, Option<Target>)>,
     /// The deployed versions that are listening. Only these can be requested by id.
     pub(crate) deployed: Vec<Target>,
@@ -271,7 +273,8 @@ fn read_override(headers: &HeaderMap, worker: &str) -> Option<String> {
     Some(id.replace(['"', '-'], "").to_ascii_lowercase())
 }
 
-/// Copies in both directions until the connections close, holding the permit and the process until then.
+/// Copies bytes in both directions of an upgraded connection, such as a WebSocket. Until the connection closes,
+/// `_permit` counts it toward the connection limit and `_target` keeps the worker's process running.
 async fn join_connections(caller: OnUpgrade, worker: OnUpgrade, _permit: Permit, _target: Target) {
     if let (Ok(caller), Ok(worker)) = futures::join!(caller, worker) {
         let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(caller), &mut TokioIo::new(worker)).await;
@@ -296,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_override_is_per_worker_and_ignores_dashes() {
+    fn version_override_applies_only_to_the_named_worker() {
         let mut headers = HeaderMap::new();
         headers.append(VERSION_OVERRIDES, HeaderValue::from_static(r#"api="1", my-shop="0A-2b""#));
         headers.append(VERSION_OVERRIDES, HeaderValue::from_static("blog=3"));

@@ -13,8 +13,8 @@ pub(crate) struct Logs {
     pub(crate) log_prefix: String,
     /// The worker whose process this is.
     pub(crate) worker: String,
-    /// The value of `workerd.network`. It is logged with `workerd`'s messages, which report blocked connections but
-    /// cannot name the setting.
+    /// The value of the `workerd.network` setting. It is added to `workerd`'s log messages, so that an operator can see
+    /// why an outgoing connection was blocked.
     pub(crate) network: String,
 }
 

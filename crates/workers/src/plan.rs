@@ -27,8 +27,8 @@ pub struct WorkerPlan {
     pub private: bool,
     /// The deployed versions, with their traffic shares.
     pub shares: Vec<SharePlan>,
-    /// The deployed versions, followed by the replaced ones that may still read their secrets, most recently replaced
-    /// first. Replaced versions are fallbacks while a deployed version fails to start.
+    /// The deployed versions, followed by the fallbacks to use if a deployed version fails to start. A fallback is an
+    /// earlier version that still has access to its secrets. The most recently replaced fallback comes first.
     pub versions: Vec<VersionPlan>,
 }
 
@@ -46,7 +46,7 @@ pub struct VersionPlan {
     /// The module that handles requests.
     pub main_module: String,
     pub modules: Vec<ModulePlan>,
-    /// The runtime behaves as it did on this day.
+    /// The date whose Workers runtime behaviour this version expects, as in `wrangler.toml`.
     pub compatibility_date: String,
     /// Named changes to the runtime's behaviour.
     pub compatibility_flags: Vec<String>,
@@ -81,7 +81,8 @@ pub enum BindingPlan {
         name: String,
         /// The path at which the edge serves the value.
         path: String,
-        /// The value was deleted, or workers may no longer read it. A version that holds it must stop.
+        /// True if the secret was deleted, or if Workers have lost access to it. A version that uses the secret must
+        /// then stop.
         #[serde(default)]
         withdrawn: bool,
     },
@@ -135,7 +136,8 @@ pub enum VersionState {
 }
 
 impl Report {
-    /// The longest time between two reports. An edge forgets a runner after three intervals without a report.
+    /// The longest time between two reports. If a runner sends nothing for three intervals, the edge discards its last
+    /// report.
     pub const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 }
 

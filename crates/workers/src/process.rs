@@ -66,7 +66,7 @@ impl Process {
             .stdin(config)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // Shield workerd from terminal signals, because it must outlive in-flight requests.
+            // Use a separate process group, so that Ctrl-C does not kill workerd before in-flight requests finish.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()

@@ -87,7 +87,8 @@ impl Routing {
         let configured = self.configured.clone();
         let mut next = Self { owners, confined, configured, plan_count: self.plan_count + 1, ..Self::default() };
 
-        // A claim that the previous plan also had keeps its age.
+        // If a host was already claimed in the previous plan, keep the claim's original `since`, because the oldest
+        // claim wins.
         let ages: HashMap<_, _> = self.claims.iter().map(|claim| (claim.subject(), claim.since)).collect();
         for (account, worker) in
             plan.accounts.iter().flat_map(|account| account.workers.iter().map(|worker| (&account.id, worker)))
@@ -216,8 +217,8 @@ impl Claim {
         }
     }
 
-    /// Whether a claim that covers `host` targets it specifically. A `*` route does not, and a worker's name does so
-    /// only for `NAME.localhost`.
+    /// Whether this claim is aimed at `host`, instead of matching it by accident. A route is specific unless its host
+    /// pattern is `*`. A claim by worker name is specific only to `NAME.localhost`.
     fn is_specific_to(&self, host: &str) -> bool {
         self.pattern().map_or_else(|| host == self.sample_host(), |pattern| !pattern.hosts().is_any())
     }
@@ -230,8 +231,8 @@ impl Claim {
         )
     }
 
-    /// The key under which a claim keeps its age across plans. It omits a route's path and worker, so an account keeps
-    /// a host when it changes a path or moves a route to another worker.
+    /// Returns the key that identifies this claim from one plan to the next. The key omits a route's path and worker,
+    /// so an account does not lose a host by changing either.
     fn subject(&self) -> (String, bool, String) {
         (self.worker.account.clone(), self.pattern().is_some(), self.sample_host())
     }

@@ -99,8 +99,8 @@ async fn follow_plans(edge: EdgeSocket, clock: Arc<dyn Clock>, plans: watch::Sen
     let mut follower = Follower::new(clock, Duration::ZERO);
     let mut known = None;
     loop {
-        // The first read after a failure must not wait for a change. So each read consumes the ETag, and only a
-        // successful read stores one.
+        // A read that sends an ETag blocks until the plan changes. Clear the ETag here, so that the retry after a
+        // failed read returns immediately.
         let read = read_plan(&edge, known.take());
         let Some((tag, plan)) = follower.try_next(read, |notice| handle_notice(&notice, &plans, &check)).await else {
             continue;

@@ -22,8 +22,8 @@ use crate::{
     workerd_config::{ConfigInputs, render_config},
 };
 
-/// The maximum number of `workerd` processes that start at once. With more, each start could be slow enough to look
-/// like a hang.
+/// The maximum number of `workerd` processes that start concurrently. More would slow each other down, and could exceed
+/// the start timeout.
 const CONCURRENT_STARTS_MAX: usize = 8;
 const REASON_CHARS_MAX: usize = 500;
 /// The length of the shortest fragment of a secret that is redacted from an error. Fragments matter, because V8's parse
@@ -54,8 +54,8 @@ impl Starter {
         let _permit = self.start_permits.acquire().await;
         let mut started = self.start_process(program, &contents).await;
 
-        // A new project uses the current date, which the installed `workerd` often does not support yet. Fall back to
-        // its release date, as `wrangler dev` does.
+        // A new Worker project has today as its compatibility date, which the installed `workerd` often does not
+        // support yet. Retry with `workerd`'s release date, as `wrangler dev` does.
         if matches!(started, Err(StartError::Exited(_)))
             && let Some(release_date) = process::read_release_date(&self.config.workerd.program, &*self.clock).await
             && release_date < contents.compatibility_date

@@ -128,7 +128,8 @@ impl Supervisor {
     fn set_plan(&mut self, plan: Option<Plan>) {
         self.has_plan = plan.is_some();
         let Some(plan) = plan else {
-            // This kills every process. The routing stays, so that each account keeps its hosts.
+            // Dropping the instances kills their processes. Keep the routing state, which records the account that owns
+            // each host.
             self.accounts.clear();
             self.runs.clear();
             self.retired.clear();
@@ -219,7 +220,7 @@ impl Supervisor {
             Some(account) if program.has_member(|service, plan| account.is_withdrawn(service, plan)) => {
                 WITHDRAWN_DRAIN_TIMEOUT
             }
-            // The version itself still runs: only a worker that it calls has changed.
+            // The process was retired only because a worker that it calls was updated. Its own version is still in use.
             _ if self.runs.contains_key(&(id.to_owned(), program.main.clone())) => {
                 self.launcher.starter.config.limits.drain_max
             }

@@ -41,7 +41,7 @@ pub(crate) struct ConfigInputs {
 }
 
 pub(crate) fn render_config(parts: &ConfigInputs) -> Zeroizing<String> {
-    // Allocate all at once, because a string that grows leaves copies of secrets behind.
+    // Allocate the full capacity up front, because growing the string would leave copies of secrets in freed memory.
     let size = |contents: &Arc<Contents>| {
         let bytes = contents.modules.values().map(Bytes::len).chain(contents.secrets.values().map(|value| value.len()));
         4 * bytes.sum::<usize>() + 96 * 1024

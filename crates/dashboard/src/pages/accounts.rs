@@ -1,4 +1,4 @@
-//! The account list, and redirects into the user's most recent account.
+//! Lists accounts. Also redirects URLs without an account to the account that the user last opened.
 
 use axum::response::{IntoResponse, Redirect};
 use maud::html;

@@ -69,7 +69,8 @@ fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
         before_ms: time("before")?,
         actions: display::non_empty(text("action")).map(find_action).into_iter().collect(),
         principal: text("principal"),
-        // Store names are unique only within an account, so a store filter defaults to the user's last account.
+        // Store names are unique only within an account. If the filter names a store without an account, use the
+        // account that the user last opened.
         account: display::non_empty(text("account"))
             .unwrap_or_else(|| if store.is_empty() { String::new() } else { request.last_account.clone() }),
         store,
@@ -89,8 +90,8 @@ async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem
         let reply =
             request.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
 
-        // By default, hide entries that record only successful reads. Every read is audited, including the dashboard's
-        // own, so they would bury the writes.
+        // By default, hide entries that record only successful reads. Even the dashboard's own reads are audited, so
+        // writes would be hard to find among them.
         let is_notable =
             |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
         page.entries

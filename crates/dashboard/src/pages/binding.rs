@@ -174,8 +174,8 @@ pub(crate) async fn add(request: &PageRequest) -> PageResult {
     let creates = form.text("target") == "new";
     let secret = form.text(if creates { "name" } else { "secret" });
 
-    // Creating and binding are separate writes. If only the first succeeds, a hidden field records that, and
-    // resubmitting the form only binds.
+    // Creating the secret and binding it are separate writes. If the binding fails, the hidden field `created` records
+    // that the secret exists. Resubmitting the form then skips the creation.
     let path = format!("{store}/{secret}");
     let mut is_created = creates && form.text("created") == path;
     let steps = async {

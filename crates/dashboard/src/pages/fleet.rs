@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// The maximum number of edge tiles. Unhealthy edges come first.
+/// The maximum number of edges that the page shows as tiles. Unhealthy edges are shown first.
 const TILES_MAX: usize = 1000;
 /// Tiles are labelled with edge names only if there are at most this many edges.
 const NAMED_MAX: usize = 30;
@@ -28,7 +28,7 @@ const NAMED_MAX: usize = 30;
 const FEEDERS_MAX: usize = 200;
 const INDENT_MAX: usize = 8;
 const CASES_SHOWN: usize = 5;
-/// A control node is shown as silent if it has not been seen for this long, which spans many heartbeats.
+/// The page reports a control node as silent after this long without contact. The timeout is many heartbeats long.
 const SILENCE_TIMEOUT_MS: u64 = 10_000;
 
 fn tabbed_page(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {

@@ -1,5 +1,5 @@
-//! Imports a `.env` or JSON file in two steps. The preview shows only names. To confirm, the browser sends the file
-//! again, so the node holds no values in between.
+//! Imports a `.env` or JSON file in two steps. First, a preview shows the names of the secrets. When the user confirms,
+//! the browser sends the file again, so the node need not keep the values between the steps.
 
 use std::collections::BTreeMap;
 
@@ -241,7 +241,8 @@ fn read_previewed(text: &str) -> Option<(&str, PreviewedSecret<'_>)> {
     Some((name, PreviewedSecret { id, version: version.parse().ok()? }))
 }
 
-/// Applies exactly what the preview showed. The node rejects the whole write if a secret was created or changed since.
+/// Writes the secrets that the preview listed. If any of them was created or changed after the preview, the node
+/// rejects the whole import.
 pub(super) async fn write(
     request: &PageRequest,
     store: v1::StoreRef,

@@ -275,7 +275,7 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
         message.ca_pem = form.text("ca_pem");
         message.client_id = form.text("client_id");
         message.scopes = form.words("scopes");
-        // SSO issuers have only one preset, so ignore the selected one.
+        // A client id means that the issuer is for SSO. SSO has no choice of preset, so ignore the form's preset field.
         if !message.client_id.is_empty() {
             message.preset.clear();
         }

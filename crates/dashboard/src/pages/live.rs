@@ -1,5 +1,7 @@
-//! Shows a change propagating to the edges. The script polls until every edge has it. Server-sent events would not
-//! work: browsers allow only six connections per host, so the seventh tab would hang.
+//! Shows how many edges have received a write. `script.js` polls until every edge has it.
+//!
+//! Server-sent events would keep one connection open per tab. Browsers allow only six connections per host, so the
+//! seventh tab would hang.
 
 use maud::{Markup, html};
 use types::{Position, join_first};

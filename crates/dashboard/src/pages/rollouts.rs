@@ -132,7 +132,8 @@ pub(crate) async fn steer(request: &PageRequest) -> PageResult {
     let reason = form.text("reason");
     let request_id = form.request_id();
 
-    // Pin the rollout that the user saw, so that a value written since cannot be promoted by mistake.
+    // Send the id of the rollout that the page showed. Otherwise the user could unknowingly promote a newer rollout of
+    // the same secret.
     let id = form.text("rollout").parse::<types::Position>().ok().map(v1::Position::from);
     let reply = request.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id }).await?;
     finish(&request.secret_url(""), "saved", reply.receipt)

@@ -18,9 +18,9 @@ use crate::{
     },
 };
 
-/// A secret is listed as due from this many days before its due date.
+/// A secret appears in the "due" list this many days before it is due for rotation.
 const DUE_SOON_DAYS: u64 = 14;
-/// The selectable thresholds after which a secret counts as unused.
+/// The choices that the "unused" filter offers, in days since a secret was last read.
 const UNUSED_DAYS: [u64; 4] = [1, 7, 30, 90];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,8 +68,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let (store, found, quota) = futures::join!(
         request.call(v1::ShowStoreRequest { store: Some(request.store()) }),
         request.call(message),
-        // Skip this call for users with only a store-level role, or every page view would add a denial to the audit
-        // log.
+        // Users with only a store-level role cannot read the quota. Skip the call for them, because each denied call
+        // would be recorded in the audit log.
         OptionFuture::from(
             request.sees_whole_account().then(|| request.call(v1::ShowQuotaRequest { account: request.account_id() }))
         )

@@ -98,7 +98,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         })
 }
 
-/// Lists the services that are bound to the user's stores. Users with only store-level roles may see no others.
+/// Lists the services that have a binding to one of the user's stores. A user with only store-level roles is allowed to
+/// see only these services.
 async fn list_bound(request: &PageRequest) -> PageResult {
     let message =
         v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: request.select_page() };

@@ -1,7 +1,8 @@
 //! Signing in and out. A sign-in link carries its code in the URL fragment, which is not sent to the server, so a link
 //! previewer cannot consume it.
 //!
-//! An SSO sign-in keeps its secret in a cookie and no state on the node, so the callback may reach any control node.
+//! During an SSO sign-in, all state is in a browser cookie. Any control node can therefore handle the provider's
+//! callback.
 
 use std::{sync::Arc, time::Duration};
 
@@ -149,7 +150,8 @@ async fn complete_attempt(site: &Site, head: &Parts) -> PageResult {
     Ok(response)
 }
 
-/// Explains why a login may have fewer roles than the user expects, and offers the rules that were not applied.
+/// Renders a notice that explains why the user may have fewer roles than expected. The notice links to a new sign-in
+/// with each issuer rule that was not applied.
 fn explain_missing_roles(login: &v1::LoginReply, chosen_rule: &str, next: &str) -> Option<Markup> {
     let unused = if login.all_rules || !chosen_rule.is_empty() { &[][..] } else { &login.other_rules };
     if login.warning.is_empty() && unused.is_empty() {

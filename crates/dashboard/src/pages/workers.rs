@@ -366,8 +366,8 @@ pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
     patch(request, Vec::new(), vec![request.form.text("variable")], request.form.request_id()).await
 }
 
-/// Sends only the changed bindings. The cluster applies them to the newest version at that moment, so concurrent
-/// changes are not lost.
+/// Updates a Worker's bindings. Only the changed bindings are sent, and the cluster applies them to the Worker's newest
+/// version, so concurrent edits are not lost.
 pub(crate) async fn patch(
     request: &PageRequest,
     bindings: Vec<v1::WorkerBinding>,

@@ -15,9 +15,10 @@
 
 use crate::request::quote;
 
-/// The options that correspond to `value_fields`. A typed value comes from stdin.
+/// The command template for the inputs that `value_fields` renders. A value that the user types has no option, because
+/// the CLI reads it from stdin.
 pub(crate) const VALUE: &str = "[ --file {file|FILE}][ --generate {length}]";
-/// The options that correspond to `scope_fields`.
+/// The command template for the inputs that `scope_fields` renders.
 pub(crate) const SCOPES: &str = "[ --scope {scopes|none}]";
 pub(crate) const COMMENT: &str = "[ --comment {comment}]";
 /// The `@ACCOUNT/STORE` suffix of a role argument, filled from `role_fields`.
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expansion_without_script_drops_optional_groups_and_quotes_values() {
+    fn expand_required_omits_optional_groups() {
         let template = format!("create web/{{name}}{VALUE}{ACCOUNT}");
         assert_eq!(
             expand_required(&template, &[("account_name", "a [{b}]".into())]),

@@ -158,7 +158,8 @@ impl<'a> Page<'a> {
 
         let is_offered =
             |path: &str, needs: &str| request.may_anywhere(needs) && (path != "/quota" || request.sees_whole_account());
-        // Prefer the page's own account to the cookie, which another tab may have changed.
+        // Link to the account in this page's URL. The account cookie is less reliable, because another tab may have
+        // changed it.
         let find_url = |path: &str| match path {
             "/" | "/services" | "/rollouts" | "/quota" if request.account.is_some() => {
                 request.account_url(path.trim_end_matches('/'))
@@ -242,7 +243,8 @@ pub(crate) fn render_public_page(title: &str, body: &Markup) -> Html<String> {
     document(title, "gate", &html! { main { p.brand { (brand()) } div.card { h1 { (title) } (body) } } })
 }
 
-/// Responds to a form with a result to display. The script extracts it from the page and inserts it into the form.
+/// Responds to a submitted form with a page that contains `outcome`. `script.js` copies `outcome` into the form, so the
+/// user stays on the same page.
 pub(crate) fn show_outcome(request: &PageRequest, title: &str, outcome: Markup) -> PageResult {
     Page::new(request, Section::None, title).show(html! { div #part { (outcome) } })
 }

@@ -8,7 +8,7 @@ use wire::parse::{SCOPES_NONE, SCOPES_OF_STORE};
 use super::form::{checkbox, input, make_id, switch};
 use crate::{fields::Fields, problem::Problem};
 
-/// A generated value may have these lengths, as on the command line.
+/// The allowed lengths of a generated value. The CLI allows the same range.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 
 /// Renders a masked field for a secret value. It is a textarea, because a password field would strip line breaks. Its

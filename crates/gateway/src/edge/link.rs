@@ -155,8 +155,8 @@ impl Session {
                     let is_first = self.unsent.is_empty();
                     self.enqueue(pending);
                     if is_first {
-                        // tokio schedules this task right after the sender. Yield, so that other ready requests are
-                        // batched into the same write.
+                        // tokio runs this task as soon as one request is queued. Yield, so that other tasks can queue
+                        // their requests too, and one write sends them all.
                         tokio::task::yield_now().await;
                     }
                 }

@@ -36,11 +36,11 @@ const NEVER_SENT: [&str; 11] = [
     "x-original-url",
     "x-rewrite-url",
 ];
-/// Range headers. They are removed, because a caller could use them to fetch an echoed key in fragments, which are not
-/// masked.
+/// Headers that request part of a response. They are removed, because only whole API keys are masked. If an upstream
+/// echoed the key, a caller could otherwise fetch it a few bytes at a time.
 const RANGES: [&str; 3] = ["range", "if-range", "request-range"];
 const NEVER_SENT_PREFIXES: [&str; 3] = ["cf-aig-", "x-forwarded-", "proxy-"];
-/// Headers that select the billing account. They are forwarded only with the caller's own key.
+/// Headers that select the billing account. They are forwarded only if the caller supplies its own API key.
 const BILLING_HEADERS: [&str; 3] = ["openai-organization", "openai-project", "x-goog-user-project"];
 
 const TOKEN_PREFIXES: [&str; 4] =
@@ -112,7 +112,7 @@ pub(crate) fn has_token(text: &[u8]) -> bool {
     text.iter().enumerate().any(|(at, byte)| *byte == b'_' && is_token(at)) || has_signed_token(text)
 }
 
-/// Whether only the gateway's HTTP client may set this header.
+/// Whether the header is reserved for the gateway's HTTP client, such as `host` or `content-length`.
 pub(crate) fn is_transport_header(name: &HeaderName) -> bool {
     HOP_BY_HOP.contains(&name.as_str())
         || [header::HOST, header::CONTENT_LENGTH, header::ACCEPT_ENCODING].contains(name)

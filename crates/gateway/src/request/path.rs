@@ -20,7 +20,8 @@ pub(crate) struct SafePath<'a> {
 impl<'a> SafePath<'a> {
     pub(crate) fn check(raw: &'a str) -> Option<Self> {
         let decoded = percent_decode_str(raw).decode_utf8().ok()?;
-        // A remaining `%` comes from `%25` or a malformed escape. Rejecting it makes a second decoding a no-op.
+        // Reject any `%` that is left after decoding, such as from `%25`. An upstream that decodes the path twice then
+        // still sees the path that was checked.
         let is_ambiguous = decoded.contains(|c: char| c.is_control() || matches!(c, '%' | '\\' | '?' | '#'));
         if !raw.starts_with('/') || is_ambiguous || decoded.split('/').any(is_dot_segment) {
             return None;

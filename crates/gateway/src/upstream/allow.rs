@@ -35,8 +35,8 @@ impl AllowRule {
         self.methods.contains(method) && (self.path == "/*" || self.matches_path(path))
     }
 
-    /// Whether the rule names a resource-level Azure API, such as `/openai/responses`. Paths such as `/openai/chat` do
-    /// not count, because they could refer to a deployment called `openai`.
+    /// Whether the rule is for an Azure API whose path has no deployment name, such as `/openai/responses`. Returns
+    /// false for `/openai/chat`, because there `openai` could be the name of a deployment.
     pub(super) fn is_for_azure_resource(&self) -> bool {
         let api = self.path.strip_prefix("/openai/").and_then(|rest| rest.split('/').next());
         api.is_some_and(|api| !matches!(api, "*" | "chat" | "completions" | "embeddings" | "images" | "audio"))
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allow_rule_matches_method_and_path_with_wildcards() {
+    fn allow_rule_supports_method_and_path_wildcards() {
         for (rule, method, path, matches) in [
             ("GET /a", Method::GET, "/a", true),
             ("GET /a", Method::POST, "/a", false),

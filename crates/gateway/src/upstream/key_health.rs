@@ -21,7 +21,7 @@ const GOOGLE: &[&str] = &[
 const AMBIGUOUS: [u16; 4] = [400, 402, 403, 429];
 const ERRORS_MIN: u8 = 3;
 
-/// A response with which the upstream rejects the key itself.
+/// Matches the upstream responses that mean "this API key is invalid".
 struct KeyErrorRule {
     status: StatusCode,
     /// Text that the body must contain. May be empty.
@@ -42,8 +42,9 @@ impl KeyErrorRule {
 
 pub(crate) struct KeyHealth {
     key_errors: Vec<KeyErrorRule>,
-    /// A counter for each [`AMBIGUOUS`] status. A response to a non-candidate key increments the counter of its status
-    /// and decrements the others, so a high count means that the old key gets this error too.
+    /// Tracks how often requests with the old API key get each [`AMBIGUOUS`] status. Each response increments the
+    /// counter of its own status and decrements the other counters. A status with a high count is not blamed on the
+    /// rollout candidate.
     old_key_errors: [AtomicU8; 4],
 }
 
@@ -68,7 +69,8 @@ impl KeyHealth {
         self.key_errors.iter().any(|rule| rule.status == status && !rule.text.is_empty())
     }
 
-    /// Returns what to report for a candidate, if anything: a result, or the reason why it failed.
+    /// Decides what the upstream's response means for an API key that is being rolled out. Returns `Err` with a reason
+    /// if the key was rejected, and `None` if the response says nothing about the key.
     pub(crate) fn classify_response(&self, status: StatusCode, body: &[u8]) -> Option<Result<UseResult, String>> {
         let is_new_error = |(known, count): (u16, &AtomicU8)| status == known && count.load(Relaxed) < ERRORS_MIN;
         let body = String::from_utf8_lossy(body);

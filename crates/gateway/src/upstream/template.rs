@@ -26,7 +26,8 @@ pub(crate) struct HeaderRule {
 
 enum Part {
     Text(String),
-    /// An index into the secrets of an alias.
+    /// A placeholder for a secret. The number is the secret's index in the list that `HeaderRule::list_secrets`
+    /// returns.
     Secret(usize),
 }
 

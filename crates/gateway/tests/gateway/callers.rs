@@ -83,8 +83,8 @@ async fn request_headers_select_which_provider_key_is_sent() {
 }
 
 #[tokio::test]
-async fn unix_socket_caller_needs_no_token_and_gets_masked_responses() {
-    // Use a foreign group only as root, because other users cannot `chgrp` the socket to one.
+async fn unix_socket_caller_needs_no_token() {
+    // Only root can assign the socket to an arbitrary group. Other users test with their own group.
     let group = if nix::unistd::geteuid().is_root() { 4242 } else { nix::unistd::getgid().as_raw() };
     let fixture = Fixture::start(&format!("{BILLING}socket = 'DIR/billing'\ngroup = '{group}'")).await;
     fixture.store("ID", "first-value");
@@ -132,8 +132,9 @@ async fn concurrent_request_limit_is_per_caller() {
     fixture.open_stream().await;
 }
 
+/// The upload counts even after the upstream has sent its response.
 #[tokio::test]
-async fn unfinished_upload_counts_as_open_request_after_early_response() {
+async fn unfinished_upload_counts_toward_the_concurrency_limit() {
     let fixture = Fixture::start("[limits]\nopen_requests_max = 1").await;
     let mut caller = fixture.call(CHAT, CHUNKED).await;
     let (mut upstream, _) = fixture.accept().await;

@@ -20,7 +20,8 @@ pub(crate) const CHAT: &str = "POST /openai/chat/completions";
 pub(crate) const CHUNKED: &str = "transfer-encoding: chunked\r\n";
 /// The mock edge serves this key as a rollout candidate, and restores [`KEY`] when a failure is reported.
 pub(crate) const CANDIDATE: &str = "sk-candidate-Zr8mWq3T";
-/// After serving this value, the mock edge replaces it with [`KEY`] in all secrets, as one change.
+/// A key that simulates a rotation between two lookups. After serving it once, the mock edge sets all secrets to
+/// [`KEY`].
 pub(crate) const OUTGOING: &str = "sk-outgoing-Lm4xT9";
 const TIMEOUT: Duration = Duration::from_secs(60);
 

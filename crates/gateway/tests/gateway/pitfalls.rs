@@ -53,7 +53,7 @@ async fn rollout_candidate_fails_on_401_and_survives_403() {
 
 /// The upstream echoes the caller's guess in a header, in the body, and at the end of a chunk.
 #[tokio::test]
-async fn response_does_not_reveal_a_correct_partial_key_guess() {
+async fn caller_cannot_guess_the_key_from_masked_responses() {
     let fixture = Fixture::start("").await;
     let echo = async |guess: &str| {
         let mut caller = fixture.call(CHAT, "").await;
@@ -212,7 +212,7 @@ async fn interrupted_large_upload_is_not_retryable() {
 }
 
 #[tokio::test]
-async fn upstream_rejection_is_forwarded_despite_reset_during_upload() {
+async fn caller_receives_the_error_when_upstream_aborts_an_upload() {
     let fixture = Fixture::start("").await;
     let mut caller = fixture.call(CHAT, "content-length: 8000000\r\n").await;
     let (mut upstream, _) = fixture.accept().await;
@@ -284,7 +284,7 @@ async fn active_stream_outlives_the_idle_timeout() {
 }
 
 #[tokio::test]
-async fn aborted_connection_propagates_in_both_directions() {
+async fn aborting_either_connection_aborts_the_other() {
     let fixture = Fixture::start("").await;
     let (caller, mut upstream) = fixture.open_stream().await;
     upstream.send_chunk("data: 1\n\n").await;
@@ -313,7 +313,7 @@ async fn caller_disconnect_cancels_the_upstream_request() {
 }
 
 #[tokio::test]
-async fn token_in_any_key_header_is_accepted_and_stripped() {
+async fn caller_token_is_stripped_from_every_api_key_header() {
     let fixture = Fixture::start("").await;
     let others = format!(
         "x-copy: token={SHOP}\r\ncookie: a=1\r\ncf-aig-metadata: 1\r\nx-forwarded-for: 1\r\nopenai-organization: \
@@ -390,7 +390,7 @@ async fn keys_are_read_from_one_consistent_state() {
 }
 
 #[tokio::test]
-async fn upstream_error_code_made_of_known_words_is_forwarded() {
+async fn gateway_forwards_recognized_upstream_error_codes() {
     let fixture = Fixture::start("").await;
     for (error, code) in [
         (r#""code": "model_not_found", "type": "invalid_request_error""#, "model_not_found"),
@@ -412,7 +412,7 @@ async fn upstream_error_code_made_of_known_words_is_forwarded() {
 }
 
 #[tokio::test]
-async fn allow_extra_setting_keeps_preset_rules_and_headers() {
+async fn extending_the_allowlist_keeps_the_preset_settings() {
     let table = "[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://127.0.0.1:PORT'\ncallers = ['*']";
     let fixture = Fixture::start(&format!("{table}\nallow_extra = ['POST /v1beta/cachedContents']")).await;
     fixture.store("main_google-ai-studio_default", KEY);

@@ -423,11 +423,12 @@ impl Default for Voters {
 impl Default for ControlLimits {
     fn default() -> Self {
         Self {
-            // About a quarter of a second at the measured write rate. A longer queue would hide an overload.
+            // A full queue takes about a quarter of a second to process. A longer queue would only add latency under
+            // overload.
             proposals_queued_max: 4096,
             // 64 MiB, which holds about a minute of writes of 1 KiB at the full rate.
             window_bytes: ByteSize::from_mib(64),
-            // Each edge costs two tasks and a flow-control window.
+            // Subscribers are limited, because each needs two tasks and memory for a flow-control window.
             subscribers_max: 4096,
             // Each snapshot reads the whole state. More at a time would slow each other down.
             snapshots_sent_max: 8,

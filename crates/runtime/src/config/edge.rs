@@ -250,9 +250,9 @@ impl Default for ControlPlane {
             relays: Vec::new(),
             // Roughly how soon a restarted control node can respond.
             reconnect_min: Duration::from_millis(100),
-            // After an outage of the control plane, an edge stays behind for at most this much longer.
+            // This bounds how long an edge takes to reconnect once the control plane has recovered from an outage.
             reconnect_max: Duration::from_secs(10),
-            // Three missed checkpoints.
+            // Checkpoints arrive every second, so this timeout expires after three are missed.
             silence_max: Duration::from_secs(3),
             reads_every: READS_INTERVAL,
         }

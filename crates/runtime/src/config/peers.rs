@@ -123,8 +123,8 @@ impl ConsumerPattern {
     }
 }
 
-/// Returns a warning for each gateway consumer that several users may read as. All of those users can read the keys
-/// that the gateway hides from applications.
+/// Returns a warning if `[[peer]]` rules let more than one local user act as the same gateway. Each of those users
+/// could read the API keys that the gateway is meant to hide.
 pub(super) fn find_shared_gateways(rules: &[PeerRule]) -> Vec<String> {
     let mut warnings = Vec::new();
     for (rule, pattern) in rules.iter().flat_map(|rule| rule.consumers.iter().map(move |pattern| (rule, pattern))) {
@@ -192,7 +192,7 @@ mod tests {
     const ACCOUNT: AccountId = AccountId::from_bytes([7; 16]);
 
     #[test]
-    fn unit_rule_matches_unit_or_template_instances() {
+    fn systemd_unit_rule_supports_templates() {
         let rule =
             |name: &str| UnitRule { name: name.into(), account: ACCOUNT, consumer: "worker/web".parse().unwrap() };
 

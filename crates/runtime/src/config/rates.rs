@@ -27,16 +27,16 @@ const RATE_MAX: u32 = 10_000_000;
 impl Default for Rates {
     fn default() -> Self {
         Self {
-            // An eighth of a cluster's measured throughput. A runaway pipeline leaves room for others, and a normal one
-            // needs far less.
+            // This is an eighth of a cluster's measured write throughput, so one runaway pipeline cannot starve other
+            // clients. Normal pipelines write far less.
             writes_per_second: 1000,
-            // Two seconds at the full rate, for an import or a deployment of everything.
+            // This equals two seconds of writes at the sustained rate, to allow for a large import or deployment.
             writes_burst: 2000,
-            // Five a second, so that every user in a large office behind one address still learns that a token has
-            // expired. The limit bounds queries to the leader and log volume. Tokens are protected from guessing by
-            // their 256 random bits, not by this limit.
+            // The limit is generous, because a whole office may share one IP address. Each of its users should still
+            // get the real error when a token has expired. The limit exists only to bound queries to the leader and log
+            // volume: tokens have 256 random bits, so they cannot be guessed anyway.
             failed_logins_per_minute: 300,
-            // A hundred a second, which cost only a few milliseconds of CPU time.
+            // This allows 100 failed logins per second. Handling them takes only a few milliseconds of CPU time.
             failed_logins_in_all_per_minute: 6000,
         }
     }

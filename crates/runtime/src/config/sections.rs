@@ -245,9 +245,9 @@ impl Default for ConnectionLimits {
         Self {
             // An idle connection costs about 50 KiB, with its HTTP/2 windows.
             connections_max: 4096,
-            // A handshake costs about 1 ms of CPU time and as much memory as an open connection. A few cores cannot
-            // complete this many per second. An attacker who sends partial handshakes must exceed this rate to delay
-            // other clients.
+            // A handshake costs about 1 ms of CPU time and as much memory as an open connection. At this limit, a
+            // stalled handshake is evicted after a second. An attacker must therefore start more than 1,024 handshakes
+            // per second to delay other clients.
             handshakes_max: 1024,
             // A handshake takes two round trips. A client that needs more than 5 s is only wasting a slot.
             handshake_timeout: Duration::from_secs(5),

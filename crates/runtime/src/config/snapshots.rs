@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scheduled_backups_are_off_by_default_and_validated() {
+    fn scheduled_backups_are_off_by_default() {
         let config = |every: &str, folder: &str, keep| SnapshotsConfig {
             folder: folder.into(),
             every: every.parse().unwrap(),

@@ -134,7 +134,7 @@ fn empty_config_equals_defaults() {
 }
 
 #[test]
-fn setting_relays_removes_default_control_endpoint() {
+fn configuring_relays_removes_the_default_control_endpoint() {
     let upstreams = |more: &str| {
         parsed::<EdgeConfig>(&format!("[control]\nrelays = [\"r:1\"]\n{more}")).unwrap().control.upstreams().len()
     };

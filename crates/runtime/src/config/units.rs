@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn optional_limit_parses_a_duration_and_the_word_never() {
+    fn duration_limit_can_be_set_to_never() {
         assert_eq!("never".parse::<DurationOrNever>().unwrap().duration(), None);
         assert_eq!("7d".parse::<DurationOrNever>().unwrap(), DurationOrNever::after(Duration::from_secs(604_800)));
         assert_eq!("7d".parse::<DurationOrNever>().unwrap().to_string(), "7d");

@@ -50,8 +50,9 @@ async fn hung_job_does_not_delay_other_jobs() {
     assert_eq!(node.advance(15).await, [2, 7, 12].map(Duration::from_secs));
 }
 
+/// The job is also listed as failing until it succeeds again.
 #[tokio::test]
-async fn failing_job_backs_off_and_is_reported_until_it_recovers() {
+async fn failing_job_is_retried_with_backoff() {
     let metrics = crate::telemetry::init_metrics().unwrap();
     let node = Node::new();
     let read = |name: &str| -> f64 {
@@ -109,8 +110,9 @@ async fn shutdown_waits_only_for_jobs_that_write_files() {
     assert_eq!(node.jobs.tasks.drain(Duration::ZERO).await.unwrap_err().tasks, ["writes"]);
 }
 
+/// Even if the error message keeps changing, it is logged at most once a minute.
 #[tokio::test]
-async fn job_error_that_keeps_changing_is_logged_at_most_once_a_minute() {
+async fn job_error_logging_is_rate_limited() {
     let node = Node::new();
     let mut streak = None;
 

@@ -35,7 +35,8 @@ pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpList
     Ok((listener, bound))
 }
 
-/// Binds an address that this machine does not have yet, so that a late network does not delay the other listeners.
+/// Binds an IP address that is not yet assigned to this machine. This lets the server start before the network
+/// interface is up.
 fn bind_unassigned(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;

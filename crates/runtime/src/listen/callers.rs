@@ -22,7 +22,7 @@ use super::Peer;
 const API_PREFIXES: [&str; 2] = ["/cinnabar.", "/v1/"];
 /// Exceptions to `API_PREFIXES`: these calls succeed without authentication.
 const PUBLIC_PREFIXES: [&str; 2] = ["/cinnabar.v1.Logins/Describe", "/v1/sys/"];
-/// The header that identifies a caller, unless its certificate does.
+/// The header that carries the caller's token. A caller without a token is identified by its certificate.
 const TOKEN: http::HeaderName = http::header::AUTHORIZATION;
 /// The response header that marks a failed gRPC call. A successful call sends its status in a trailer instead.
 const GRPC_STATUS: &str = "grpc-status";
@@ -51,7 +51,7 @@ impl<S> Layer<S> for KeepCallers {
 #[derive(Clone, Debug)]
 pub struct KeepCallersService<S> {
     inner: S,
-    /// From this age on, the next response closes an HTTP/1 connection.
+    /// Once an HTTP/1 connection is this old, its next response includes `Connection: close`.
     http1_age_max: Duration,
     /// The shutdown token. It is in an `Arc`, because the service is cloned per request and cloning the token takes a
     /// lock.
@@ -85,7 +85,7 @@ where
             return Either::Left(self.inner.call(request));
         }
 
-        // The token is cloned only until the connection's first successful call.
+        // The token is needed only to mark the connection as authenticated, so skip the clone once that has happened.
         let token = unauthenticated.as_ref().and_then(|_| request.headers().get(TOKEN).cloned());
         let response = self.inner.call(request);
         Either::Right(Box::pin(async move {

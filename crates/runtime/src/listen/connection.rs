@@ -64,8 +64,8 @@ impl Peer {
         self.keep_slot_of(None);
     }
 
-    /// Like [`Peer::keep_slot`], for a call with a token. The token identifies the caller. Without one, the certificate
-    /// does.
+    /// Marks the connection as authenticated, and counts it toward its caller's share of the connection slots. The
+    /// caller is identified by `token`, or by the client certificate if `token` is `None`.
     pub fn keep_slot_of(&self, token: Option<&[u8]>) {
         self.0.slot.keep_slot(|| {
             let credential =
@@ -206,8 +206,8 @@ impl UnixConnection {
         Ok(Self { stream: UnixStream::from_std(self.stream.into_std()?)?, ..self })
     }
 
-    /// The name of the other end's socket in the abstract namespace, without the leading zero byte. It proves nothing,
-    /// because anyone can take any free name.
+    /// Returns the name of the peer's socket in Linux's abstract namespace, without the leading zero byte. The name
+    /// does not authenticate the peer, because any process can bind any unused name.
     pub fn abstract_name(&self) -> Option<Vec<u8>> {
         self.stream.peer_addr().ok()?.as_abstract_name().map(<[u8]>::to_vec)
     }

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn systemd_socket_is_found_by_address_and_taken_once() {
+    fn systemd_socket_can_be_taken_only_once() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(dir.path(), dir.path().join("link")).unwrap();
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -62,8 +62,8 @@ const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between idle checks. A tunnel is closed if no bytes have moved since the last check. Our own clients
 /// send a keepalive every second.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// The number of ClientHellos remembered to detect routing loops. A looping one returns long before this many others
-/// arrive.
+/// How many recent ClientHellos the relay remembers. Receiving the same ClientHello twice reveals a routing loop. This
+/// many is enough, because a ClientHello travels around a loop quickly.
 const HELLOS_REMEMBERED: usize = 16_384;
 
 /// A relay's tunnel settings.
@@ -231,8 +231,8 @@ async fn send_hello(to: &HostPort, hello: &[u8]) -> io::Result<TcpStream> {
     }
 }
 
-/// Forwards the start of the server's response, unless it is a HelloRetryRequest: a second ClientHello could offer
-/// other protocols.
+/// Forwards the start of the server's TLS response to the client. Fails if the response is a HelloRetryRequest. The
+/// client would then send a second ClientHello, whose protocols the relay does not check.
 async fn forward_server_hello(
     upstream: &mut (impl AsyncRead + Unpin),
     client: &mut (impl AsyncWrite + Unpin),

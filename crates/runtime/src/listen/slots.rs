@@ -37,8 +37,8 @@ use super::AcceptLimits;
 /// Time that a new connection gets for its handshake and first call: several intercontinental round trips.
 const GRACE: Duration = if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(1) };
 
-/// A shorter grace period for an address with many unauthenticated connections. Other clients would otherwise have to
-/// wait out the full period for each of them.
+/// Replaces `GRACE` for an address that has many unauthenticated connections. Evicting those connections sooner keeps a
+/// flood from delaying other clients.
 const FLOOD_GRACE: Duration = Duration::from_millis(GRACE.as_millis() as u64 / 20);
 
 /// How long `/readyz` reports a rejection. Rejections are also logged at most once per window.
@@ -50,7 +50,7 @@ const SHARES: usize = 4;
 
 /// File descriptors reserved for files and outgoing connections.
 const DESCRIPTORS_RESERVED: u64 = 256;
-/// Maximum number of listeners per node. They share the remaining descriptors.
+/// Maximum number of listeners per node. The file descriptors that are not reserved are divided equally among them.
 const LISTENERS: u64 = 3;
 /// Connections allowed even if there are very few descriptors.
 const CONNECTIONS_MIN: usize = 16;
@@ -263,8 +263,8 @@ impl Slots {
         }
     }
 
-    /// Records that `accept` failed for lack of a file descriptor. A later check would miss this, because an eviction
-    /// has freed one by then.
+    /// Records for `/readyz` that `accept` ran out of file descriptors. Counting descriptors later would not reveal the
+    /// problem, because the listener frees one by evicting a connection.
     pub(super) fn record_descriptor_exhaustion(&self) {
         self.0.listener_health.rejections.lock().last = Some(Instant::now());
     }
@@ -305,8 +305,9 @@ impl Table {
         Ok(())
     }
 
-    /// Returns an owner with more than `share` slots, and its oldest slot. Prefers the new connection's own address,
-    /// then the owner with the most slots.
+    /// Chooses a connection to evict from an owner that has more than `share` slots. Returns the owner and the id of
+    /// its oldest connection. If `newcomer` is itself over the share, it is chosen. Otherwise the owner with the most
+    /// slots is.
     fn find_owner_over_share(&self, share: usize, newcomer: SlotOwner) -> Option<(SlotOwner, u64)> {
         let too_many = |(_, slots): &(&SlotOwner, &BTreeSet<u64>)| slots.len() > share;
         let own = self.kept.get_key_value(&newcomer).filter(too_many);
@@ -374,7 +375,8 @@ impl Slot {
         }
     }
 
-    /// At the limit, evicts the oldest handshake, or returns the time at which its grace period expires.
+    /// Registers this connection's handshake. If too many handshakes are in progress, evicts the oldest. If the oldest
+    /// is still in its grace period, returns `Err` with the time at which to retry.
     fn try_begin_handshake(&self) -> Result<(), Instant> {
         let mut table = self.0.shared.lock();
         if table.handshakes.len() >= self.0.shared.handshakes_max
@@ -490,7 +492,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connection_flood_from_one_address_is_evicted_sooner() {
+    async fn flooding_address_gets_a_shorter_grace_period() {
         let slots = slots(8, 8);
         let mut flood = Vec::new();
         for _ in 0..7 {
@@ -524,7 +526,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_listener_evicts_from_the_address_with_too_many_connections() {
+    async fn full_listener_evicts_from_the_busiest_address() {
         let slots = slots(8, 8);
         let mut held = Vec::new();
         for number in 0..8 {

@@ -76,7 +76,7 @@ async fn full_unix_listener_rejects_connections_until_one_closes() {
 }
 
 #[tokio::test]
-async fn aborting_a_connection_fails_blocked_write_and_later_reads() {
+async fn aborted_connection_fails_reads_and_writes() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let tasks = tasks();
@@ -187,7 +187,7 @@ async fn removed_unix_socket_file_is_recreated() {
 }
 
 #[tokio::test]
-async fn systemd_socket_is_reused_while_its_file_is_current() {
+async fn systemd_socket_is_reused_until_its_file_is_replaced() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let held = std::os::unix::net::UnixListener::bind(&listen.path).unwrap();

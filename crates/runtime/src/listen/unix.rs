@@ -25,7 +25,8 @@ use crate::{TokioSpawn, config::UnixListen};
 /// A bound UNIX socket. Its file is removed on drop, unless the socket came from systemd.
 #[derive(Debug)]
 pub struct UnixSocket {
-    // Declared before `listener`, so that the file is removed while no new server can have taken over the path.
+    // Declared before `listener`, so that the file is removed before the socket closes. Otherwise a new server could
+    // bind the path in between, and its file would be removed.
     file: SocketFile,
     listener: UnixListener,
     listen: UnixListen,
@@ -63,7 +64,7 @@ fn file_id(path: &Path) -> io::Result<FileId> {
 impl Drop for SocketFile {
     fn drop(&mut self) {
         if !self.is_passed && self.is_current() {
-            // If this fails, the next start replaces the old file.
+            // Ignore errors, because the server replaces a stale socket file when it next starts.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -192,8 +193,9 @@ pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListe
     })
 }
 
-/// Whether a live socket is bound to the path. The probe is a datagram socket, so no connection enters the backlog: the
-/// kernel reports a type mismatch only if a socket is bound there.
+/// Whether an open socket is bound to `path`. This connects with a datagram socket, so the server never sees a
+/// connection. The attempt fails with a type mismatch if a stream socket is bound there, and with `ENOENT` or
+/// `ECONNREFUSED` if none is.
 fn is_bound(path: &Path) -> io::Result<bool> {
     let probe = rustix::net::socket_with(AddressFamily::UNIX, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
     Ok(!matches!(rustix::net::connect(&probe, &SocketAddrUnix::new(path)?), Err(Errno::NOENT | Errno::CONNREFUSED)))
@@ -256,7 +258,7 @@ pub fn accept_unix(
 
             // Skip a peer whose credentials cannot be read, because it has already disconnected.
             let Ok(credentials) = stream.peer_cred() else { continue };
-            // `admit` need not be cancelled at shutdown, because it waits for at most one eviction grace period.
+            // `admit` waits for about a second at most, so there is no need to cancel it at shutdown.
             let Some(slot) = slots.admit(SlotOwner::User(credentials.uid())).await else {
                 count_rejection(
                     "full",

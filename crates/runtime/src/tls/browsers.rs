@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn renewed_browser_certificate_is_served_once_key_matches() {
+    async fn renewed_browser_certificate_requires_its_matching_key() {
         let dir = tempfile::tempdir().unwrap();
         let cert = dir.path().join("a.pem");
         let key = dir.path().join("a.key");

@@ -34,8 +34,8 @@ pub type ClientTlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 /// Timeout for the TCP connect and the handshake together. A slower control node is treated as down, so that the client
 /// can try another.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Idle time before a keepalive ping. Pings detect a dead connection that was never closed, even if only one direction
-/// is broken. Otherwise a leader that cannot receive from its followers could keep them from holding an election.
+/// Idle time before a keepalive ping. Pings also detect a connection that works in only one direction. Without them, a
+/// leader that can send but not receive would keep sending heartbeats, so its followers would never elect a new leader.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The connection is closed if a ping is not acknowledged in this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);

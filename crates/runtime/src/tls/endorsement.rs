@@ -11,12 +11,14 @@ use x509_parser::{certificate::X509Certificate, der_parser::der::parse_der_octet
 use super::{TlsError, TlsIdentity, is_signed_by_node, signature::sign_with};
 
 const LABEL: &[u8] = b"cinnabar node key endorsement v1\0";
-/// The maximum number of endorsements in a certificate, and so the number of key replacements that a peer may miss.
+/// The maximum number of endorsements in a certificate. A peer can still recognise a node after missing this many
+/// replacements of the node's key.
 const COUNT_MAX: usize = 16;
 /// The maximum size of one signature, enough for an 8,192-bit RSA key.
 const BYTES_MAX: usize = 1024;
-/// The OID of the certificate extension: a random GUID under Microsoft's public GUID arc. The standard arc 2.25 needs
-/// numbers that Go's parser rejects.
+/// The OID of the certificate extension that holds the endorsements. It is a random GUID under the prefix that
+/// Microsoft offers for public use. The standard prefix for GUIDs, 2.25, needs a number too large for Go's certificate
+/// parser.
 const OID: &[u64] = &[1, 2, 840, 113_556, 1, 8000, 2554, 49_617, 23_108, 7731, 19_342, 41_230, 9_412_667, 5_120_983];
 
 /// Signatures of a node's previous keys over its current key. They are untrusted until [`Endorsements::link`] has

@@ -59,14 +59,15 @@ pub struct PeerCertificate {
     /// The role for which the CA certified the node. `None` for a consumer. If a node's certificate has no role, the
     /// node registry decides, and a node that is not in the registry may act in any role.
     pub role: Option<CertifiedRole>,
-    /// The public key as DER `SubjectPublicKeyInfo` (RFC 5280, section 4.1.2.7). The node registry compares it.
+    /// The public key as DER `SubjectPublicKeyInfo` (RFC 5280, section 4.1.2.7). For a node, it is compared with the
+    /// key in the node registry.
     pub public_key: Vec<u8>,
     pub endorsements: super::Endorsements,
     /// The DNS names and addresses in the certificate.
     pub names: Vec<String>,
     pub not_before: UnixMillis,
-    /// The expiry time. It is zero, meaning expired, if the key is in the node registry but no trusted CA signed the
-    /// certificate: see [`super::Registered`].
+    /// The expiry time. It is set to zero if a [registered](super::Registered) node presents a certificate from an
+    /// untrusted CA, so that the certificate is treated as expired.
     pub not_after: UnixMillis,
 }
 
@@ -149,8 +150,8 @@ impl PeerCertificate {
         self.endorsements.link(known, &self.public_key)
     }
 
-    /// True if the CA allows the holder to be a control node. A node with another role is not one, whatever names its
-    /// certificate contains.
+    /// True if this certificate allows its owner to act as a control node, which means that its role is `Control` or
+    /// unset. Host names in the certificate are not considered.
     pub fn may_control(&self) -> bool {
         self.role.is_none_or(|role| role == CertifiedRole::Control)
     }

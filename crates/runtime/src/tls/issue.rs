@@ -259,7 +259,8 @@ fn certificate_params(common_name: &str, validity: Validity) -> CertificateParam
 }
 
 fn authority_params(name: &str, validity: Validity) -> CertificateParams {
-    // Backdate generously: some clients check a CA's dates, and a CA created under a wrong clock is never renewed.
+    // Start the validity period far in the past. If this machine's clock is ahead, some clients would otherwise reject
+    // the CA certificate as not yet valid, and that certificate is never renewed.
     let mut params =
         certificate_params(name, Validity { not_before: validity.not_before.min(AUTHORITY_NOT_BEFORE), ..validity });
     // The path length is unlimited, because an authority also signs the certificate of its successor.

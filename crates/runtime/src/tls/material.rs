@@ -138,8 +138,8 @@ pub fn serving_certificate_path(files: &TlsFiles) -> PathBuf {
 }
 
 impl TlsFiles {
-    /// Returns the serving certificate as DER, if it was issued together with the node certificate `own`. It can be
-    /// stale, because an older release renews only the node certificate.
+    /// Returns the certificate that an edge's listeners present, as DER. Returns `None` unless it was issued together
+    /// with the node certificate `own`. The two can differ, because older releases renew only the node certificate.
     pub fn read_serving_certificate(&self, own: &PeerCertificate) -> Option<Vec<u8>> {
         let der = super::first_certificate(&serving_certificate_path(self)).ok()?;
         let serving = PeerCertificate::read(&der).ok()?;

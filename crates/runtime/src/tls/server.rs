@@ -249,7 +249,8 @@ impl ClientCertVerifier for Handshaker {
         self.clients == ClientCertificates::Required
     }
 
-    // Send no hints. They would reveal the CA to unauthenticated clients, and could not change after a reload.
+    // Do not send clients the names of the accepted CAs. Unauthenticated clients would see the list, and it could not
+    // be updated when the CAs are reloaded.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -264,8 +265,8 @@ impl ClientCertVerifier for Handshaker {
         let checked = material.verifier.verify_client_cert(end_entity, intermediates, now);
         let peer = PeerCertificate::read(end_entity).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
 
-        // A node may connect with an expired certificate, or one from a CA that was replaced, so that voters and
-        // renewals keep working. At each call, the registry decides what the node may do.
+        // Let a node connect even if its certificate has expired or its CA was replaced. It must still be able to take
+        // part in Raft and renew the certificate. Each of its calls is then checked against the node registry.
         let is_expired_node = |error: &Error| {
             let was_valid =
                 || material.verifier.verify_client_cert(end_entity, intermediates, last_valid_time(&peer)).is_ok();

@@ -114,7 +114,7 @@ async fn tls_nodes_authenticate_each_other() {
 }
 
 #[tokio::test]
-async fn tls_client_without_certificate_connects_when_certificates_are_optional() {
+async fn tls_server_can_allow_clients_without_certificates() {
     let (_keep, pki) = pki(CLUSTER);
     let files = pki.node(node(1)).unwrap();
     let client = ClientTls::without_certificate(&pki.ca(), Expect::Host { cluster: None }).unwrap();
@@ -125,7 +125,7 @@ async fn tls_client_without_certificate_connects_when_certificates_are_optional(
 }
 
 #[tokio::test]
-async fn tls_consumer_certificate_is_valid_only_as_client() {
+async fn tls_server_cannot_use_a_consumer_certificate() {
     let (_keep, pki) = pki(CLUSTER);
     let consumer = ConsumerRef::parse(AccountId::from_bytes([9; 16]), "worker/web").unwrap();
     let files = pki.consumer(&consumer).unwrap();
@@ -143,7 +143,7 @@ async fn tls_consumer_certificate_is_valid_only_as_client() {
 }
 
 #[tokio::test]
-async fn tls_client_rejects_another_node_of_the_same_ca() {
+async fn tls_client_rejects_an_unexpected_node_id() {
     let (_keep, pki) = pki(CLUSTER);
     let edge = server(&pki.node(node(101)).unwrap(), ClientCertificates::Optional);
 
@@ -157,8 +157,9 @@ async fn tls_client_rejects_another_node_of_the_same_ca() {
     assert!(error.contains("the server is node 101, not node 1"), "{error}");
 }
 
+/// Both the client and the server reject certificates from an untrusted CA, and certificates of another cluster.
 #[tokio::test]
-async fn tls_both_sides_reject_another_ca_and_another_cluster() {
+async fn tls_handshake_rejects_foreign_certificates() {
     let (_keep, ours) = pki(CLUSTER);
     let (_keep_too, theirs) = pki(ClusterId::from_bytes([2; 16]));
     let our_files = ours.node(node(1)).unwrap();
@@ -224,7 +225,7 @@ fn expired_pki() -> (TempDir, TestPki) {
 }
 
 #[tokio::test]
-async fn tls_expired_server_certificate_needs_an_explicit_opt_in() {
+async fn tls_client_rejects_expired_certificates_by_default() {
     let (_keep, pki) = expired_pki();
     let files = pki.node(node(1)).unwrap();
     let server = server(&files, ClientCertificates::Optional);
@@ -261,7 +262,7 @@ async fn tls_accepts_expired_client_certificates_only_from_nodes() {
     let expired = PeerCertificate::read_pem(&old.node(node(101)).unwrap().cert).unwrap();
     assert!(expired.is_expired(RealClock::new().wall()) && !expired.is_expired(expired.not_before));
 
-    // The same CA with today's clock, so that the server's own certificate is valid.
+    // Reopen the CA at the current time, so that the server gets a certificate that has not expired.
     let pki = TestPki::ensure(ca.parent().unwrap(), CLUSTER, RealClock::new().wall()).unwrap();
     let server = server(&pki.node(node(1)).unwrap(), ClientCertificates::Optional);
     let seen = handshake(&server, &client, "localhost").await.unwrap();

@@ -85,7 +85,7 @@ fn list_running(account: &Account) -> Vec<String> {
 }
 
 #[test]
-fn running_version_stays_until_replacement_listens() {
+fn old_version_serves_until_the_new_one_listens() {
     let mut account = Account::default();
     assert_eq!(
         deploy(&mut account, &[worker("a", &["2", "1"])]),
@@ -133,7 +133,7 @@ fn version_with_small_traffic_share_does_not_become_fallback() {
 }
 
 #[test]
-fn worker_restarts_after_a_worker_that_it_calls_is_updated() {
+fn updating_a_worker_restarts_its_callers() {
     let mut account = Account::default();
     let plans =
         |c: &[&str]| [worker("a", &["1>b>a"]), worker("b", &["1>c>missing"]), worker("c", c), worker("d", &["1"])];
@@ -145,7 +145,7 @@ fn worker_restarts_after_a_worker_that_it_calls_is_updated() {
 }
 
 #[test]
-fn workers_that_call_each_other_all_switch_to_a_new_version() {
+fn workers_with_circular_bindings_can_be_updated() {
     let mut account = Account::default();
     let plans = |a: &str| [worker("a", &[a]), worker("b", &["1>c>a"]), worker("c", &["1>a>b"])];
 
@@ -156,8 +156,9 @@ fn workers_that_call_each_other_all_switch_to_a_new_version() {
     assert_eq!(describe(account.started(&Service::new("a", "2")).unwrap()), "a.2 b.1 c.1");
 }
 
+/// If `web` fails to start with the new version of `api`, it keeps calling the old version.
 #[test]
-fn worker_keeps_old_dependency_when_it_fails_to_start_with_the_new_one() {
+fn incompatible_dependency_update_keeps_the_old_version() {
     let mut account = Account::default();
     let plans = |api: &[&str], top: &str| [worker("api", api), worker("web", &["1>api"]), worker("top", &[top])];
     deploy(&mut account, &plans(&["1"], "1>web"));
@@ -171,7 +172,7 @@ fn worker_keeps_old_dependency_when_it_fails_to_start_with_the_new_one() {
 }
 
 #[test]
-fn withdrawing_a_secret_stops_every_copy_of_the_version_that_holds_it() {
+fn withdrawing_a_secret_stops_all_processes_holding_it() {
     let mut account = Account::default();
     let plans = |api: &[&str], withdrawn| [with_secret(worker("api", api), withdrawn), worker("web", &["1>api"])];
     deploy(&mut account, &plans(&["2", "1"], false));

@@ -69,7 +69,7 @@ pub(super) fn rewrite_request<B>(request: &mut Request<B>, address: &Address, fr
     *request.version_mut() = Version::HTTP_11;
     let headers = request.headers_mut();
 
-    // Any client can send these two headers, so they are trusted only from a proxy on this machine.
+    // Any client can forge `X-Forwarded-For` and `X-Forwarded-Proto`, so trust them only from a proxy on this machine.
     let forwarded = |name| if from.is_loopback() { read_last_entry(headers, name) } else { None };
     let caller = forwarded(FORWARDED_FOR).and_then(|entry| entry.parse().ok()).unwrap_or(from);
     let is_https = forwarded(FORWARDED_PROTO).is_some_and(|entry| entry.eq_ignore_ascii_case("https"));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_sees_the_normalised_host_and_path_used_for_routing() {
+    fn worker_receives_the_normalised_url() {
         let seen = |target, hosts: &[&str]| {
             let request = rewrite("::1", target, &hosts.iter().map(|host| ("host", *host)).collect::<Vec<_>>())?;
             Some(format!("{}{}", request.headers()["host"].to_str().unwrap(), request.uri().path_and_query().unwrap()))

@@ -26,8 +26,8 @@ use crate::process::{PROBE_SOCKET, WORKER_SOCKET};
 /// How long an idle connection stays in the pool. `workerd` closes it after 5 s, and a request that raced with that
 /// close would fail.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The largest request body after which a connection is reused. `workerd` closes a connection if the worker leaves much
-/// of a body unread.
+/// A request with a body larger than this does not use a pooled connection. `workerd` closes a connection if the worker
+/// leaves a large body unread, so reusing that connection could fail.
 const REUSE_BYTES_MAX: u64 = 16 << 10;
 
 /// A handle for sending requests to one version's process. The process keeps running as long as a clone exists.

@@ -57,8 +57,9 @@ async fn tunnel_reaches_control_node_despite_relay_loop() {
     tasks.drain(LAST_RESPONSE_TIMEOUT).await.unwrap();
 }
 
+/// With `nodes_only`, a relay's tunnel is restricted to node RPCs. The server behind the relay must enforce that.
 #[tokio::test]
-async fn nodes_only_tunnel_requires_a_server_that_enforces_the_restriction() {
+async fn restricted_tunnel_requires_server_support() {
     let dir = tempfile::tempdir().unwrap();
     let pki =
         TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
