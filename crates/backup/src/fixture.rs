@@ -45,8 +45,8 @@ impl Fixture {
         fixture
     }
 
-    /// Creates a forged state from this cluster's public keys and a different signing key. A forger cannot sign with
-    /// the recovery key, so the caller supplies that signature as `first_set`.
+    /// Creates a forged state from this cluster's public keys and a different signing key. `first_set` is stored as the
+    /// recovery key's signature over the first signer set. The caller supplies it because a forger cannot create one.
     pub fn forged(&self, first_set: Vec<u8>) -> Self {
         let entropy = SimEntropy::new(12);
         let recovery = RecoveryKey::parse(self.recovery.text().expose()).unwrap();

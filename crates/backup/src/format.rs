@@ -15,8 +15,8 @@ pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
 /// The size of a chunk's header, which holds its kind and length.
 pub(super) const CHUNK_HEADER_BYTES: usize = 5;
 pub(super) const CRC_BYTES: usize = 4;
-/// The target size of a chunk, which ends with the record that reaches it. Each chunk has a CRC, so corruption can be
-/// located to within 256 KiB.
+/// The target size of a chunk. Records are added to a chunk until it is at least this large. Each chunk has a CRC, so
+/// corruption can be located to within 256 KiB.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 /// The maximum size of an encrypted chunk, so that a corrupt length field cannot cause a huge allocation. Far more than
 /// the largest record needs.
@@ -31,7 +31,8 @@ pub(super) const FOOTER: u8 = 3;
 pub(super) const TOTALS_BYTES: usize = 21;
 pub(super) const FOOTER_BYTES: usize = TOTALS_BYTES + 32;
 
-/// The unencrypted part of a backup. It reveals no secret names, and no counts except the totals over all records.
+/// The unencrypted part of a backup. It reveals the total number and size of the records, but not the names or the
+/// number of secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub id: [u8; 16],
@@ -48,7 +49,7 @@ pub struct Header {
     pub applied: LogIndex,
     /// The log time of the last applied entry.
     pub time: UnixMillis,
-    /// The feature level in force.
+    /// The cluster's feature level when the backup was saved.
     pub level: FeatureLevel,
     /// The number of records.
     pub records: u64,
@@ -184,7 +185,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Encodes magic, format and length, and their CRC.
+/// Encodes the start of the file: the magic, the format number, the header's length, and a CRC of these three.
 pub(super) fn encode_prefix(header_bytes: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + header_bytes + SIGNED_BYTES);
     bytes.extend_from_slice(MAGIC);

@@ -54,8 +54,8 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. Secret values are already encrypted when they reach this crate. It also encrypts names, comments and token
-//!    hashes.
+//! 1. Secret values are already encrypted when they reach this crate. The backup's own encryption also hides names,
+//!    comments and token hashes.
 //! 2. A file gets its final name only when it is complete and durable.
 //! 3. [`open`] returns only content signed by a control node. Unless the caller opts out, it also requires proof that
 //!    the node belongs to the expected cluster ([`Origin`]): the hash of the first signer set, or the recovery key's
@@ -104,7 +104,7 @@ pub enum BackupError {
     #[error("this key matches none of the backup's {} recipients ({}): use the recovery key or a control \
         node's envelope key", recipients.len(), list(recipients))]
     NotForThisKey { recipients: Vec<Recipient> },
-    /// A chunk cannot be opened, or a key could not be sealed.
+    /// Decrypting a chunk or wrapping the backup's key failed.
     #[error("cannot decrypt the backup: it is corrupt or was encrypted with a different key")]
     Seal(#[from] SealError),
     #[error("the backup does not contain a valid state: use another copy")]

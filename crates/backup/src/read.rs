@@ -13,7 +13,7 @@ use super::{
     },
 };
 
-/// A complete chunk that is still sealed.
+/// A chunk that has been read but not yet decrypted.
 #[derive(Debug)]
 pub struct Chunk {
     /// The chunk's number, counted from 0.

@@ -57,8 +57,7 @@ fn backup_forged_from_public_keys_fails_origin_check() {
     assert_eq!(opened.origin, Origin::RecoveryKey(public));
     assert!(open(&bytes[..], &fixture.node_key, Origin::RecoveryKey(public)).is_ok(), "whatever key opens it");
 
-    // The forger has the same cluster id and recovery key, and signs everything correctly, but with a signing key of
-    // their own.
+    // The forged backup has the real cluster id and public recovery key, but is signed with the forger's own key.
     for signature in [Vec::new(), fixture.first_set(), vec![7; 64]] {
         let forged = fixture.forged(signature);
         let bytes = forged.backup();
@@ -206,7 +205,7 @@ fn newer_backup_format_is_reported() {
 }
 
 #[test]
-fn multi_chunk_backup_opens_only_with_all_chunks() {
+fn backup_with_a_missing_chunk_is_rejected() {
     let fixture = Fixture::new(400);
     let bytes = fixture.backup();
     let checked = check(&bytes[..]).unwrap();
@@ -237,7 +236,7 @@ fn preparing_backup_requires_initialised_cluster_and_signer() {
 }
 
 #[test]
-fn full_disk_keeps_previous_backup_and_no_partial_file() {
+fn full_disk_leaves_the_previous_backup_intact() {
     let fixture = Fixture::new(50);
     let disk = Arc::new(SimDisk::new());
     let path = Path::new("backups/a.cbsnap");

@@ -147,7 +147,7 @@ fn unwrap_backup_key(header: &Header, key: &NodeKeyPair) -> Result<(Recipient, B
     Err(BackupError::NotForThisKey { recipients: header.recipients() })
 }
 
-/// The number of key epochs, and how many of them a key opens.
+/// How many KEKs a backup contains, and how many of them a given private key can unwrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyEpochs {
     /// The number of epochs that have not been destroyed.
@@ -156,7 +156,8 @@ pub struct KeyEpochs {
     pub opened: u64,
 }
 
-/// Counts the key epochs that `key`, which opened the backup, can open. Values cannot be decrypted without them.
+/// Counts the KEKs in the backup that `key` can unwrap. `key` must be the key that opened the backup. The KEKs are
+/// needed to decrypt the secret values.
 pub fn key_epochs(opened: &OpenedBackup, key: &NodeKeyPair) -> Result<KeyEpochs, BackupError> {
     let cluster = opened.checked.header.cluster;
     let mut counts = KeyEpochs::default();
@@ -215,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_record_is_detected_across_keyspaces() {
+    fn malformed_records_fail_backup_verification() {
         let worker = TypedKey::Worker { account: AccountId::from_bytes([1; 16]), worker: "web".parse().unwrap() };
         for key in
             [TypedKey::Settings, worker, TypedKey::Authority, TypedKey::Trust, TypedKey::JoinToken { hash: [1; 32] }]

@@ -1,5 +1,5 @@
-//! Writes a backup. It reads the records twice: first for their hash, which is in the signed header, then for their
-//! bytes.
+//! Writes a backup in two passes over the records. The first pass computes their hash for the signed header. The second
+//! pass encrypts and writes them.
 
 use seal::{BackupKey, BackupSealer, NodePublicKey, Recipient};
 use seams::Entropy;

@@ -15,7 +15,7 @@ pub(crate) enum AttemptError {
     Retryable(String),
     /// The endpoint and this node do not trust each other.
     Untrusted(String),
-    /// The endpoint rejected the request, and so would every other.
+    /// The endpoint rejected the request. Other endpoints would reject it too, so they are not tried.
     Rejected(wire::ErrorKind, String),
 }
 
@@ -45,7 +45,8 @@ fn classify_failure(status: &Status) -> AttemptError {
     if let Some(error) = types::list_causes(status).find_map(|cause| cause.downcast_ref::<ConnectError>()) {
         let source = types::and_causes(String::new(), error);
         return match error {
-            // A relay closes the connection if none of its upstreams responds, so this is not a trust failure.
+            // A connection that closes during the handshake does not imply a bad certificate. A relay closes it when
+            // none of its upstreams responds.
             ConnectError::Handshake { source: cause, .. }
                 if matches!(cause.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) =>
             {

@@ -8,7 +8,8 @@
 //! 9              postcard of `BootstrapData`: cluster, operator token's hash, CA certificate, CA key, recovery keys
 //! ```
 //!
-//! It holds the CA's private key in plaintext. The first start removes it, once the log has the key in sealed form.
+//! The file holds the CA's private key in plaintext. The node deletes the file during its first start, once the
+//! encrypted CA key is in the Raft log.
 
 use std::path::Path;
 

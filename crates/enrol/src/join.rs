@@ -30,7 +30,7 @@ use crate::{
     attempt::{AttemptError, await_response, jittered},
 };
 
-/// The first wait when no endpoint could be reached. It doubles each time.
+/// The initial retry delay when no endpoint can be reached. The delay doubles with each retry.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
@@ -239,7 +239,8 @@ impl CheckedReply {
         }
         check_clock(options.clock.wall(), &leaf, endpoint)?;
 
-        // Take the last match. Earlier ones have the same key, but are cross-signed by former CAs.
+        // Several certificates can have the pinned CA's key. Take the last, because the earlier ones are cross-signed
+        // by former CAs.
         let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(pin.ca));
         let authority = authority
             .ok_or_else(|| invalid("it does not contain the CA pinned by the token or join.pin_file"))?
@@ -338,7 +339,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
     const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
-    /// Builds the response of a control plane with this CA.
+    /// Builds a join response whose certificate is signed by `issuer`.
     fn reply(issuer: &Issuer, key: &NodeKey, cluster: ClusterId, certified: u64, at: UnixMillis) -> JoinReply {
         let identity = PeerIdentity::Node { cluster, node: NodeId::new(certified) };
         let leaf = Leaf {

@@ -116,7 +116,7 @@ mod tests {
         for at in 0..request.len() {
             let mut changed = request.clone();
             changed[at] ^= 1;
-            // Changing some bytes leaves the request valid. It must then still contain the original public key.
+            // If the modified request is still accepted, it must contain the original public key.
             if let Ok(read) = CertificateRequest::read(&changed) {
                 assert_eq!(read.public_key, key.public_key(), "byte {at}");
             }

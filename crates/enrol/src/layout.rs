@@ -32,7 +32,7 @@ pub struct Layout {
     /// The key that signs the feed. Edges have none.
     pub signing_key: Option<PathBuf>,
     pub signers: PathBuf,
-    /// The control nodes as of the last join or renewal.
+    /// The file that lists the control nodes as of the last join or certificate renewal.
     pub peers: PathBuf,
 }
 
@@ -64,7 +64,8 @@ impl Layout {
         self.peers.with_extension("discovered")
     }
 
-    /// Returns true if the node has a certificate. It then has all other files, too.
+    /// Returns true if the node has a certificate. The certificate is written last, so the other identity files then
+    /// exist too.
     pub fn is_enrolled(&self) -> bool {
         self.tls.cert.exists()
     }

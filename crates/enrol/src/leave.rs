@@ -16,7 +16,7 @@ use crate::{
     attempt::{AttemptError, await_response},
 };
 
-/// The first wait when no endpoint could be reached. It doubles each time.
+/// The initial retry delay when no endpoint can be reached. The delay doubles with each retry.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// How long to wait for one endpoint. Short, because a machine that is shutting down needs time to try the others.
@@ -64,8 +64,8 @@ pub async fn leave(
     }
 }
 
-/// Accepts any control node of the cluster, based on its certificate. The registry is not available, because a running
-/// edge may have the replica open.
+/// Accepts any control node of the cluster, based on its certificate. The node registry cannot be checked: it is stored
+/// in the replica, which a running edge may have open.
 struct AnyControlNode {
     cluster: ClusterId,
     peers: Peers,

@@ -50,8 +50,8 @@ pub use runtime::tls::{
 pub use trust::Trust;
 pub use upkeep::{KeyUpkeep, UpkeepParts};
 
-/// Returns the highest feature level that this process supports. If the environment names an invalid level, the server
-/// reports that when it starts.
+/// Returns the highest feature level that this process supports. An invalid override in the environment is ignored
+/// here, because the server reports it at startup.
 fn feature_level() -> types::FeatureLevel {
     runtime::feature_level_max(state::FEATURE_LEVEL_MAX).unwrap_or(state::FEATURE_LEVEL_MAX)
 }

@@ -8,8 +8,8 @@
 //! 1              postcard of a list: node, address, public key
 //! ```
 //!
-//! The node trusts this list until it has the replicated registry: an edge after its first sync, and a control node
-//! after it is added to the cluster.
+//! The node trusts this list until it has the replicated node registry. An edge receives the registry in its first
+//! sync. A control node receives it after being added to the cluster.
 
 use std::{io, path::Path};
 
@@ -57,7 +57,8 @@ impl Peers {
         }
     }
 
-    /// Treats an unreadable file as empty, because the node rebuilds this list from its state.
+    /// Reads the list of discovered control nodes. An unreadable file counts as empty, because the node rebuilds the
+    /// list from its state.
     pub fn read_discovered(path: &Path) -> Self {
         Self::read(path).unwrap_or_else(|error| {
             tracing::warn!(

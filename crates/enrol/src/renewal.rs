@@ -5,8 +5,8 @@
 //! file changes, for any reason, all users of the certificate reload it. Failures are retried with backoff, and logged
 //! as errors once less than a sixth of the lifetime is left.
 //!
-//! **Concurrency**: the loop can be cancelled at any point. The file then holds the old certificate or the new one, but
-//! never a part.
+//! **Concurrency**: the loop can be cancelled at any point. The certificate file is replaced atomically, so it always
+//! holds a complete certificate.
 
 use std::{
     net::IpAddr,
@@ -46,9 +46,10 @@ const TRUST_INTERVAL: Duration = Duration::from_secs(1);
 const UNCONFIRMED_TRUST_TIMEOUT: Duration = Duration::from_secs(600);
 /// After a CA rotation, nodes spread their renewals over this time.
 const CA_ROTATION_JITTER: Duration = Duration::from_secs(3);
-/// The first wait after a failure. It doubles each time.
+/// The initial retry delay after a failed renewal. The delay doubles with each retry.
 const RETRY_MIN: Duration = Duration::from_secs(1);
-/// The longest wait after a failure. For short-lived certificates, it is a twentieth of their life.
+/// The maximum retry delay after a failed renewal. The delay is also limited to a twentieth of the certificate's
+/// lifetime.
 const RETRY_MAX: Duration = Duration::from_secs(600);
 /// The longest wait after a failure while the certificate is not yet valid. Short, because renewal can succeed as soon
 /// as the wrong clocks are corrected.
@@ -72,10 +73,12 @@ pub trait Source: Send + Sync {
     /// Exchanges a request for a certificate. The request is PKCS#10 in DER, signed with the node's key.
     fn renew(&self, request: Vec<u8>, endorsements: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>>;
 
-    /// Registers the key of the node's current certificate and this envelope key, unless the registry has them.
+    /// Registers the node's new public keys with the cluster: the key in its current certificate, and `envelope_key`.
+    /// Does nothing if they are already registered.
     fn register_keys(&self, envelope_key: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>>;
 
-    /// Returns the time by which certificates are dated, if the source knows it better than this node's clock.
+    /// Returns the current time according to the certificate issuer. `None` means that the node should use its own
+    /// clock.
     fn agreed_time(&self) -> Option<UnixMillis> {
         None
     }
@@ -216,8 +219,8 @@ struct LoopState {
     retry_at: Duration,
     /// The text of the CA file when the TLS servers and clients last loaded it.
     trusted: Option<String>,
-    /// The version of the CA list that triggered an early renewal. A plain flag would miss a second CA rotation that
-    /// directly follows that renewal.
+    /// The version of the CA list that last triggered an early renewal. Storing the version lets each CA rotation
+    /// trigger its own renewal, even when two rotations happen in quick succession.
     expedited_for: Option<u32>,
     /// The monotonic time since which the CA file has held a list that the replicated state does not confirm.
     unconfirmed_since: Option<Duration>,
@@ -317,8 +320,8 @@ impl Renewal {
         }
     }
 
-    /// Renews early if an edge or relay has no serving certificate, as after an upgrade. Tries once per feature level,
-    /// because only upgraded control nodes issue one.
+    /// Renews early if an edge or relay has no certificate for its listeners. Control nodes of older releases do not
+    /// issue one, so the request is repeated only when the feature level changes, which indicates an upgrade.
     fn require_serving_certificate(&self, progress: &mut LoopState) {
         let (Some(held), Some(replacement)) = (&progress.held, &self.replacement) else { return };
         let Some(settings) = replacement.holder.read_state().and_then(|state| state.settings().ok()?) else { return };
@@ -511,8 +514,9 @@ impl Renewal {
         }
     }
 
-    /// Resets the CA file to the state's list if the state has not confirmed the file's newer list in time. A file with
-    /// the same version as the state but different content is forged, and is reset at once.
+    /// Overwrites the CA file with the CA list from the replicated state if the file may be forged. A file with a newer
+    /// version than the state is overwritten after `UNCONFIRMED_TRUST_TIMEOUT`. A file with the same version but
+    /// different content is overwritten immediately.
     fn revert_unconfirmed_authorities(&self, progress: &mut LoopState, trust: &Trust) {
         let path = &self.layout.tls.ca;
         let Ok(text) = std::fs::read_to_string(path) else { return };

@@ -55,8 +55,8 @@ impl KeyReplacement {
         let node = held.identity.node()?;
         let report = self.keys.report();
 
-        // Wait for the feature level, because until then the node may be downgraded to a release that cannot read
-        // multiple keys.
+        // Do not replace keys until the cluster's feature level supports it. Before that, the node could be downgraded
+        // to a release that cannot read a key file with several keys.
         let settings = state.settings().ok().flatten()?;
         if !settings.supports(Feature::NodeKeyReplacement) {
             return None;

@@ -40,7 +40,8 @@ impl Trust {
         Self { version: record.version, certificates: certificates.cloned().collect() }
     }
 
-    /// Accepts a list from a control node. Returns none if no CA was replaced yet, or if the list holds no CA.
+    /// Builds the CA list from a control node's response. Returns `None` if the CA has never been rotated, or if the
+    /// response contains no CA certificate.
     pub fn from_reply(version: u32, certificates: impl IntoIterator<Item = Vec<u8>>) -> Option<Self> {
         let certificates: Vec<_> =
             certificates.into_iter().filter(|der| authority_fingerprint(der).is_some()).collect();
@@ -52,7 +53,7 @@ impl Trust {
         trust_pem(self.version, self.certificates.iter().map(Vec::as_slice))
     }
 
-    /// Returns the version in a file. It is 0 if the file cannot be read.
+    /// Returns the version of the CA list stored at `path`, or 0 if the file cannot be read.
     pub fn version_in(path: &Path) -> u32 {
         fs::read_to_string(path).map_or(0, |pem| trust_version(&pem))
     }

@@ -3,9 +3,9 @@
 //!
 //! | when | what |
 //! |---|---|
-//! | each hour | every keeper opens its slot |
-//! | the state has a newer root rotation | the node reloads its keepers and re-encrypts its key file |
-//! | the lock is 30 days old | the same, which picks up new versions of a key in a KMS |
+//! | each hour | checks that every keeper can decrypt the key file |
+//! | the state has a newer root rotation | reloads the keepers and re-encrypts the key file |
+//! | the key file was encrypted 30 days ago | reloads and re-encrypts, to pick up new versions of a KMS key |
 //!
 //! **Failure** is not fatal. It shows in `/readyz`, the metrics and the node's report, and is retried soon.
 //! [`NodeKeys`] never resends a rejected PIN. The locked file records the last rotation applied, so a restart loses no
@@ -24,7 +24,7 @@ use wire::internal::KeeperReport;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const TEST_INTERVAL: Duration = Duration::from_secs(3600);
 const RELOCK_INTERVAL: Duration = Duration::from_secs(30 * 86_400);
-/// The first and the longest pause after a failure.
+/// The initial retry delay after a keeper fails.
 const RETRY_FIRST: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(120);
 
@@ -70,7 +70,8 @@ impl Timer {
         timer
     }
 
-    /// Shortens the pause by up to a tenth, so that nodes which started together drift apart.
+    /// Schedules the task to run after `pause`. The pause is randomly shortened by up to a tenth, so that nodes that
+    /// started together do not all call their keepers at the same time.
     fn wait(&mut self, parts: &UpkeepParts, pause: Duration) {
         self.due = parts.clock.monotonic() + jitter_between(pause - pause / 10, pause, parts.entropy.number());
     }

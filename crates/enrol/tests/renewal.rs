@@ -379,7 +379,7 @@ async fn unconfirmed_ca_list_is_trusted_only_temporarily() {
 }
 
 #[tokio::test]
-async fn future_dated_certificate_is_reported_and_renewed_at_once() {
+async fn future_dated_certificate_is_renewed_immediately() {
     let fixture = Fixture::new();
     fixture.authority.is_down.store(true, Ordering::SeqCst);
     fixture.clock.set_wall(UnixMillis::new(START.get() - 2 * 86_400_000));
@@ -394,7 +394,7 @@ async fn future_dated_certificate_is_reported_and_renewed_at_once() {
 }
 
 #[tokio::test]
-async fn ca_rotation_right_after_a_renewal_causes_another_renewal() {
+async fn consecutive_ca_rotations_each_trigger_a_renewal() {
     /// Rotates to the next CA, if there is one, as soon as it has issued a certificate.
     struct RotatingCa(Vec<Issuer>, AtomicUsize);
     impl RotatingCa {

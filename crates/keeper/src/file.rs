@@ -43,8 +43,8 @@ impl FileKeeper {
     }
 }
 
-/// Decrypts the credential with `systemd-creds`. systemd provides it only while the unit runs, but the root user also
-/// needs it to set up or restore the node.
+/// Decrypts the keeper's credential by running `systemd-creds`. This is for setup and restore commands, which run as
+/// root outside the systemd unit and so do not receive the decrypted credential.
 async fn decrypt_credential() -> Result<Zeroizing<Vec<u8>>, CallError> {
     let mut command = tokio::process::Command::new("systemd-creds");
     let output =

@@ -117,8 +117,8 @@ impl KeyFiles {
         Ok(keys)
     }
 
-    /// Writes each key to its own file, with the bootstrap data last. A file that already holds its key is left alone,
-    /// because it may be a mount.
+    /// Writes each key unencrypted to its own file, with the bootstrap data last. A file that already holds the right
+    /// key is skipped, because a mounted file cannot be replaced.
     pub fn write_clear(&self, keys: &PrivateKeys) -> Result<(), KeeperError> {
         let existing = self.read_clear()?;
         for (name, bytes) in &keys.0 {
@@ -169,7 +169,8 @@ impl KeyFiles {
                 continue;
             }
 
-            // Rename before overwriting, so that a crash cannot leave zeros under the key's own name.
+            // Rename the file before filling it with zeros. Otherwise a crash could leave a zeroed file at the path
+            // from which the key is loaded.
             if path != temporary {
                 self.disk.rename(path, &temporary).map_err(failed("remove", path))?;
             }

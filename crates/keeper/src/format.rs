@@ -67,7 +67,7 @@ pub(crate) struct Slot {
     pub(crate) wrapped: Vec<u8>,
 }
 
-/// When the file got its current lock key.
+/// Records when the key file was last encrypted with a new key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Locked {
     /// The root rotation that was passed to [`crate::NodeKeys::relock`] as `round`, or 0 for the first file.
@@ -97,7 +97,8 @@ struct Stored<'a> {
 }
 
 impl LockedFile {
-    /// Seals the content. The slots must contain `key`, wrapped with `id` as the context.
+    /// Encrypts the node's keys with `key`. Each slot must contain a copy of `key` that a keeper has wrapped with `id`
+    /// as the context.
     pub(crate) fn seal(
         entropy: &dyn Entropy,
         id: Context,

@@ -29,7 +29,7 @@ pub(crate) struct Keepers {
     rejected: Arc<Mutex<HashMap<Credentials, CallError>>>,
 }
 
-/// A locked file, with its lock key and its content.
+/// A decrypted key file: its stored form, the key that encrypts it, and its plaintext content.
 pub(crate) struct OpenFile {
     pub(crate) file: LockedFile,
     pub(crate) key: LockKey,
@@ -46,7 +46,8 @@ impl Keepers {
         }
     }
 
-    /// Builds a file with a new id, a new lock key and a verified slot for every keeper. Writes nothing.
+    /// Builds an encrypted key file in memory, with a new id and a new encryption key. Each keeper wraps that key, and
+    /// must prove that it can unwrap it again.
     pub(crate) async fn lock(&self, content: Content) -> Result<OpenFile, KeeperError> {
         let id = Context(self.entropy.id());
         let key = LockKey::generate(&*self.entropy);
@@ -75,8 +76,8 @@ impl Keepers {
         Ok(Slot { keeper: config.name.clone(), wrapped })
     }
 
-    /// Opens the file with the keeper's own slot. A keeper without one may have been renamed, so it tries the slots
-    /// that belong to no configured keeper.
+    /// Decrypts the key file with one keeper, using the slot stored under the keeper's name. If there is no such slot,
+    /// the keeper may have been renamed, so the slots that belong to no configured keeper are tried.
     pub(crate) async fn open(&self, config: &KeeperConfig, file: &LockedFile) -> Result<OpenFile, CallError> {
         if let Some(slot) = file.slot(&config.name) {
             return self.open_slot(config, file, slot).await;
@@ -107,7 +108,7 @@ impl Keepers {
         Ok(OpenFile { file: file.clone(), key, content })
     }
 
-    /// Returns true if the file has a slot for every keeper, and no other.
+    /// Returns true if the key file has slots for exactly the configured keepers.
     pub(crate) fn match_slots(&self, file: &LockedFile) -> bool {
         file.slots.len() == self.configs.len() && self.configs.iter().all(|config| file.slot(&config.name).is_some())
     }

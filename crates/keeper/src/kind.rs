@@ -14,7 +14,7 @@ pub(crate) const WRAPPED_BYTES_MAX: usize = 4096;
 /// A hash of a keeper's login credentials, kept only in memory.
 pub(crate) type Credentials = [u8; 32];
 
-/// Wraps and unwraps a lock key. Dropping a future cancels the call.
+/// Wraps and unwraps the lock key, which encrypts the node's key file. Dropping a future cancels the call.
 pub(crate) trait Keeper: Send + Sync {
     fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>>;
 

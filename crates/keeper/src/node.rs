@@ -142,9 +142,8 @@ impl NodeKeys {
         self.0.report.lock().clone()
     }
 
-    /// Reloads the keepers from the configuration, and rewrites the file with a new lock key. The former keepers are
-    /// not called, so they may be down. Unencrypted keys are locked if a keeper is now configured, and are otherwise
-    /// left alone.
+    /// Reloads the keepers from the configuration, and re-encrypts the key file with a new lock key. This works even if
+    /// the former keepers are down. Keys that are stored unencrypted are encrypted if a keeper is now configured.
     ///
     /// # Errors
     /// [`KeeperError::CannotLock`] if any keeper fails. The former file and the former keepers then stay in use.
@@ -185,8 +184,8 @@ impl NodeKeys {
         }
     }
 
-    /// Adds a slot for the recovery key, unless the file has one. The slot cannot be verified here, because the key is
-    /// offline.
+    /// Adds a slot that lets the recovery key decrypt the key file, unless one exists. The slot cannot be tested here,
+    /// because the private recovery key is kept offline.
     pub async fn add_recovery_slot(&self, public: NodePublicKey) -> Result<(), KeeperError> {
         let mut current = self.0.current.lock().await;
         match &mut current.held {
@@ -215,7 +214,8 @@ impl NodeKeys {
 
         match &mut current.held {
             Held::Clear { keys, .. } => {
-                // Write the identity key last, because a new identity key implies that the others are new too.
+                // Write the identity key last. After a crash, a node that finds a new identity key assumes that all of
+                // its new keys were written.
                 for (name, key) in all.0.iter().rev() {
                     files.write_clear(&PrivateKeys::default().with(*name, key.expose()))?;
                 }
@@ -300,7 +300,8 @@ impl NodeKeys {
 
         files.check_clear_are_copies(&open.content.keys)?;
         files.write_locked(&open.file)?;
-        // The keys count as unencrypted until their files are gone, so that the caller retries after a failure here.
+        // Remove the unencrypted files before marking the keys as encrypted, so that the caller retries if the removal
+        // fails.
         files.remove_all_clear()?;
 
         self.0.report.lock().keepers = list_keepers(&keepers, Some(locked.at));

@@ -57,7 +57,7 @@ impl HsmKey<'_> {
             let sealed = session
                 .encrypt(&gcm(&mut nonce, &context)?, key, &plain)
                 .map_err(failed("cannot encrypt with AES-GCM"))?;
-            // Some HSMs choose their own nonce and overwrite ours, so read it only now.
+            // Read `nonce` after encrypting, because some HSMs overwrite it with a nonce of their own.
             Ok([&[FORMAT][..], &nonce, &sealed].concat())
         })
     }

@@ -22,7 +22,7 @@ use crate::{
     node::{ConfigFile, Held},
 };
 
-/// The keys of one node on its disk, and the means to open them.
+/// Loads a node's private keys from disk, and decrypts them with a keeper or the recovery key if needed.
 pub struct KeyStore {
     files: KeyFiles,
     keepers: Keepers,
@@ -72,8 +72,8 @@ impl KeyStore {
         self
     }
 
-    /// Supplies keys for a node that has no certificate yet. Keys on disk take precedence, because the registry may
-    /// know them from an interrupted join.
+    /// Supplies new keys for a node that has no certificate yet. Existing keys on disk take precedence, because an
+    /// interrupted join may already have registered them with the cluster.
     #[must_use]
     pub fn with_new_keys(mut self, keys: PrivateKeys) -> Self {
         self.new_keys = keys;
@@ -211,8 +211,8 @@ impl KeyStore {
             keys.record_test(keeper, problem);
         }
 
-        // After a start with the recovery key, renew the slots even if their names match: a keeper may be a new device
-        // with the old name.
+        // Re-encrypt the key file if the configured keepers have changed. Also do so after a start with the recovery
+        // key, because a broken keeper may have been replaced by a new device with the same name.
         if self.has_keepers() && (by_recovery_key || !self.keepers.match_slots(file)) {
             keys.renew_slots().await;
         }

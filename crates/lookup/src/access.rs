@@ -168,7 +168,8 @@ impl Serving {
 
     /// Returns this node's holders and recent denials, or `None` before the initial sync.
     pub fn report_holders(&self) -> Option<internal::HoldersReport> {
-        // Load the state first, so that the report covers the lookups in all earlier states.
+        // Load the state before collecting the counters. The report then includes every lookup that was served before
+        // the position it reports.
         let view = self.view().clone()?;
         Some(self.collect_accesses().build_report(&view.state, self.clock().monotonic()))
     }
@@ -204,7 +205,8 @@ impl Accesses {
             if tracked.refresh.is_some_and(|last| last.sequence == sequence && now.monotonic < last.due) {
                 continue;
             }
-            // Do not delay a holder's second update, because that is how a client that rereads its secret is detected.
+            // The first repeated read updates the holder list without delay, to detect quickly that the client rereads
+            // its secret. Later reads update the list once per `REFRESH_INTERVAL`.
             let delay = if tracked.refresh.is_some() { REFRESH_INTERVAL } else { Duration::ZERO };
             tracked.refresh = Some(HolderRefresh { sequence, due: now.monotonic + delay });
 

@@ -4,9 +4,10 @@
 //! then on the monotonic clock counts, so a wall clock that is set back later does not make an old state look young.
 //! After a restart, the checkpoint's arrival time is unknown, so the age is computed from the wall clock each time.
 //!
-//! If the wall clock is behind a previously signed or observed time, the clock is either wrong now or was ahead before.
-//! Neither makes the replica stale. Until the clock passes that time, only a lower bound of the age is known. The bound
-//! ignores this node's earlier clock readings, because they may have been wrong.
+//! The wall clock can be earlier than a time that this node has already seen, in a checkpoint or on its own clock.
+//! Either the clock is slow now, or it was fast before. The replica is not necessarily stale. Until the clock catches
+//! up, only a lower bound of the age is known. The bound ignores this node's earlier clock readings, because they may
+//! have been wrong.
 //!
 //! **Invariants**
 //! 1. The age never falls while no checkpoint arrives and nobody sets the wall clock.
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn age_after_restart_is_lower_bound_while_clock_is_behind() {
+    fn slow_clock_after_restart_makes_age_uncertain() {
         let clock = ManualClock::at(at(0));
         let checkpoint = Checkpoint::restored(at(10_000), at(12_000), at(12_000), &clock);
         assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_secs(2)));
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_ahead_before_restart_does_not_make_replica_stale() {
+    fn previously_fast_clock_does_not_cause_staleness() {
         let clock = ManualClock::at(at(11_000));
         let days = Duration::from_secs(8 * 86_400);
         let checkpoint = Checkpoint::restored(at(10_000), at(10_000).plus(days), at(10_500), &clock);
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn time_for_expiry_checks_is_never_before_the_checkpoint() {
+    fn expiry_clock_never_precedes_the_last_checkpoint() {
         let clock = ManualClock::at(at(5_000));
         assert_eq!(Checkpoint::received(at(9_000), &clock).now(&clock), at(9_000));
 
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn time_for_expiry_checks_advances_when_wall_clock_is_set_back() {
+    fn expiry_checks_ignore_a_wall_clock_rollback() {
         let clock = ManualClock::at(at(10_000));
         let checkpoint = Checkpoint::received(at(9_000), &clock);
 

@@ -1,8 +1,8 @@
 //! Authenticates callers by token, certificate or uid, and maps that credential to a consumer in a given state.
 //!
-//! Only [`Authenticator::verify_caller`] creates a [`Caller`], which holds the credential and not the consumer. Each
-//! lookup resolves the credential again in the state that it reads. So a token stops working with the first state in
-//! which it is revoked or its consumer is deleted, and immediately when it expires.
+//! Only [`Authenticator::verify_caller`] creates a [`Caller`]. A `Caller` stores the credential, and each lookup maps
+//! it to a consumer again. A token therefore stops working as soon as it expires, or as soon as this node learns that
+//! it was revoked or that its consumer was deleted.
 //!
 //! **Invariants**
 //! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of
@@ -46,8 +46,8 @@ pub struct ProvenPeer {
     pub not_after: Option<UnixMillis>,
     /// The uid of the process at the other end of a UNIX socket, as the kernel reports it.
     pub uid: Option<u32>,
-    /// A call on this connection has succeeded before. Later calls are still authenticated, but may send larger
-    /// requests from the start.
+    /// True if an earlier call on this connection succeeded. The connection then gets a higher request size limit. Each
+    /// call is still authenticated.
     pub has_called: bool,
     pub pid: Option<i32>,
     pub address: Option<IpAddr>,
@@ -195,7 +195,7 @@ impl Authenticator {
         Ok(Caller { hash, proof, wanted, origin: connection.origin() })
     }
 
-    /// Finds the consumer that `uid` acts as.
+    /// Finds the consumer to which the `[[peer]]` rules map `uid`.
     fn consumer_for_uid(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
         let peers = self.0.peers.load();
         let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.cloned().map(Box::new) };
@@ -234,7 +234,8 @@ impl Authenticator {
         rules_for_uid(&self.0.peers.load(), uid).map(|rule| rule.account).collect()
     }
 
-    /// Returns the accounts in which processes of `uid` may act as every worker, and so run all of them.
+    /// Returns the accounts in which processes of `uid` are allowed to act as any Worker. A runner needs this
+    /// permission to run an account's Workers.
     pub fn accounts_of_workers(&self, uid: u32) -> BTreeSet<AccountId> {
         let every =
             |pattern: &PeerPattern| matches!(pattern, PeerPattern::Any | PeerPattern::Kind(ConsumerKind::Worker));
@@ -383,7 +384,7 @@ impl Caller {
         })
     }
 
-    /// Chooses the consumer that the request names, or else the first one.
+    /// Chooses from `consumers` the one that the request names. If the request names none, chooses the first.
     fn choose_consumer(
         &self,
         consumers: &[ConsumerRef],
@@ -399,8 +400,8 @@ impl Caller {
         Ok(consumers.first().cloned())
     }
 
-    /// Returns the caller's consumer without consulting the state: from its certificate or uid, or else as the request
-    /// names it with an account id. Needed only for mutation tests.
+    /// Returns the caller's consumer without checking it against the state. The consumer comes from the certificate or
+    /// uid, or otherwise from the request. Used only by deliberate bugs that test the simulation.
     pub(crate) fn named(&self) -> Option<ConsumerRef> {
         if let Proof::Consumer { consumer, .. } = &self.proof {
             return Some(consumer.clone());

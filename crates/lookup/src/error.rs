@@ -4,12 +4,12 @@
 //! message includes advice only if it can be more precise. Messages leave suggested commands to the CLI, which selects
 //! them by the error's reason.
 //!
-//! Errors must not reveal what a caller may not know:
+//! Errors must not leak information to unauthorized callers:
 //! - An unauthenticated caller learns only that it is unauthenticated.
 //! - A consumer learns about the names of its own bindings. For a binding to one secret, "scope not allowed" and
 //!   "deleted" are different errors. The operator who made the binding could see that secret.
-//! - For a binding to a store, the caller chooses the name of the secret. A secret that it may not read therefore gives
-//!   the same error as one that does not exist.
+//! - For a binding to a store, the caller chooses the name of the secret. A forbidden secret and a missing secret give
+//!   the same error, so the caller cannot probe for names.
 //! - No message has the name of a secret or store that the caller did not send.
 
 use std::time::Duration;
@@ -66,8 +66,8 @@ pub enum LookupError {
     },
     #[error("{what} has expired: replace it")]
     Expired { what: &'static str },
-    /// The JWT is signed with an unknown key, which the issuer may have just added. `is_callers` is false if a proxy
-    /// was checking its client's token, so that the proxy does not blame its own token.
+    /// The JWT is signed with an unknown key, which the issuer may have just added. `is_callers` is true if the JWT is
+    /// the caller's own credential. It is false if the caller is a proxy that is verifying a client's JWT.
     #[error("the token's signing key is not among the issuer's known keys yet: retry shortly")]
     UnknownSigningKey { is_callers: bool },
     /// The credential names a consumer that this replica does not have.
@@ -111,7 +111,7 @@ pub enum LookupError {
         secret: Option<SecretName>,
         wanted: VersionChoice,
     },
-    /// A failure was reported for a value that this node has not served to the caller as a candidate.
+    /// The caller reported that a rollout candidate failed, but this node never served it that candidate.
     #[error(
         "the failure was not recorded: this node has not served that version to this consumer as a candidate in \
          an active rollout"
@@ -253,8 +253,8 @@ impl LookupError {
         }
     }
 
-    /// Returns true if no later state can resolve the error: the caller is not identified, the request is invalid, or
-    /// this node has stopped serving.
+    /// Returns true if waiting for replication cannot fix the error. That is the case if the caller is not identified,
+    /// the request is invalid, or this node has stopped serving.
     pub const fn is_final(&self) -> bool {
         match self.kind() {
             ErrorKind::Unauthenticated | ErrorKind::Denied | ErrorKind::InvalidArgument | ErrorKind::Revoked => true,

@@ -33,7 +33,7 @@ impl Lookup {
         wanted: &[LookupTarget],
         freshness: FreshnessTarget,
     ) -> Vec<Result<OpenedValue, LookupError>> {
-        // Serve the values in memory, and leave a gap for each value on disk.
+        // Serve the values that are in memory. Push a `None` placeholder for each value that must be read from disk.
         let mut outcomes = Vec::with_capacity(wanted.len());
         let mut on_disk = Vec::new();
         let view = {
@@ -66,7 +66,7 @@ impl Lookup {
             }
         };
 
-        // Fill the gaps.
+        // Replace the `None` placeholders with the values read from disk.
         let mut from_disk = from_disk.into_iter();
         outcomes.into_iter().filter_map(|outcome| outcome.or_else(|| from_disk.next())).collect()
     }
@@ -81,7 +81,8 @@ impl Lookup {
         self.get_in_view(self.serving().view().as_deref(), &Query { caller, wanted, freshness })
     }
 
-    /// Like [`Lookup::get`], but reports the end of each stage, for `cinnabar bench lookup`.
+    /// Like [`Lookup::get`], but invokes a callback after each step of the lookup, so that `cinnabar bench lookup` can
+    /// time the steps.
     pub fn get_staged(
         &self,
         caller: &Caller,

@@ -19,15 +19,16 @@ impl Lookup {
     /// Returns the caller's consumer.
     ///
     /// # Errors
-    /// Fails if the credential maps to no consumer. The error is [`LookupError::NotSynced`] if the cause may be that
-    /// this node is behind the `min_position` of `freshness`.
+    /// Fails if the credential maps to no consumer. If this node has not reached the requested `min_position`, the
+    /// credential may just be too new, so the error is [`LookupError::NotSynced`].
     pub fn identify_reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
         let view = self.serving().view();
         identify_caller(self.serving(), view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
     }
 
-    /// Like [`Lookup::identify_reader`], but also fails if this node may not serve lookups, for example because it was
-    /// revoked or its replica is stale. Use it when the result itself grants access, as for a proxy.
+    /// Like [`Lookup::identify_reader`], but also fails if this node must not serve lookups, for example because it was
+    /// revoked or its replica is stale. Use this when access is granted without a further lookup, as when a proxy
+    /// authenticates its client.
     pub fn identify_if_serving(&self, caller: &Caller) -> Result<ConsumerRef, LookupError> {
         if self.serving().is_revoked() {
             return Err(LookupError::NodeRevoked);

@@ -105,8 +105,9 @@ impl Lookup {
         Ok(v1::ReportUseReply { has_candidate })
     }
 
-    /// Lists the consumers that `may_act_as` accepts and that have the given binding, or any binding. This reads all
-    /// bindings of the accounts, which is slow. Only users who may act as several consumers need it.
+    /// Lists the consumers that `may_act_as` accepts and that have the given binding. If no binding is given, any
+    /// binding qualifies. This is slow, because it reads all bindings in `accounts`. It is needed only for uids that
+    /// map to several consumers.
     pub fn list_readers(
         &self,
         accounts: &BTreeSet<AccountId>,
@@ -142,8 +143,8 @@ impl Lookup {
     }
 }
 
-/// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is
-/// rejected, because a service would start without the secrets that truncation dropped.
+/// Lists the secrets that a consumer may read, under the consumer's own names for them. Fails if there are more than
+/// `LISTED_MAX`, because a truncated list would let a service start with secrets missing.
 fn list_readable(
     view: &View,
     consumer: &ConsumerRef,
@@ -212,8 +213,8 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         if view.unstored.is_some() {
             let wanted =
                 LookupTarget { binding: binding.clone(), secret: secret.clone(), which: VersionChoice::Current };
-            // Omit a secret whose access was revoked. After any other error it stays listed, so that a service fails to
-            // start instead of starting without it.
+            // Omit a secret whose access was revoked. If the check fails for another reason, keep the secret in the
+            // list. The service then gets an error when it reads the secret, and does not silently start without it.
             if let Err(LookupError::NotBound { .. } | LookupError::NoSuchSecret { .. }) =
                 check_not_revoked(view, consumer, &wanted, id)
             {

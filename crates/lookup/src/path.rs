@@ -41,8 +41,8 @@ use crate::{
     serving::View,
 };
 
-/// Limits concurrent reads of large values, each of which is in memory twice: encrypted and decrypted. A batch takes
-/// one permit per value, up to all permits.
+/// The maximum number of large values that are read from disk concurrently. This bounds memory use, because each value
+/// is held both encrypted and decrypted. A larger batch counts as this many values.
 const DISK_READS_MAX: usize = 64;
 
 /// The stages of a lookup, in order. `cinnabar bench lookup` times each one.
@@ -90,7 +90,7 @@ impl Lookup {
             return outcome;
         }
 
-        // The value is on disk, so start over on a blocking thread.
+        // The value must be read from disk, so repeat the authorization on a thread that can block.
         let caller = query.caller.clone();
         let wanted = query.wanted.clone();
         let freshness = query.freshness;
@@ -288,7 +288,7 @@ impl Lookup {
             outcome
         });
 
-        // The task is only lost when the runtime shuts down.
+        // The task is cancelled only when the runtime shuts down, so report that the node is stopping.
         reading.await.map_err(|_| LookupError::Stopping)
     }
 }

@@ -35,8 +35,8 @@ const TAIL_BYTES: usize = 64;
 /// Hashes tokens for the cache. Randomly keyed, so that the timing of a comparison reveals nothing to a caller.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// An unverified token. SHA-256 over its kilobyte of text would take longer than the lookup, so tokens are indexed by a
-/// hash of their signature, and then compared in full. The allocator wipes the text.
+/// A pod's JWT, not yet verified. The cache finds it by a hash of its signature and then compares the full text,
+/// because a SHA-256 of the whole token would take longer than the lookup. The allocator wipes the text.
 #[derive(Clone, Eq)]
 pub(crate) struct PodToken {
     hash: u64,
@@ -109,7 +109,7 @@ impl PodTokens {
 
         let mut all = self.accepted.write();
         if all.len() >= TOKENS_MAX {
-            // The hashes are random, so this is random eviction.
+            // Evict the entry with the lowest hash, which is in effect a random entry.
             all.pop_first();
         }
         all.insert(token.hash, accepted.clone());
@@ -134,7 +134,8 @@ impl PodTokens {
     }
 }
 
-/// Converts a verification error. If the token has an unknown key, this may mark its issuers as outdated.
+/// Converts a JWT verification error. If an unknown key signed the token, this can also flag the issuer's keys for a
+/// refresh.
 fn reject_token(
     error: TokenError,
     token: &PodToken,
@@ -152,7 +153,7 @@ fn reject_token(
             LookupError::UnknownSigningKey { is_callers: true }
         }
         TokenError::Expired => LookupError::Expired { what: "this token" },
-        // A later state, or the pod's next token, may resolve these errors.
+        // These errors can be temporary: replication may deliver the issuer or key, or the pod may get a new token.
         TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::NotYetValid => {
             LookupError::Revoked { what: error.to_string(), position: state.position() }
         }
@@ -182,7 +183,8 @@ fn check_token(
     let (names, consumers): (Vec<_>, Vec<_>) = consumers.unzip();
 
     if consumers.is_empty() {
-        // List the claims that a rule could match in the error, because a job's author cannot inspect its token.
+        // Include the token's claims in the error. The user needs them to write a matching rule, and cannot easily
+        // inspect a CI job's token.
         let claims: Vec<_> = token
             .matchable_claims()
             .iter()

@@ -3,7 +3,8 @@
 //!
 //! **Invariants**
 //! 1. All steps read the same immutable state of the cluster.
-//! 2. The first failed step rejects the lookup. Its error reveals nothing that a later step could still deny.
+//! 2. The first failed step rejects the lookup. Its error reveals only what the caller has been authorized to see so
+//!    far.
 
 use std::{sync::atomic::AtomicBool, time::Duration};
 
@@ -259,7 +260,7 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
     Ok(age)
 }
 
-/// Returns the error for a stale replica. Returns `Ok` only when a mutation test disables the age limit.
+/// Returns the error for a stale replica. Returns `Ok` only when a test enables the deliberate bug `AgeUnbounded`.
 fn reject_stale(age: Age, limit: Duration, limit_name: &'static str) -> Result<(), LookupError> {
     if !mutation::is_on(Mutation::AgeUnbounded) {
         return Err(LookupError::TooStale { age, allowed: to_millis(limit), bound: limit_name });

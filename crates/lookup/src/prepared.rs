@@ -29,8 +29,8 @@ use wire::parse::{LookupTarget, VersionChoice};
 
 use crate::{Caller, Serving, Tag, access::table::Row, serving::View};
 
-/// The cache capacity. An entry takes about a kilobyte plus its encrypted value. Each has two candidate slots, so
-/// nearly all of 100,000 distinct lookups fit.
+/// The number of slots in the lookup cache. An entry takes about a kilobyte plus its encrypted value. An entry can go
+/// into either of two slots, so collisions are rare with up to 100,000 distinct lookups.
 pub(crate) const SLOTS: usize = 1 << 18;
 /// The size of the largest cached value. Caching larger ones gains little, because decryption dominates their lookups.
 const VALUE_BYTES_MAX: usize = 1024;
@@ -48,7 +48,8 @@ pub(crate) struct Prepared {
     pub(crate) wanted: LookupTarget,
     /// The records that the checks read. `None` if the result cannot be cached.
     pub(crate) basis: Option<Basis>,
-    /// The key ring's count of removed keys when this was prepared.
+    /// How many keys had been removed from the key ring when this entry was created. The entry is invalid once that
+    /// count changes.
     pub(crate) removals: u64,
     /// The expiry of the caller's credential.
     pub(crate) expires: Option<UnixMillis>,

@@ -24,15 +24,15 @@ impl Lookup {
         let permitted = check_permission(self.serving(), view, &query)?;
 
         let rollout = match choose_version(&permitted, wanted) {
-            // The candidate may have been dropped a moment ago.
+            // The rollout may have just ended and removed its candidate version.
             Err(LookupError::NoSuchVersion { .. }) => None,
             chosen => chosen?.rollout,
         };
         let rollout = rollout.ok_or(LookupError::NoCandidateServed)?;
 
         let result = match (result, permitted.view.state.selection(rollout)?) {
-            // A rollout without a selection record began at feature level 8, where `Suspect` fails it and `Error` is
-            // ignored.
+            // Rollouts started at feature level 8 have no selection record and use the older rules: a `Suspect` result
+            // fails the rollout, and an `Error` result is ignored.
             (CandidateResult::Suspect(reason), None) => CandidateResult::Failure(reason),
             (CandidateResult::Error, None) => return Ok(()),
             _ => result,

@@ -62,7 +62,7 @@ pub(crate) struct RolloutHealth(Mutex<BTreeMap<Position, RolloutObservations>>);
 struct RolloutObservations {
     stage: Option<ObservedStage>,
     uses: BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
-    /// The time when the newest of the readers first got a candidate.
+    /// The last time that a consumer got a candidate for the first time.
     last_new_reader: Option<Duration>,
     failure: Option<HealthOutcome>,
 }
@@ -87,7 +87,8 @@ impl RolloutHealth {
         let usage = observed.uses.entry(consumer.clone()).or_default().entry(secret).or_default();
         match (reader.origin.kind, reader.origin.pid) {
             (ReaderKind::Inspection, _) => {}
-            // A remote `exec` is not evidence: it replaces itself with its command, so nothing would report a crash.
+            // Ignore `cinnabar exec` on another machine. It replaces itself with the user's command, and this edge
+            // cannot watch that process, so a crash would go unnoticed.
             (ReaderKind::Exec, None) if reader.origin.address.is_some() => {}
             (ReaderKind::Unmarked, _) | (ReaderKind::Exec, None) => _ = usage.read_at.get_or_insert(now),
             (ReaderKind::Exec, Some(_)) => usage.was_executed = true,
@@ -172,8 +173,8 @@ impl Serving {
         !self.health.0.lock().is_empty()
     }
 
-    /// Returns what this edge has to report now, and forgets the rollouts that have ended. Call it often: the soak of a
-    /// stage begins with the first call that sees it.
+    /// Returns this edge's current rollout reports, and discards its observations of finished rollouts. Call this
+    /// often, because a stage's soak time starts only when a call first sees that stage.
     ///
     /// # Errors
     /// Returns [`LookupError`] if the replica is corrupt.
@@ -193,7 +194,8 @@ impl Serving {
             }
         }
 
-        // Forget finished rollouts. Keep newer ones, which a lookup may have seen in a later state.
+        // Discard the observations of finished rollouts. Keep those of rollouts that started after `view` was loaded,
+        // because a concurrent lookup may already have served their candidates.
         self.health.0.lock().retain(|rollout, _| running.contains_key(rollout) || *rollout > view.position());
         if running.is_empty() {
             return Ok(reports);
@@ -231,7 +233,7 @@ impl Serving {
                 reports.health.push(HealthReport { account: *account, rollout, stage, outcome });
             }
 
-            // Gather evidence without the lock, which lookups need.
+            // Release the lock before gathering evidence, so that lookups are not blocked.
             let uses = observed.uses.clone();
             drop(health);
             if needs_evidence {

@@ -91,7 +91,8 @@ pub struct Serving {
     /// Set once this node learns from the replication stream that it is revoked.
     revoked: AtomicBool,
     suspended: AtomicBool,
-    /// The position that readers see, or none before the first state. It wakes the tasks that wait for a position.
+    /// The position of the state being served, or `None` before the initial sync. Tasks that wait for a position
+    /// subscribe to this channel.
     position: watch::Sender<Option<Position>>,
 }
 
@@ -188,8 +189,9 @@ impl Serving {
         self.position.send_replace(Some(position));
     }
 
-    /// Applies the revocations in `newer`, a state that the edge could not write to disk, until its position is
-    /// published. The served values, position and age do not change.
+    /// Denies any access that `newer` has revoked. `newer` is a state that the edge received but could not write to
+    /// disk. The restriction ends when the served state catches up with `newer`. The served values, position and age do
+    /// not change.
     pub fn restrict(&self, newer: &Propagated) {
         self.view.rcu(|view| {
             let view = view.as_ref()?;
@@ -208,8 +210,9 @@ impl Serving {
         self.view.load().as_ref()?.unstored.clone()
     }
 
-    /// Measures the age from this checkpoint, if it is newer than the last one. Otherwise a replayed checkpoint would
-    /// make the state look younger, and one loaded from disk could replace the same one received live.
+    /// Measures the replica's age from this checkpoint. A checkpoint that is not newer than the last one is ignored.
+    /// This stops a replayed checkpoint from making the replica look fresh, and a copy loaded from disk from replacing
+    /// one received live.
     pub fn record_checkpoint(&self, checkpoint: Checkpoint) {
         let is_void = self.is_checkpoint_void.swap(false, Ordering::Relaxed);
         if !is_void && self.checkpoint.load().as_ref().is_some_and(|last| last.time() >= checkpoint.time()) {
@@ -263,17 +266,17 @@ impl Serving {
         self.revoked.load(Ordering::Acquire)
     }
 
-    /// Returns the signed state that readers see. There is none on a control node, and before the first state.
+    /// Returns the signed state being served. Returns `None` on a control node, and before an edge's initial sync.
     pub fn served_state(&self) -> Option<Arc<ServedState>> {
         self.view.load().as_ref().and_then(|view| view.served.clone())
     }
 
-    /// Returns the position that readers see, or none before the first state.
+    /// Returns the position of the state being served, or `None` before the initial sync.
     pub fn position(&self) -> Option<Position> {
         *self.position.borrow()
     }
 
-    /// Returns the shortest interval for routine reports in this fleet, or none before the first state.
+    /// Returns the minimum interval between a node's routine reports, or `None` before the initial sync.
     pub fn report_interval(&self) -> Option<Duration> {
         self.view.load().as_ref().map(|view| view.state.report_interval())
     }
@@ -380,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checkpoint_loaded_from_disk_does_not_replace_one_received_live() {
+    fn stored_checkpoint_does_not_replace_a_live_one() {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(10_000)));
         let serving = Serving::new(clock.clone(), Arc::new(KeyRing::new(ClusterId::from_bytes([1; 16]))));
         let time = UnixMillis::new(9_000);

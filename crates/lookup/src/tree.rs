@@ -6,8 +6,8 @@
 //! 2. A path selects one binding: the one to that very secret, or else the deepest bound store. There is no fallback to
 //!    another store.
 //! 3. The ordinary lookup decides the read, in the same state in which the binding was selected.
-//! 4. A secret that exists in an unbound store, or lacks the caller's scope, is denied, and not absent: a client would
-//!    start without it, or delete its copy.
+//! 4. A secret that exists in an unbound store, or lacks the caller's scope, is reported as denied. If it were reported
+//!    as absent, a client would start without the secret, or delete its own copy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,7 @@ use crate::{
     serving::View,
 };
 
-/// One caller's paths in one state.
+/// The Vault-style paths that one caller can see in one state of the replica.
 pub struct Tree<'a> {
     lookup: &'a Lookup,
     view: &'a View,
@@ -269,8 +269,9 @@ impl Tree<'_> {
         self.lookup.deny(self.caller, wanted, LookupError::ScopeNotAllowed { consumer, binding, scope })
     }
 
-    /// Returns the error for a path that cannot be read: absent within the caller's bindings, and otherwise denied. A
-    /// bound store's own path counts as absent, because Spring reads it and does not start if that is denied.
+    /// Returns the error for a path that cannot be read. The error is "not found" if the caller's bindings cover the
+    /// path, and "denied" otherwise. The path of a bound store itself is "not found", because Spring's Vault client
+    /// reads it and fails to start on a denial.
     fn deny_path(&self, path: &str) -> LookupError {
         let covers = |branch: &Branch| {
             strip_directory(path, &branch.directory)

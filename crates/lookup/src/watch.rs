@@ -20,7 +20,8 @@ use crate::{
     Authorized, Caller, Lookup, LookupError, OpenedValue, ResolvedVersion, access::table::Row, prepare::Query,
 };
 
-/// How often to check without a new state. Staleness, an expired token or a new key can also change the response.
+/// How often a watch repeats its lookup when no new state arrives. The response can still change, for example because
+/// the token expires or the replica becomes stale.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Identifies a response, to detect changes.

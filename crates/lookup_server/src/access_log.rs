@@ -50,9 +50,11 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Starts the access log and loads the saved holders. Call this before the first lookup. `role` goes into the file
-    /// names. An earlier run may have served the values created up to `served_until`. No failure here keeps the node
-    /// from starting.
+    /// Starts the access log and loads the saved holders. Call this before the first lookup. Failures here do not
+    /// prevent the node from starting.
+    ///
+    /// `role` is part of the log file names. `served_until` is the latest creation time of any value that this node
+    /// could have served before it restarted.
     pub fn start(
         config: &AccessLogConfig,
         node: &Node,

@@ -84,7 +84,8 @@ impl Listeners {
         let tls = addresses.tls.map_or(Ok(None), |tls| take_tcp(&mut passed, tls.key, tls.address))?;
         let vault = addresses.vault.map_or(Ok(None), |vault| take_tcp(&mut passed, vault.key, vault.address))?;
 
-        // Warn before binding, because an unconfigured socket may hold the port.
+        // Warn about sockets from systemd that are not in the configuration. Do so before binding, because such a
+        // socket may occupy a configured port and make the bind fail.
         for address in passed.list_addresses() {
             tracing::warn!(
                 address,

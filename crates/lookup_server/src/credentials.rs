@@ -4,11 +4,12 @@
 //! connection closes. The protocol has no way to report an error.
 //!
 //! **Invariants**
-//! 1. Only root is served, because any process can use such an address.
+//! 1. Only root is served, because any process could imitate systemd's peer address.
 //! 2. Every connection gets a value or a rejection before it closes, unless this process dies. After an empty response,
 //!    systemd would start the unit with an empty credential. A rejection exceeds the size limit for credentials, so
 //!    systemd does not start the unit.
-//! 3. Connections never call `keep_slot`, because a full listener that cannot evict any silently closes new ones.
+//! 3. Connections never call `keep_slot`, so the listener can always evict one. Otherwise a full listener would close
+//!    new connections without a response, and their units would start with empty credentials.
 
 use std::{io, time::Duration};
 

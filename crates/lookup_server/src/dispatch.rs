@@ -26,7 +26,8 @@ use crate::{
     service::{FrameLimits, GET, Service},
 };
 
-/// The number of connections that may wait for the gRPC server. The server takes them at once, so any limit is enough.
+/// The capacity of the queue of connections for the gRPC server. The exact value does not matter, because the server
+/// accepts them immediately.
 const READY_MAX: usize = 64;
 
 /// Hands a connection to the HTTP server. If that server is gone, the connection is dropped.

@@ -32,8 +32,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A stopping node keeps serving open connections for this long, to read requests in flight and to make busy HTTP/1
 /// clients reconnect. New clients wait meanwhile, so this must be short.
 pub(crate) const LINGER: Duration = Duration::from_millis(250);
-/// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their
-/// permits.
+/// An idle connection is pinged after this time, to detect dead clients. Their watches would otherwise keep counting
+/// towards the limit on open watches.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The connection is closed if a probe has no response after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -58,7 +58,8 @@ impl<S> AnyAuthority<S> {
         connection
     }
 
-    /// Only replays the first bytes, for a connection whose authority needs no rewriting.
+    /// Wraps a connection without rewriting anything. `first` holds bytes that were already read from `stream`, and is
+    /// returned before the rest.
     pub(crate) fn unchanged(first: &[u8], stream: S) -> Self {
         Self { stream, read: BytesMut::from(first), checked: first.len(), passing: ALL }
     }
@@ -196,8 +197,9 @@ fn count_characters(coded: &[u8]) -> usize {
     count
 }
 
-/// Overwrites a string with the same number of letters. Their codes have 5 to 8 bits, and are chosen to fill the same
-/// bytes. If a string has too many rare characters with longer codes, it stays as it is.
+/// Overwrites a Huffman-coded string with letters, keeping both its character count and its encoded length. The letters
+/// have codes of 5 to 8 bits. A string that averages more than 8 bits per character cannot be matched, and is left
+/// unchanged.
 fn write_letters(coded: &mut [u8]) {
     const LETTERS: [(u32, u8); 4] = [(5, 0b00011), (6, 0b10_0011), (7, 0b111_0100), (8, 0b1111_1100)];
     let letters = count_characters(coded);

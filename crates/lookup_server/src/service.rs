@@ -81,7 +81,7 @@ impl Default for ServiceOptions {
         Self {
             watches_max: 4096,
             streams_max: 1024,
-            // One caller's quarter of this limit fits two replies of the largest size.
+            // A single caller can use a quarter of this limit, which is enough for two replies of the maximum size.
             reply_bytes_max: 136 << 20,
             stream_waiting_max: 64,
             position_timeout: Duration::from_secs(1),
@@ -239,8 +239,8 @@ impl Service {
         let valid: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
         let found = self.lookup.fetch_many(&caller, &valid, many.freshness).await;
         if found.iter().all(Result::is_err) {
-            // A reply without values needs no permit. But the call must fail for an unknown caller, because a
-            // successful call protects the connection from eviction.
+            // A reply without values needs no permit, but the caller must still be authenticated. A successful call
+            // protects its connection from eviction, and an unknown caller must not gain that protection.
             self.lookup
                 .identify_reader(&caller, many.freshness)
                 .map_err(|error| self.lookup.deny(&caller, None, error))?;
@@ -343,7 +343,7 @@ fn encode_bound(bound: BoundName) -> v1::Bound {
 }
 
 fn encode_unreadable(binding: &BindingName, reason: &LookupError) -> v1::Unreadable {
-    // The other errors already include advice in their messages.
+    // Append advice only to a scope error. All other error messages already say what to do.
     let advice = if reason.kind() == ErrorKind::ScopeNotAllowed { reason.kind().advice() } else { "" };
     v1::Unreadable {
         binding: binding.to_string(),

@@ -9,8 +9,8 @@ use state::{
 use crate::token::{Purpose, SignedToken, ValidToken, sanitize};
 
 const EVENT: &str = "/event_name";
-/// A GitHub Actions event that matches only rules that name it, because it runs for untrusted pull requests with the
-/// claims of the base branch.
+/// The GitHub Actions event that runs for untrusted pull requests but carries the base branch's claims. A token from
+/// this event matches a rule only if the rule names the event explicitly.
 const UNTRUSTED_EVENT: &str = "pull_request_target";
 
 /// The first reason why a rule does not match. It reveals what the rule requires, so only administrators may see it.

@@ -137,7 +137,7 @@ fn token_cannot_choose_its_algorithm_or_key() {
 }
 
 #[test]
-fn issuers_sharing_a_url_are_distinguished_by_key_and_client() {
+fn two_issuers_can_share_a_url() {
     let east = LocalIssuer::es256("east").unwrap();
     let west = LocalIssuer::es256("west").unwrap();
     let issuers =
@@ -152,7 +152,7 @@ fn issuers_sharing_a_url_are_distinguished_by_key_and_client() {
 }
 
 #[test]
-fn sso_token_issued_to_our_client_may_have_extra_audiences() {
+fn sso_token_can_have_extra_audiences() {
     let signer = LocalIssuer::es256("one").unwrap();
     let sign_in = |audiences: &[&str], party: Option<&str>| {
         let text = signer.sign(&claims_with(&json!({"aud": audiences, "azp": party, "nonce": "mine"}))).unwrap();
@@ -167,7 +167,7 @@ fn sso_token_issued_to_our_client_may_have_extra_audiences() {
 }
 
 #[test]
-fn reused_repository_name_does_not_match_rule_for_old_repository_id() {
+fn reusing_a_repository_name_grants_no_access() {
     let rule = [("/repository_id", "42"), ("/repository", "acme/shop")];
     assert_eq!(compare(&json!({"repository": "acme/shop", "repository_id": 42}), &rule), None);
 
@@ -186,8 +186,9 @@ fn pull_request_target_requires_explicit_rule() {
     assert_eq!(compare(&token, &[("/repository_id", "42"), ("/event_name", "pull_request_target")]), None);
 }
 
+/// Also checks that group names must match exactly.
 #[test]
-fn user_is_identified_by_subject_and_group_names_match_exactly() {
+fn subject_claim_identifies_the_user() {
     let token = json!({"sub": "u7", "email": "boss@example.com", "groups": ["dev", "ops-interns"]});
     assert_eq!(accept(Purpose::Login, &token).unwrap().describe_holder(), "u7");
     assert_eq!(compare(&token, &[("/groups", "dev")]), None);

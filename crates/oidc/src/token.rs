@@ -155,7 +155,7 @@ impl SignedToken {
         Err(error)
     }
 
-    /// Returns the purpose that the audience names.
+    /// Returns what the token can be used for, such as login or lookups, according to its audience claim.
     pub fn purpose(&self, cluster: ClusterId) -> Option<Purpose> {
         if let Some(client) = &self.client_id {
             return is_for_client(&self.claims, client).then_some(Purpose::Login);
@@ -280,7 +280,8 @@ impl SignedToken {
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
 
-        // Long claims share a budget of about `bytes`, so that a list of groups does not hide the roles.
+        // Divide `bytes` among the long claims, so that a long list of groups leaves room for other claims, such as
+        // roles.
         let long_claims = shown.iter().filter(|claim| claim.len() > 100).count();
         let bytes_per_claim = (bytes / long_claims.max(1)).max(100);
         let shown: Vec<_> = shown.iter().take(16).map(|claim| shorten(claim, bytes_per_claim)).collect();
@@ -339,7 +340,7 @@ fn is_signed_by(key: &IssuerKey, claimed: Algorithm, text: &str) -> bool {
 fn read_time(claims: &Value, name: &'static str) -> Result<Option<UnixMillis>, TokenError> {
     let Some(value) = claims.get(name) else { return Ok(None) };
     let seconds = value.as_f64().ok_or(TokenError::Claim { name })?;
-    // The cast saturates.
+    // An out-of-range time saturates in the cast to `u64`, and does not wrap around.
     Ok(Some(UnixMillis::new((seconds * 1000.0) as u64)))
 }
 
@@ -348,7 +349,7 @@ fn read_text<'a>(claims: &'a Value, pointer: &'static str) -> Result<&'a str, To
     text.ok_or(TokenError::Claim { name: claim_display_name(pointer) })
 }
 
-/// Returns `None` unless there is exactly one audience.
+/// Returns the token's audience, or `None` if it has none or several.
 fn read_audience(claims: &Value) -> Option<&str> {
     match claims.get("aud")? {
         Value::Array(all) if all.len() == 1 => all.first()?.as_str(),

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_fail_to_open_out_of_order_or_with_another_header() {
+    fn misplaced_backup_chunk_fails_to_decrypt() {
         let key = BackupKey::generate(&SimEntropy::new(1));
         let plain: [&[u8]; 3] = [b"first", b"", b"third"];
         let chunks = seal_chunks(&key, &plain);

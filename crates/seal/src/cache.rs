@@ -84,7 +84,7 @@ impl DekCache {
         }
     }
 
-    /// Removes every DEK that was unwrapped with this epoch.
+    /// Removes every DEK that was unwrapped with the KEK of this domain and epoch.
     pub(crate) fn drop_epoch(&mut self, domain: &KeyDomain, epoch: KekEpoch) {
         self.deks.retain(|cache_key, cached| cache_key.1 != epoch || cached.domain != *domain);
         self.clock.retain(|cache_key| self.deks.contains_key(cache_key));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_hit_requires_same_account_domain_and_wrapped_dek() {
+    fn cached_data_key_requires_a_matching_context() {
         let fixture = Fixture::new();
         let mut cache = DekCache::new(3);
         fixture.insert(&mut cache, 1, 1);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn drop_epoch_evicts_only_that_epoch() {
+    fn dropping_a_kek_evicts_only_its_data_keys() {
         let fixture = Fixture::new();
         let mut cache = DekCache::new(9);
         for (number, epoch) in [(1, 1), (1, 2), (2, 1), (3, 2)] {

@@ -119,8 +119,8 @@ mod tests {
     fn hkdf_matches_rfc_5869_test_vectors() {
         let range = |from: u8, to: u8| (from..=to).collect::<Vec<_>>();
         let cases = [
-            // Appendix A.1 and A.2. Only the first 32 bytes of the output are compared, because they do not depend on
-            // its length.
+            // Test vectors from RFC 5869, appendices A.1 and A.2. The RFC's outputs are longer than our 32-byte keys. A
+            // shorter HKDF output is a prefix of a longer one, so the first 32 bytes are compared.
             (
                 vec![0x0b; 22],
                 range(0, 12),

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn associated_data_buffer_fits_longest_names_and_reports_overflow() {
+    fn associated_data_buffer_fits_the_longest_names() {
         let domain = KeyDomain::new("d".repeat(KeyDomain::BYTES_MAX)).unwrap();
         let name = SecretName::new("n".repeat(SecretName::BYTES_MAX)).unwrap();
         let context = ValueContext {

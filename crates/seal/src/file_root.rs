@@ -34,7 +34,8 @@ const SUM_AT: usize = KEY_AT + KEY_BYTES;
 const SUM_BYTES: usize = 8;
 const FILE_BYTES: usize = SUM_AT + SUM_BYTES;
 
-/// A root key from a file. Drop it when the epochs are unwrapped, because it keeps the key in memory.
+/// A root key loaded from a file. Drop it as soon as the KEKs are unwrapped, so that the root key does not stay in
+/// memory.
 pub struct FileRoot {
     id: RootKeyId,
     key: RootKey,

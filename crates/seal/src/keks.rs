@@ -14,14 +14,15 @@ use types::Hash;
 
 use crate::{Kek, KekName, SealError, cipher::Prk};
 
-/// The commitment to an epoch's KEK, which the signed chain carries: 32 bytes that reveal nothing about the KEK.
-/// HMAC-SHA256 is collision resistant, so no other KEK, cluster, domain or epoch gives the same bytes.
+/// Computes a KEK's commitment: a 32-byte public hash that is stored in the signed state, so that nodes can verify a
+/// KEK that they receive. It reveals nothing about the KEK. HMAC-SHA256 is collision resistant, so no other KEK,
+/// cluster, domain or epoch gives the same bytes.
 pub fn commitment(name: &KekName<'_>, kek: &Kek) -> Result<Hash, SealError> {
     let bytes = Prk::extract(b"cinnabar kek commitment", kek.expose()).expand(name.commitment_info().bytes()?)?;
     Ok(Hash::from_bytes(*bytes))
 }
 
-/// An installed epoch. Wiped on drop, once the last operation using it has finished.
+/// A KEK in the key ring, with the keys derived from it. They are wiped when the last reference is dropped.
 pub(crate) struct Epoch {
     pub(crate) kek: Kek,
     pub(crate) wrapping: Prk,

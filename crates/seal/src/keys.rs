@@ -157,7 +157,7 @@ impl Eq for Plaintext {}
 
 impl Drop for Plaintext {
     fn drop(&mut self) {
-        // Wipe slices instead of the `Vec`, because `zeroize` wipes a `Vec` byte by byte and a slice all at once.
+        // Wipe the two slices, because that is faster: `zeroize` wipes a `Vec` one byte at a time.
         self.0.as_mut_slice().zeroize();
         self.0.spare_capacity_mut().zeroize();
     }

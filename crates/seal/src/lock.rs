@@ -11,7 +11,8 @@
 //! 13 + n  16     authentication tag
 //! ```
 //!
-//! A lock key for the recovery key has the layout of [`seal_envelope`](crate::seal_envelope).
+//! When the lock key is wrapped for the recovery key, the result has the layout of
+//! [`seal_envelope`](crate::seal_envelope).
 
 use seams::Entropy;
 

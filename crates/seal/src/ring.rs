@@ -107,8 +107,8 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Unwraps an epoch with the root key, and adds it if it matches the commitment. This is how a control node
-    /// unlocks. It blocks as long as the provider does.
+    /// Unwraps a KEK with the root key, verifies it against its commitment, and adds it to the ring. This is how a
+    /// control node unlocks. Blocks until `root` has finished unwrapping.
     pub fn unlock_kek(
         &self,
         root: &dyn RootProvider,
@@ -122,7 +122,8 @@ impl KeyRing {
         self.install_kek(domain, epoch, commitment, kek)
     }
 
-    /// Opens an envelope, and adds the epoch in it if it matches the commitment. This is how a node receives its keys.
+    /// Decrypts the KEK in an envelope, verifies it against its commitment, and adds it to the ring. This is how a node
+    /// receives its keys.
     pub fn open_envelope(
         &self,
         recipient: impl Into<Recipient>,
@@ -260,7 +261,7 @@ impl KeyRing {
         Ok(compute_fingerprint(self.epoch(domain, epoch)?.fingerprints.clone(), epoch, content))
     }
 
-    /// Wraps an epoch of the ring under a root key.
+    /// Wraps one of the ring's KEKs with a root key.
     pub fn wrap_kek(
         &self,
         entropy: &dyn Entropy,
@@ -271,7 +272,7 @@ impl KeyRing {
         root.wrap_kek(entropy, &self.name(domain, epoch), &self.epoch(domain, epoch)?.kek)
     }
 
-    /// Seals an epoch of the ring to a node or to the recovery key.
+    /// Encrypts one of the ring's KEKs with the public key of a node, or with the public recovery key.
     pub fn seal_envelope(
         &self,
         entropy: &dyn Entropy,
@@ -322,11 +323,12 @@ impl KeyRing {
     }
 }
 
-/// The epoch of an unkeyed fingerprint. Real epochs start at 1.
+/// The placeholder key epoch in a request fingerprint that was computed without a key. Real epochs start at 1.
 pub const UNKEYED: KekEpoch = KekEpoch::new(0);
 
-/// Like [`KeyRing::fingerprint`], but for content without secrets. It needs no key, so a locked node can recognise a
-/// retry too. Never use it for a value: anyone who can read the log could guess short ones.
+/// Like [`KeyRing::fingerprint`], but for requests that contain no secrets. It needs no key, so a locked node can
+/// recognise a retry too. Never pass a secret value: anyone who can read the log could recover a short value by hashing
+/// guesses.
 ///
 /// Bytes 0 to 3 are zero, like [`UNKEYED`]. The rest are the first 28 bytes of SHA-256 over a label and the parts, each
 /// preceded by its length as eight bytes, big-endian.
@@ -347,7 +349,7 @@ fn compute_fingerprint(mut digest: impl FixedOutput, epoch: KekEpoch, parts: &[&
     fingerprint
 }
 
-/// The epoch that keyed a fingerprint, or [`UNKEYED`].
+/// Returns the epoch of the KEK with which a request fingerprint was computed, or [`UNKEYED`] if no key was used.
 pub fn fingerprint_epoch(fingerprint: &[u8; 32]) -> KekEpoch {
     let [a, b, c, d, ..] = *fingerprint;
     KekEpoch::new(u32::from_be_bytes([a, b, c, d]))

@@ -86,7 +86,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn broken_keeper_is_reported_within_an_hour_and_retested() {
+async fn broken_keeper_is_reported_within_an_hour() {
     let mut node = Node::start().await;
     fs::remove_file(node.dir.path().join("old")).unwrap();
     assert_eq!(node.advance(TEST_INTERVAL / 2).await.problem, "");

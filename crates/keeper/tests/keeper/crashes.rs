@@ -105,7 +105,7 @@ async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Fixture, KeyStor
                 fixture.disk.crash(&SimEntropy::new(seed));
             }
 
-            // The second start follows a power loss, so the first one must have made its work durable.
+            // Start twice, with a power loss in between, to check that the first start synced its writes.
             for _ in 0..2 {
                 let opened = fixture.store(&format!("{old}{new}")).open().await;
                 assert!(is_complete(&opened.unwrap_or_else(|error| panic!("step {steps}, seed {seed}: {error}"))));
@@ -122,13 +122,13 @@ async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Fixture, KeyStor
 }
 
 #[tokio::test]
-async fn locking_killed_at_any_step_loses_no_key() {
+async fn keys_survive_a_crash_during_encryption() {
     let steps = kill_at_each_step(false, async |_, store| store.open().await.map(drop)).await;
     assert!(steps >= 14, "one file is written and four are removed, but there were {steps} steps");
 }
 
 #[tokio::test]
-async fn relocking_killed_at_any_step_loses_no_key() {
+async fn keys_survive_a_crash_during_reencryption() {
     let relock = async |fixture: &Fixture, store: KeyStore| {
         let keys = store.open().await?;
         keys.forget_bootstrap().await?;
@@ -142,13 +142,13 @@ async fn relocking_killed_at_any_step_loses_no_key() {
 }
 
 #[tokio::test]
-async fn unlocking_killed_at_any_step_loses_no_key() {
+async fn keys_survive_a_crash_during_decryption() {
     let steps = kill_at_each_step(true, async |_, store| store.unlock().await.map(drop)).await;
     assert!(steps >= 26, "four files are written and one is removed, but there were {steps} steps");
 }
 
 #[tokio::test]
-async fn adding_keys_killed_at_any_step_loses_no_key() {
+async fn keys_survive_a_crash_during_key_replacement() {
     let mut fixture = Fixture::new();
     let names = [KeyName::Identity, KeyName::Envelope, KeyName::Signing];
     let new = names.into_iter().fold(PrivateKeys::default(), |keys, name| keys.with(name, b"new "));

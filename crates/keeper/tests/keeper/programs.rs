@@ -11,7 +11,7 @@ use crate::fixture::{Fixture, is_complete};
 const WORKING: &str = "if [ $1 = wrap ]; then base64; else base64 -d; fi";
 
 #[tokio::test]
-async fn program_receives_file_id_as_context() {
+async fn keeper_program_receives_the_key_file_id() {
     let fixture = Fixture::new();
     // The background process inherits the script's stdout, and must not delay the response.
     let keeper = fixture.script_keeper(&format!("sleep 1000 &\n{WORKING}"));

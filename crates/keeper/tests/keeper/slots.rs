@@ -12,7 +12,7 @@ fn failing(keys: &NodeKeys) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn lock_then_unlock_restores_unencrypted_files() {
+async fn unlocking_restores_the_unencrypted_key_files() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     let before = fixture.clear_files();
@@ -36,7 +36,7 @@ async fn all_zero_keeper_key_is_rejected() {
 }
 
 #[tokio::test]
-async fn missing_private_key_is_an_error_for_enrolled_node() {
+async fn enrolled_node_requires_all_its_private_keys() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     fixture.disk.remove_file(Path::new("/data/identity/envelope.key")).unwrap();
@@ -55,7 +55,7 @@ async fn missing_private_key_is_an_error_for_enrolled_node() {
 }
 
 #[tokio::test]
-async fn unencrypted_key_that_differs_from_locked_file_is_not_removed() {
+async fn conflicting_unencrypted_key_file_is_not_deleted() {
     let fixture = Fixture::new();
     let file = Path::new("/data/identity/node.key");
     let keeper = fixture.file_keeper("a");
@@ -85,7 +85,7 @@ async fn key_file_slots_are_updated_when_keepers_change() {
     fs::remove_file(fixture.at("a")).unwrap();
     assert_eq!(failing(&fixture.store(&format!("{a}{b}")).open().await.unwrap()), ["a"]);
 
-    // A renamed keeper finds its slot, and a removed one loses it.
+    // Rename keeper `b` to `c`, and remove the other keeper. The renamed keeper must still decrypt the key file.
     assert!(is_complete(&fixture.store(&b.replace("name = 'b'", "name = 'c'")).open().await.unwrap()));
     assert!(fixture.rejection(&fixture.file_keeper("a")).await.contains("no slot for it"));
 }
@@ -119,7 +119,7 @@ async fn running_node_replaces_failed_keeper() {
 }
 
 #[tokio::test]
-async fn recovery_key_opens_file_and_renews_slots() {
+async fn recovery_key_decrypts_the_key_file() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     let running = fixture.store(&keeper).open().await.unwrap();
@@ -163,7 +163,7 @@ async fn corrupt_file_is_detected_and_repaired() {
 }
 
 #[tokio::test]
-async fn forgotten_bootstrap_data_is_removed_from_disk_and_memory() {
+async fn bootstrap_data_can_be_removed_completely() {
     let fixture = Fixture::new();
     for keepers in [String::new(), fixture.file_keeper("a")] {
         let store =
@@ -181,7 +181,7 @@ async fn forgotten_bootstrap_data_is_removed_from_disk_and_memory() {
 /// `cluster init` wrote the fixture for a cluster that never ran. Never regenerate it, because deployed nodes have
 /// files in this format.
 #[tokio::test]
-async fn format_1_file_opens_with_keeper_and_recovery_key() {
+async fn key_file_of_format_1_still_opens() {
     let fixture = Fixture::new();
     fixture.disk.replace(Path::new(LOCKED), include_bytes!("../fixtures/keys_1.locked")).unwrap();
     let recovery = seal::RecoveryKey::parse(include_str!("../fixtures/keys_1.recovery").trim()).unwrap();

@@ -7,8 +7,8 @@
 //! | a unit, a pod or rendered files | uncertain | the instance reads another version, or the version is destroyed |
 //! | an exited process, or a remote address | uncertain | the version is destroyed |
 //!
-//! Exited processes merge into one holder per credential. A gateway or Worker is forgotten when it exits, and a
-//! supervisor reports its own exit.
+//! Exited processes are merged into one holder per credential. A gateway or Worker is removed from the list when it
+//! exits. A supervisor reports its own exit.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,8 +22,8 @@ use super::{Origin, Reader, ServedValue};
 use crate::VersionChoice;
 
 const HOLDINGS_MAX: usize = 100_000;
-/// The maximum number of uncertain holders, most of which are deleted pods. Above it, the least recently seen are
-/// merged into one holder per credential.
+/// The maximum number of uncertain holders: instances that read a value but may no longer be running, such as deleted
+/// pods. Above this limit, the least recently seen are merged into one holder per credential.
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -51,7 +51,8 @@ pub(crate) struct UseReport {
     pub(crate) is_following: bool,
 }
 
-/// All holders that this node knows. They are saved to a file, which needs a new name if any saved field changes.
+/// All holders that this node knows. This struct is saved to a file. If you change its serialised fields, rename that
+/// file so that old data is not misread.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Holders {
     /// The holders by reader. For a reader with a pid or instance name, the map key omits the token, so that a new
@@ -59,7 +60,7 @@ pub struct Holders {
     pub(crate) instances: BTreeMap<Reader, Holder>,
     /// Rollout state that must survive a restart.
     pub(crate) rollouts: BTreeMap<Position, BTreeMap<(SecretId, ConsumerRef), CandidateHistory>>,
-    /// Holders of versions created up to this cluster time may be missing.
+    /// For versions created at or before this cluster time, the list of holders may be incomplete.
     pub incomplete_until: UnixMillis,
     /// Incremented on each change that should be saved and reported.
     #[serde(skip)]
@@ -75,7 +76,8 @@ pub struct Holders {
 pub(crate) struct Holder {
     token: Option<Arc<str>>,
     last_seen: UnixMillis,
-    /// The instance reports which values it uses, so its reads are ignored.
+    /// True if the instance reports which values it uses. Its versions are then taken from those reports, and not
+    /// inferred from its lookups.
     pub(crate) has_reported: bool,
 
     is_following: bool,
@@ -92,7 +94,8 @@ pub(crate) struct Holding {
     version: Version,
     pub(crate) tag: u64,
     pub(crate) last_seen: UnixMillis,
-    /// The version was requested by number, so other reads do not replace this holding.
+    /// True if the client requested this version by number. It is then assumed to keep using the version even after it
+    /// reads another one.
     pub(crate) is_pinned: bool,
     /// Since when the client has reported that the value works.
     #[serde(skip)]
@@ -107,8 +110,9 @@ pub(crate) struct Holding {
 pub(crate) struct CandidateHistory {
     /// The consumer got the candidate, and must report that the candidate works.
     pub(crate) needs_proof: bool,
-    /// The consumer's plain `exec` ran with the old value for the soak time. An early exit is therefore a crash, not a
-    /// finished job.
+    /// True if the consumer's command, started by an unsupervised `cinnabar exec`, ran with the old value for the whole
+    /// soak time. The command is then treated as a long-running service, so an early exit with the candidate counts as
+    /// a crash.
     pub(crate) is_service: bool,
 }
 
@@ -117,8 +121,8 @@ impl Holding {
         Self { store, version, tag, last_seen, is_pinned: false, working_since: None, reread_at: None, sequence: 0 }
     }
 
-    /// Whether the version is current, or `None` if it was destroyed. A deleted secret may be undeleted, so its holders
-    /// stay.
+    /// Returns whether the held version is the secret's current one, or `None` if it was destroyed. The versions of a
+    /// deleted secret do not count as destroyed, because the secret can be undeleted.
     fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
         let Ok(Some(record)) = state.secret(self.store, secret) else { return Some(true) };
 
@@ -174,7 +178,7 @@ fn make_key(reader: &Reader, origin: Origin) -> Reader {
     }
 }
 
-/// Returns the key under which the reader's earlier processes are remembered.
+/// Returns the map key of the holder into which this reader's exited processes are merged.
 fn make_exited_key(reader: &Reader) -> Reader {
     make_key(reader, Origin { pid: None, ..reader.origin.clone() })
 }
@@ -227,7 +231,8 @@ impl Holders {
     }
 
     pub(super) fn apply_report(&mut self, reader: &Reader, report: UseReport, now: Moment) {
-        // A complete report from a restarted instance supersedes its exited processes.
+        // When a restarted instance reports all the values it uses, discard the versions recorded for its previous
+        // processes.
         let replaces_exited = reader.origin.pid.is_some() && reader.origin.instance.is_some() && !report.is_partial;
         let mut has_changed = replaces_exited && self.instances.remove(&make_exited_key(reader)).is_some();
 
@@ -251,7 +256,7 @@ impl Holders {
         self.changes += u64::from(has_changed);
     }
 
-    /// Turns the processes that are gone into uncertain holders.
+    /// Marks exited processes as uncertain holders, which may or may not still use the value.
     pub fn retire_exited(&mut self) {
         let Some(is_running) = self.is_running else { return };
         let exited: Vec<_> =
@@ -275,7 +280,7 @@ impl Holders {
         }
     }
 
-    /// Forgets the uncertain holders of destroyed versions, and enforces the limits.
+    /// Removes the uncertain holders of destroyed versions, and shrinks the holder list to its size limits.
     pub(super) fn prune(&mut self, state: &Propagated, mut has_lost: bool, now: Moment) {
         if now.monotonic >= self.prune_at {
             self.prune_at = now.monotonic + PRUNE_INTERVAL;
@@ -297,7 +302,7 @@ impl Holders {
             }
             self.instances.retain(|key, holder| !holder.secrets.is_empty() || holder.is_certain(key, now.monotonic));
 
-            // While there are too many holdings, clear the largest holder.
+            // While the list tracks more than `HOLDINGS_MAX` versions, clear the holder that has the most.
             let count = |holder: &Holder| holder.secrets.values().map(Vec::len).sum::<usize>();
             let mut excess = self.instances.values().map(count).sum::<usize>().saturating_sub(HOLDINGS_MAX);
             while excess > 0
@@ -314,7 +319,7 @@ impl Holders {
         }
     }
 
-    /// Lists either the holders of current versions, or all others.
+    /// Lists the holders of current versions if `current` is true, and the holders of non-current versions otherwise.
     pub(super) fn list(
         &self,
         state: &Propagated,

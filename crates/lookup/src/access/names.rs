@@ -1,4 +1,5 @@
-//! Resolves the names in an access event. A denied request keeps only names that exist in its account.
+//! Resolves the names for an access log event. For a denied lookup, the requested name is logged only if it exists in
+//! the account, because it could be a secret value pasted by mistake.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 

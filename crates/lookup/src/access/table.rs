@@ -94,7 +94,8 @@ impl Shard {
             return Some(row.clone());
         }
 
-        // Drop details if the consumer has used up its share, so that its accesses collapse into fewer rows.
+        // Once a consumer has a quarter of the rows, omit details such as the pid, so that its further accesses share
+        // rows.
         if self.rows_by_consumer.get(&access.reader.consumer).is_some_and(|rows| *rows >= rows_max / 4) {
             access.reader.origin =
                 Origin { uid: access.reader.origin.uid, kind: access.reader.origin.kind, ..Origin::default() };

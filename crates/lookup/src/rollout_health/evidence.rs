@@ -26,8 +26,8 @@ use crate::access::{
 /// The error count at which a consumer counts as failing. A single error may be caused by the request, not by the
 /// candidate.
 pub(super) const ERRORS_MIN: u32 = 3;
-/// How long after its last read a client that rereads is still expected to pick up the candidate. The soak time applies
-/// if it is longer.
+/// How long a rollout waits for a client that periodically rereads its secret to pick up the candidate, counted from
+/// the client's last read. If the soak time is longer, it is used instead.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// An exited process stops counting as a reader after this long, which allows for monthly jobs.
 const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
@@ -52,8 +52,8 @@ pub(super) struct CandidateUse {
 #[derive(Default)]
 struct Instances {
     best: Option<ReaderState>,
-    /// The lowest state among the instances that keep reporting. They all get the candidate, so the stage waits for
-    /// each.
+    /// The state of the least advanced instance, among those that regularly report which values they use. The rollout
+    /// stage waits for all such instances, because each of them will load the candidate.
     slowest_follower: Option<ReaderState>,
     rereads: bool,
     /// A plain `exec` has run with the old value for the soak time.
@@ -176,8 +176,8 @@ pub(super) fn gather(
     Ok(evidence)
 }
 
-/// Whether the consumer may still read the secret. One that may not will never get the candidate, so the rollout must
-/// not wait for it.
+/// Whether the consumer still has access to the secret. A consumer without access will never get the candidate, so the
+/// rollout must not wait for it.
 fn may_read(
     state: &Propagated,
     consumer: &ConsumerRef,

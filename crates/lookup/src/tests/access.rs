@@ -35,7 +35,7 @@ fn list_holders(fixture: &Fixture) -> Vec<String> {
 }
 
 #[test]
-fn read_by_one_instance_does_not_clear_other_holders() {
+fn each_instance_is_tracked_as_a_separate_holder() {
     let mut fixture = Fixture::new();
     let [one, two] = [1, 2].map(|pid| process(pid, ReaderKind::Unmarked, None));
     for caller in [&one, &two, &process(3, ReaderKind::Inspection, None)] {
@@ -60,7 +60,7 @@ fn read_by_one_instance_does_not_clear_other_holders() {
 }
 
 #[test]
-fn rendered_files_hold_reported_version_until_next_report() {
+fn holder_list_follows_reports_about_rendered_files() {
     let mut fixture = Fixture::new();
     let [first, second] = [1, 2].map(|pid| process(pid, ReaderKind::Render, Some("files")));
     report_use(&fixture, &first, read(&fixture, &first), true);
@@ -77,7 +77,7 @@ fn rendered_files_hold_reported_version_until_next_report() {
 }
 
 #[test]
-fn first_read_is_logged_immediately_and_repeats_are_aggregated() {
+fn access_log_aggregates_repeated_reads() {
     let fixture = Fixture::new();
     let read_and_take = |reads: usize| {
         for _ in 0..reads {
@@ -92,7 +92,7 @@ fn first_read_is_logged_immediately_and_repeats_are_aggregated() {
 }
 
 #[test]
-fn flood_of_denials_does_not_evict_reads_from_access_table() {
+fn denied_lookups_cannot_evict_recorded_reads() {
     let fixture = Fixture::new();
     for number in 0..3000 {
         assert!(fixture.lookup.get(&certified(&format!("worker/w{number}")), &wanted("hunter2"), unbounded()).is_err());
@@ -114,8 +114,9 @@ fn flood_of_denials_does_not_evict_reads_from_access_table() {
     assert_eq!(fixture.serving.take_access_events(INTERVAL).0.len(), 1, "idle rows have made room");
 }
 
+/// A holder stays listed even if the restored backup does not contain the version that it holds.
 #[test]
-fn holder_of_version_lost_in_restore_stays_listed() {
+fn holders_stay_listed_after_a_restore() {
     let mut fixture = Fixture::new();
     let backup = fixture.records.clone();
     rotate(&mut fixture);

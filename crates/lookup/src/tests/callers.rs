@@ -48,8 +48,9 @@ pub(super) fn token_expiry_uses_later_of_wall_clock_and_checkpoint() {
     assert_eq!(fixture.clock.wall(), START);
 }
 
+/// While the replica is behind `min_position`, an unknown token may just be new, so the error is "not synced".
 #[test]
-fn unknown_token_gets_not_synced_while_replica_is_behind_min_position() {
+fn lagging_replica_does_not_report_tokens_as_revoked() {
     let mut fixture = Fixture::new();
     let token = fixture.token("worker/web", None);
     let caller = bearer(&token);
@@ -146,7 +147,7 @@ fn requested_consumer_must_match_credential() {
 }
 
 #[test]
-fn uid_acts_as_the_consumers_that_the_rules_allow() {
+fn peer_rules_map_uids_to_consumers() {
     let fixture = Fixture::new();
     let rule = |uid, account, pattern| LocalUserRule { uid, account, pattern };
     let one = |text: &str| PeerPattern::One(consumer(text).kind, consumer(text).name);

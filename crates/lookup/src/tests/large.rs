@@ -36,7 +36,7 @@ async fn only_large_values_are_read_on_blocking_thread() {
 }
 
 #[tokio::test]
-async fn fetch_many_with_large_values_keeps_order_and_position() {
+async fn batch_with_large_values_keeps_request_order() {
     let mut fixture = Fixture::new();
     let (_disk, value) = on_disk(&mut fixture);
     let many = [wanted("LARGE"), wanted("NOTHING"), wanted("API_KEY"), wanted("LARGE")];

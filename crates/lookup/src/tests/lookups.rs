@@ -8,7 +8,7 @@ use wire::ErrorKind;
 use crate::{Age, FreshnessTarget, LookupError, LookupStage, LookupTarget, Serving, VersionChoice, fixture::*};
 
 #[test]
-fn lookup_returns_value_version_position_and_age() {
+fn lookup_returns_the_value_with_its_metadata() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.get(), Ok(("first".to_owned(), 1)));
 
@@ -25,8 +25,9 @@ fn lookup_returns_value_version_position_and_age() {
     assert_eq!(readers.len(), 1, "one reader of one secret");
 }
 
+/// A candidate cannot be read by its version number.
 #[test]
-fn lookup_by_version_serves_old_versions_and_hides_candidate() {
+fn lookup_can_request_an_older_version() {
     let mut fixture = Fixture::new();
     let id = fixture.first();
     let get = |fixture: &Fixture, which| {
@@ -218,7 +219,7 @@ fn store_binding_hides_out_of_scope_secrets() {
 }
 
 #[test]
-fn wrong_binding_kind_error_explains_what_to_send() {
+fn error_explains_a_wrong_binding_kind() {
     let mut fixture = Fixture::new();
     fixture.bind("worker/web", "STORE", fixture.to_store());
     fixture.publish();
@@ -261,7 +262,7 @@ fn forged_binding_cannot_read_another_account() {
 }
 
 #[test]
-pub(super) fn lookup_enforces_min_position_max_age_and_offline_limit() {
+pub(super) fn lookup_enforces_every_freshness_limit() {
     let mut fixture = Fixture::new();
     let get = |fixture: &Fixture, freshness| {
         opened(fixture.lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness))
@@ -306,7 +307,7 @@ pub(super) fn lookup_enforces_min_position_max_age_and_offline_limit() {
 }
 
 #[test]
-fn replica_of_unknown_age_serves_lookups_that_have_no_age_limit() {
+fn unknown_replica_age_fails_only_age_limited_lookups() {
     let mut fixture = Fixture::new();
     fixture.put(
         TypedKey::Settings,
@@ -329,7 +330,7 @@ fn replica_of_unknown_age_serves_lookups_that_have_no_age_limit() {
 }
 
 #[test]
-fn older_state_and_checkpoint_are_ignored() {
+fn older_state_never_replaces_a_newer_one() {
     let mut fixture = Fixture::new();
     let old = fixture.served();
     fixture.publish();
@@ -366,7 +367,7 @@ fn fetch_many_returns_outcomes_in_request_order() {
 }
 
 #[test]
-fn benchmark_lookup_reports_end_of_each_stage() {
+fn lookup_reports_each_step_for_benchmarking() {
     let fixture = Fixture::new();
     let mut stages = Vec::new();
     let found = fixture

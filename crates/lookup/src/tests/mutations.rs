@@ -8,19 +8,19 @@ use seams::mutation::{Mutation, with};
 use super::{
     callers::token_expiry_uses_later_of_wall_clock_and_checkpoint,
     lookups::{
-        lookup_before_initial_sync_returns_not_synced, lookup_enforces_min_position_max_age_and_offline_limit,
+        lookup_before_initial_sync_returns_not_synced, lookup_enforces_every_freshness_limit,
         revoked_node_rejects_lookups,
     },
 };
 
 #[test]
-fn each_lookup_mutation_is_caught_by_a_test() {
+fn lookup_tests_catch_every_deliberate_bug() {
     let table: [(Mutation, fn()); 5] = [
         (Mutation::AbsentWhenNotSynced, lookup_before_initial_sync_returns_not_synced),
         (Mutation::RevocationIgnored, revoked_node_rejects_lookups),
         (Mutation::RevocationIgnored, token_expiry_uses_later_of_wall_clock_and_checkpoint),
-        (Mutation::MinPositionIgnored, lookup_enforces_min_position_max_age_and_offline_limit),
-        (Mutation::AgeUnbounded, lookup_enforces_min_position_max_age_and_offline_limit),
+        (Mutation::MinPositionIgnored, lookup_enforces_every_freshness_limit),
+        (Mutation::AgeUnbounded, lookup_enforces_every_freshness_limit),
     ];
 
     let survives = |(mutation, test): &(Mutation, fn())| catch_unwind(|| with(*mutation, *test)).is_ok();

@@ -77,8 +77,9 @@ impl Fixture {
     }
 }
 
+/// A token becomes invalid when its rule is removed, when the issuer's key is rotated, or when it expires.
 #[test]
-fn pod_token_is_rejected_after_rule_removal_key_rotation_or_expiry() {
+fn cached_pod_token_is_rejected_once_invalid() {
     let mut fixture = Fixture::new();
     fixture.map_web_pods_to("web", "worker/web");
     let token = sign(&fixture.trust_new_key(1), "web", Purpose::Lookup);

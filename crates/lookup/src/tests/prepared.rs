@@ -37,7 +37,7 @@ fn cached_lookup_is_invalidated_only_by_relevant_changes() {
 }
 
 #[test]
-fn cache_entries_are_wiped_by_sweep_or_node_revocation() {
+fn invalid_cache_entries_are_wiped() {
     let mut fixture = Fixture::new();
     fixture.get().unwrap();
     fixture.unbind("worker/web", "API_KEY");

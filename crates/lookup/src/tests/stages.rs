@@ -58,7 +58,7 @@ pub(super) fn make_edge() -> Fixture {
 }
 
 #[test]
-fn relabelled_edge_restarts_soak_and_needs_new_reader() {
+fn relabelling_an_edge_restarts_its_soak_time() {
     let mut fixture = make_edge();
     stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
     let mut judge_after_soak = |canary: &str, is_read: bool| {
@@ -76,7 +76,7 @@ fn relabelled_edge_restarts_soak_and_needs_new_reader() {
 }
 
 #[test]
-fn candidate_is_served_only_while_stage_includes_edge() {
+fn only_edges_in_the_rollout_serve_the_candidate() {
     let mut fixture = make_edge();
     let secret = fixture.first();
     let candidate = Version::new(2);
@@ -128,7 +128,7 @@ fn soak(fixture: &Fixture) -> Option<ReaderState> {
 }
 
 #[test]
-fn ordinary_read_counts_as_rollout_evidence_and_inspection_is_ignored() {
+fn inspecting_a_candidate_does_not_confirm_it_works() {
     for (kind, state) in [(ReaderKind::Unmarked, Some(ReaderState::ProvenOnce)), (ReaderKind::Inspection, None)] {
         let fixture = make_canary();
         read(&fixture, &process(1, kind, None));
@@ -154,7 +154,7 @@ fn exited_process_no_longer_counts_as_rollout_evidence() {
 }
 
 #[test]
-fn exec_service_that_exits_during_soak_leaves_candidate_unconfirmed() {
+fn early_service_exit_leaves_the_candidate_unconfirmed() {
     for (was_running, survives, state) in
         [(true, false, ReaderState::Unconfirmed), (true, true, ReaderState::Idle), (false, false, ReaderState::Idle)]
     {
@@ -179,7 +179,7 @@ fn exec_service_that_exits_during_soak_leaves_candidate_unconfirmed() {
 }
 
 #[test]
-fn sustained_request_errors_with_candidate_fail_the_rollout() {
+fn sustained_request_errors_fail_the_rollout() {
     let fixture = make_canary();
     let caller = process(1, ReaderKind::Requests, None);
     let report = |result| fixture.lookup.report_result(&caller, &wanted("API_KEY"), result);
@@ -203,8 +203,9 @@ fn sustained_request_errors_with_candidate_fail_the_rollout() {
     assert!(matches!(fixture.serving.evaluate_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));
 }
 
+/// A legacy rollout is one that started at feature level 8.
 #[test]
-fn suspect_report_fails_rollout_begun_at_feature_level_8() {
+fn suspected_failure_fails_a_legacy_rollout() {
     let mut fixture = make_canary();
     let caller = certified("worker/web");
     for failure in

@@ -8,9 +8,10 @@ use proptest::prelude::*;
 
 use crate::{LookupError, fixture::*};
 
-/// Both secrets have the same value in each state. Readers look them up while states are replaced.
+/// Each published state gives two secrets an identical value. If a batch lookup returns two different values, it has
+/// mixed two states.
 #[test]
-fn fetch_many_reads_one_state_during_concurrent_publishes() {
+fn batch_lookup_is_consistent_during_concurrent_updates() {
     let mut fixture = Fixture::new();
     let pair = [fixture.first(), fixture.secret("SECOND", "workers", "first")];
     fixture.bind("worker/web", "TWO", fixture.to_secret(pair[1]));
@@ -86,7 +87,7 @@ proptest! {
     /// A lookup succeeds exactly when consumer, binding, secret and scope are all there, whatever happened before. It
     /// then returns the newest value.
     #[test]
-    fn lookup_succeeds_exactly_when_consumer_binding_secret_and_scope_exist(
+    fn access_stays_correct_after_random_changes(
         steps in prop::collection::vec(step(), 1..24)
     ) {
         let mut fixture = Fixture::new();

@@ -1,5 +1,5 @@
-//! Tests of an unstored state: one that an edge has verified but cannot write to disk. It revokes access, and grants
-//! none.
+//! Tests an edge that has verified a newer state but cannot write it to disk. Revocations in that state must take
+//! effect. New values and bindings in it must not be served.
 
 use state::{
     TypedKey,
@@ -19,7 +19,7 @@ fn restrict(fixture: &mut Fixture) {
 }
 
 #[test]
-fn each_kind_of_revocation_denies_cached_lookups_and_watches() {
+fn revocations_apply_to_cached_lookups_and_watches() {
     let revocations: [fn(&mut Fixture); 7] = [
         |fixture| fixture.lookup.serving().set_suspended(true),
         |fixture| {
@@ -61,7 +61,7 @@ fn each_kind_of_revocation_denies_cached_lookups_and_watches() {
 }
 
 #[test]
-fn token_revocation_applies_even_when_edge_cannot_store_it() {
+fn token_revocation_applies_despite_disk_failure() {
     let mut fixture = Fixture::new();
     let without_token = fixture.records.clone();
     let caller = bearer(&fixture.token("worker/web", None));
@@ -80,7 +80,7 @@ fn token_revocation_applies_even_when_edge_cannot_store_it() {
 }
 
 #[test]
-fn values_and_bindings_that_edge_cannot_store_are_not_served() {
+fn edge_does_not_serve_unpersisted_changes() {
     let mut fixture = Fixture::new();
     let position = fixture.publish();
     fixture.set(fixture.first(), "second");
@@ -93,7 +93,7 @@ fn values_and_bindings_that_edge_cannot_store_are_not_served() {
 }
 
 #[test]
-fn denial_from_unstored_state_lasts_until_edge_catches_up() {
+fn unpersisted_revocation_applies_until_the_edge_catches_up() {
     let mut fixture = Fixture::new();
     let secret = fixture.first();
     let before_revocation = fixture.served();
@@ -110,7 +110,7 @@ fn denial_from_unstored_state_lasts_until_edge_catches_up() {
 }
 
 #[test]
-fn rollout_abort_applies_even_when_edge_cannot_store_it() {
+fn rollout_abort_applies_despite_disk_failure() {
     let mut fixture = make_edge();
     label_edge(&mut fixture, "true");
     stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
@@ -124,7 +124,7 @@ fn rollout_abort_applies_even_when_edge_cannot_store_it() {
 }
 
 #[test]
-fn value_moved_to_key_domain_that_edge_lacks_is_denied() {
+fn edge_denies_values_moved_outside_its_key_domains() {
     let mut fixture = make_edge();
     let foreign = KeyDomain::new("eu").unwrap();
     label_edge(&mut fixture, "false");

@@ -20,7 +20,7 @@ pub(super) fn poll_watch(watch: &mut Watch) -> Option<Result<(String, u64), Look
 }
 
 #[test]
-fn watch_returns_current_value_then_each_change_once() {
+fn watch_delivers_each_value_once() {
     let mut fixture = Fixture::new();
     let mut watch = watch(&fixture);
     assert_eq!(poll_watch(&mut watch), Some(Ok(("first".to_owned(), 1))));
@@ -91,7 +91,7 @@ fn watch_reports_unbind_and_rebind() {
 }
 
 #[test]
-fn watch_of_deleted_consumer_returns_final_error() {
+fn deleting_a_consumer_ends_its_watch() {
     let mut fixture = Fixture::new();
     let mut watch = watch(&fixture);
     poll_watch(&mut watch);
@@ -102,7 +102,7 @@ fn watch_of_deleted_consumer_returns_final_error() {
 }
 
 #[tokio::test]
-async fn watch_notices_staleness_without_a_new_state() {
+async fn idle_watch_reports_a_stale_replica() {
     let fixture = Fixture::new();
     let mut watch = watch(&fixture);
     watch.next().await.unwrap();
@@ -117,7 +117,7 @@ async fn watch_notices_staleness_without_a_new_state() {
 }
 
 #[tokio::test]
-async fn wait_until_reached_returns_at_position_or_timeout() {
+async fn waiting_for_a_position_succeeds_or_times_out() {
     let mut fixture = Fixture::new();
     let serving = fixture.serving.clone();
     let waiting = tokio::spawn(async move { serving.wait_until_reached(at(2), Duration::from_secs(5)).await });

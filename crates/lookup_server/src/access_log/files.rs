@@ -55,8 +55,8 @@ impl Sink {
         written.map(|()| count).inspect_err(|_| drop(file.set_len(length)))
     }
 
-    /// Opens the newest file by name, to notice if it was deleted or moved. After a restart the same file is reused,
-    /// because a crash loop would otherwise rotate out all others.
+    /// Opens the log file to append to. The file is reopened for each write, in case it was deleted or moved. A restart
+    /// continues the newest file. If each start created a new one, a crash loop would soon rotate away all older logs.
     fn open_file(&mut self, needed: u64) -> io::Result<(File, u64)> {
         if !self.path.is_dir() {
             fs::create_dir_all(&self.path)?;
@@ -104,8 +104,9 @@ impl Sink {
 mod tests {
     use super::*;
 
+    /// The limits must also hold after a restart, a deleted file, or a partly written line.
     #[test]
-    fn log_files_stay_within_limits_across_restarts_deletions_and_partial_lines() {
+    fn access_log_files_stay_within_their_limits() {
         let top = tempfile::tempdir().unwrap();
         let path = top.path().join("log");
         let lines = vec!["123456789\n".to_owned(); 5];

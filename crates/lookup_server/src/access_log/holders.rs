@@ -66,15 +66,17 @@ impl HolderFile {
         let is_complete = was_stopped && saved.is_some();
         let SavedHolders { boot_time, progress, mut holders } = saved.unwrap_or_default();
 
-        // If the replica has advanced since the save, an older release has run in between without tracking holders.
+        // The saved list may lack holders after a crash, or if the replica is newer than the list. A newer replica
+        // means that an older release, which does not track holders, has run since the save.
         if !is_complete || read_progress(serving) > progress {
-            // A node that has lost its replica does not know which values it served, so it assumes all up to now.
+            // A node that has lost its replica does not know which values it served. Assume that any value created
+            // until now may have unrecorded holders.
             let fallback = if running_path.exists() { serving.clock().wall() } else { UnixMillis::default() };
             holders.incomplete_until = holders.incomplete_until.max(served_until.unwrap_or(fallback));
         }
 
-        // After a reboot the saved pids belong to other processes, so treat them all as exited. A clock step looks like
-        // a reboot too, but the holders then stay listed, as uncertain.
+        // After a reboot the saved pids belong to other processes, so treat them all as exited. A jump of the wall
+        // clock can be mistaken for a reboot. That is safe, because exited processes stay listed as uncertain holders.
         let has_rebooted = boot_time.abs_diff(read_boot_time(serving)) > BOOT_TIME_TOLERANCE_SECONDS;
         if has_rebooted {
             holders.is_running = Some(|_| false);

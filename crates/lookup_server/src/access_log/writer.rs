@@ -101,8 +101,8 @@ pub(super) struct Writer {
     /// written.
     sequence: u64,
     every: Duration,
-    /// The hourly limit on denial lines. Denials may fill a tenth of the log per day, so that they cannot push out
-    /// reads.
+    /// The maximum number of denied lookups logged per hour. It limits a day's denials to a tenth of the log's
+    /// capacity, so that they cannot displace the records of successful reads.
     denials_max: u64,
     /// The hour for which `denials_logged` counts.
     denials_hour: u64,

@@ -5,7 +5,7 @@
 //!
 //! | sender | largest message |
 //! |---|---|
-//! | has no valid credential | none: the call is rejected at once |
+//! | has no valid credential | none: the call is rejected immediately |
 //! | unknown to this replica, for example with a new token | 2 KiB, and a limited number of concurrent calls |
 //! | known | 16 KiB, or 256 KiB for calls that may name many secrets |
 //!
@@ -35,7 +35,7 @@ use super::{
 
 /// The request size limit for the calls in `MANY_NAMES`. It fits 256 of the longest names.
 const MANY_NAMES_BYTES_MAX: usize = 256 << 10;
-/// The request size limit for a known sender's other calls. It fits 256 names of typical length.
+/// The default request size limit for an authenticated sender. It fits 256 secret names of typical length.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The request size limit for a sender that this replica does not know. It fits one lookup with the longest names.
 const UNKNOWN_BYTES_MAX: usize = 2 << 10;
@@ -71,8 +71,8 @@ impl BoundedRequests {
 }
 
 impl Bounded {
-    /// Returns the server with the size limit for this sender. An unknown sender also gets a permit, to hold during its
-    /// call.
+    /// Selects the gRPC server whose request size limit applies to this sender. For a sender that this replica does not
+    /// know, also acquires a permit, which limits the number of such concurrent calls.
     fn choose_server<B>(
         &self,
         request: &http::Request<B>,

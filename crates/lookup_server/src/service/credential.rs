@@ -29,7 +29,7 @@ impl Credential {
         Self::from_head(request.metadata().as_ref(), request.extensions())
     }
 
-    /// Reads the credential before the message has arrived, or from a request of plain HTTP.
+    /// Reads the credential from a request's headers and extensions, without needing its body.
     pub(crate) fn from_head(headers: &HeaderMap, extensions: &Extensions) -> Self {
         Self {
             connection: extensions.get::<ProvenPeer>().cloned().unwrap_or_default(),

@@ -1,10 +1,10 @@
 //! Serves the pipelined stream to local callers in frames ([`wire::frames`]), which avoids the per-lookup cost of
 //! HTTP/2. The permission checks are the same as on any other stream.
 //!
-//! One loop handles all complete frames, writes all replies at once, and then waits. It stops reading requests while
-//! the client does not read its replies, or while too many lookups wait for a position. So a connection holds at most
-//! the bytes of one read, [`FLUSH_THRESHOLD`] bytes of replies plus one reply, and `stream_waiting_max` waiting
-//! lookups.
+//! One loop handles all complete frames, sends their replies in a single write, and then waits. It stops reading
+//! requests while the client does not read its replies, or while too many lookups wait for a position. A connection
+//! therefore holds at most the bytes of one read, [`FLUSH_THRESHOLD`] bytes of replies plus one reply, and
+//! `stream_waiting_max` waiting lookups.
 
 use std::{io, time::Duration};
 
@@ -85,7 +85,7 @@ impl Service {
             identity: None,
         };
         frames::append(&reply, &mut out);
-        // If the other side no longer reads, it does not get the error.
+        // Sending the error is best effort, because the client may have stopped reading.
         let _ = self.flush(&mut io, &mut out, limits.write_timeout).await;
     }
 

@@ -228,8 +228,9 @@ impl Service {
         }
     }
 
-    /// For a user who may act as several consumers and names none, selects the only one that has the
-    /// binding (or any binding, for a list). It must belong to the account in the path.
+    /// Infers the consumer when `uid` maps to several and the request names none. Exactly one of them must have the
+    /// requested binding, or any binding if the request is for a list. If the path names an account, only that
+    /// account's consumers are considered.
     fn infer_caller(&self, credential: &Credential, target: &UrlTarget, uid: u32) -> Result<Caller, HttpError> {
         let account = target.account.as_ref();
         let freshness = target.freshness;
@@ -454,7 +455,8 @@ pub(super) fn json_response(status: StatusCode, body: Body) -> http::Response<Bo
 /// Encodes an error as JSON, with the matching status and headers.
 pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
     let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    // Replace the default advice for these kinds, which is about operators' roles and contexts. Consumers have neither.
+    // The default advice for authentication and permission errors is written for operators, so replace it with advice
+    // for consumers.
     let next = match error.kind {
         ErrorKind::Denied | ErrorKind::Unauthenticated => {
             "Check the consumer's token, or the `[[peer]]` rule for this user in edge.toml."

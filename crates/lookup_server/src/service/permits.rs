@@ -16,8 +16,9 @@ use types::ConsumerRef;
 
 /// One caller gets at most one in four permits, so it takes four greedy callers to fill a node.
 const SHARE: usize = 4;
-/// Permits are not tracked per owner while total usage is within one caller's share divided by this number. That saves
-/// a lock and a clone of the caller's name on nearly every lookup, but lets one caller exceed its share by that much.
+/// Permits are counted per caller only once total usage exceeds `1 / UNTRACKED_SHARE` of the per-caller limit. Nearly
+/// every lookup therefore avoids a lock and a clone of the caller's name. In exchange, a caller can exceed its limit by
+/// that fraction.
 const UNTRACKED_SHARE: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -31,11 +31,11 @@ use super::{
 };
 
 const BODY_BYTES_MAX: usize = wire::frames::TOKEN_BYTES_MAX + 1024;
-/// The maximum number of request bodies that are read at once. Bounds memory, because a body arrives before its sender
-/// is authenticated.
+/// The maximum number of request bodies that are read concurrently. This bounds memory use, because a body arrives
+/// before its sender is authenticated.
 const BODIES_MAX: usize = 4096;
-/// How long a newly started edge returns 503 instead of 404 while it waits for a checkpoint. Limited, because Spring
-/// needs the 404 to start even when the control plane is down.
+/// How long a newly started edge returns 503 for a missing secret while it waits for its first checkpoint. After this
+/// time it returns 404, because Spring applications cannot start on a 503 and the control plane may be down.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct VaultApi {
@@ -92,8 +92,8 @@ impl VaultApi {
         let authenticate = || Ok::<_, Rejection>(self.authenticate(&head, &Login::from_headers(&head.headers))?);
         request::check_headers(&head.headers)?;
 
-        // If the route is invalid, report an authentication error first, so that the client logs in again. A client
-        // with an expired token cannot look up a mount's KV version, and so tries the wrong route.
+        // If both the route and the token are invalid, report the token, so that the client logs in again. An expired
+        // token often causes the wrong route: the client fails to query the mount's KV version, and then guesses it.
         let route = Route::parse(&head.method, &head.uri, &self.mounts).or_else(|rejection| {
             if head.headers.contains_key("x-vault-token") { authenticate().and(Err(rejection)) } else { Err(rejection) }
         });

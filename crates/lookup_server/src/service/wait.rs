@@ -1,4 +1,5 @@
-//! Lookups that wait for a later state: HTTP long polls, and systemd, which can neither receive an error nor retry.
+//! Lookups that wait on the server. HTTP long polls wait for a new value. Requests from systemd wait until a temporary
+//! error clears, because systemd cannot retry.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use wire::{
 
 use super::Service;
 
-/// How often to retry without a new state. A key may have arrived, or the clock may have been corrected.
+/// How often a failed lookup is retried when no new state arrives. The retry can succeed if a missing key has arrived
+/// or the clock was corrected.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {

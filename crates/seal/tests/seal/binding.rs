@@ -16,7 +16,8 @@ fn kek() -> Kek {
     Kek::take(&mut [0x5e; 32])
 }
 
-/// A ring with epochs 1 and 2 of two domains. All four have the same KEK, so only their names differ.
+/// Creates a key ring with epochs 1 and 2 in each of two key domains. Every epoch has the same key bytes, so a
+/// decryption failure can only come from a wrong domain or epoch.
 fn ring(cluster: ClusterId) -> KeyRing {
     let ring = KeyRing::new(cluster);
     for domain in ["global", "zone"] {
@@ -143,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn value_sealed_with_unwrapped_dek_opens_only_in_its_context(
+    fn correct_data_key_cannot_decrypt_a_moved_value(
         location in location(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
         // Use an unwrapped DEK, so that a failure comes from the value's associated data and not from unwrapping the
@@ -175,7 +176,7 @@ proptest! {
     }
 
     #[test]
-    fn dek_unwraps_only_in_the_context_it_was_wrapped_for(
+    fn data_key_is_bound_to_its_context(
         account in any::<[u8; 16]>(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
         let cluster = ClusterId::from_bytes([1; 16]);
@@ -207,7 +208,7 @@ proptest! {
     }
 
     #[test]
-    fn kek_unwraps_only_with_its_own_context_and_root_key(
+    fn wrapped_kek_is_bound_to_its_context(
         at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()
     ) {
         let entropy = SimEntropy::new(seed);

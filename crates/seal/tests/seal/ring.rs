@@ -73,7 +73,7 @@ fn wrap(minted: &MintedDek) -> DekWrap<'_> {
 }
 
 #[test]
-fn missing_epoch_error_names_domain_and_epoch() {
+fn error_identifies_the_missing_key_epoch() {
     let fixture = Fixture::new();
     let unlocked = KeyRing::new(CLUSTER);
     let locked = KeyRing::new(CLUSTER);
@@ -202,7 +202,7 @@ fn dek_can_be_rewrapped_across_epochs_and_domains() {
 }
 
 #[test]
-fn forged_wrapped_dek_is_rejected_even_when_dek_is_cached() {
+fn cache_does_not_hide_a_forged_data_key() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
@@ -265,7 +265,7 @@ fn fingerprint_depends_on_content_and_encodes_epoch() {
 }
 
 #[test]
-fn kek_round_trips_through_envelope_and_root_wrap() {
+fn kek_survives_wrapping_and_unwrapping() {
     let fixture = Fixture::new();
     let control = KeyRing::new(CLUSTER);
     let edge = KeyRing::new(CLUSTER);
@@ -300,8 +300,9 @@ fn kek_round_trips_through_envelope_and_root_wrap() {
     assert!(matches!(rejected, Err(SealError::CommitmentMismatch { .. })));
 }
 
+/// Each decryption either succeeds or reports that the key is unavailable.
 #[test]
-fn decryption_during_kek_removal_succeeds_or_reports_key_unavailable() {
+fn removing_a_kek_during_decryption_is_safe() {
     let fixture = Fixture::new();
     let ring = KeyRing::with_cache(CLUSTER, 2);
     fixture.install(&ring, 1);

@@ -86,7 +86,7 @@ fn corrupt_root_file_is_rejected() {
 }
 
 #[test]
-fn missing_root_file_error_names_path() {
+fn error_identifies_the_missing_root_file() {
     let error = FileRoot::open(&SimDisk::new(), path()).err().unwrap();
     assert_eq!(error.to_string(), "cannot open the root key file keys/root");
 }
@@ -157,7 +157,7 @@ fn root_file_that_others_can_read_is_rejected() {
 }
 
 #[test]
-fn wrong_root_key_error_names_both_ids() {
+fn error_shows_expected_and_actual_root_key_ids() {
     let disk = SimDisk::new();
     let entropy = SimEntropy::new(1);
     let domain = KeyDomain::global();

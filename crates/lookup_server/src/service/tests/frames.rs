@@ -108,7 +108,7 @@ impl Caller {
 
 /// A repeated request is served from the cache without decoding, which must not mix up consumers.
 #[tokio::test]
-async fn each_frame_is_served_as_the_consumer_it_names() {
+async fn each_frame_can_name_a_different_consumer() {
     let mut framed = Framed::new();
     framed.fixture.consumer("worker/other");
     let secret = framed.fixture.secret("OTHER", "workers", "of the other");
@@ -209,7 +209,7 @@ async fn unauthenticated_framed_connection_is_rejected_before_any_lookup() {
 }
 
 #[tokio::test]
-async fn malformed_frame_closes_connection_after_earlier_replies() {
+async fn malformed_frame_closes_the_connection() {
     let framed = Framed::new();
     let rejected = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::InvalidArgument)));
     for bad in [
@@ -231,7 +231,7 @@ async fn malformed_frame_closes_connection_after_earlier_replies() {
 }
 
 #[tokio::test]
-async fn framed_connection_stops_reading_at_limit_of_waiting_lookups() {
+async fn too_many_waiting_lookups_pause_the_connection() {
     let mut framed = Framed::with(ServiceOptions { stream_waiting_max: 2, ..ServiceOptions::default() });
     let mut caller = framed.connect_with_token().await;
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
@@ -286,8 +286,9 @@ async fn stalled_reader_times_out_and_releases_stream_permit() {
     assert_eq!(other.reply().await, Some((1, Ok(b"first".to_vec()))));
 }
 
+/// The timeouts are the maximum connection age and the deadline for the first frame.
 #[tokio::test]
-async fn framed_connection_closes_at_max_age_or_hello_timeout_or_shutdown() {
+async fn framed_connection_closes_on_timeout_or_shutdown() {
     let framed = Framed::new();
     let ended = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::Unavailable)));
     let mut caller = framed.connect_with_token().await;

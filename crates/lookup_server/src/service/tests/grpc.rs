@@ -116,7 +116,7 @@ async fn grpc_calls_without_valid_credential_are_rejected() {
 }
 
 #[tokio::test]
-async fn grpc_get_many_with_unknown_token_fails_whole_call() {
+async fn unknown_token_fails_the_whole_grpc_batch() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     // The token is never published, so the server does not know it.
     let made_up = grpc.fixture.token("worker/web", None).text().expose().to_owned();
@@ -129,7 +129,7 @@ async fn grpc_get_many_with_unknown_token_fails_whole_call() {
 }
 
 #[tokio::test]
-async fn grpc_uid_acts_as_the_consumer_that_the_request_names() {
+async fn local_user_can_choose_a_consumer_over_grpc() {
     let dir = tempfile::tempdir().unwrap();
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(dir.path()).unwrap());
     let rule = LocalUserRule { uid, account: ACCOUNT, pattern: PeerPattern::Any };
@@ -142,7 +142,7 @@ async fn grpc_uid_acts_as_the_consumer_that_the_request_names() {
 }
 
 #[tokio::test]
-async fn grpc_get_many_keeps_order_and_isolates_errors() {
+async fn grpc_batch_returns_each_outcome_in_order() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let wanted = vec![want("NOTHING"), want("not a name"), want("API_KEY")];
     let request = grpc.with_token(v1::GetManyRequest { wanted, ..Default::default() });
@@ -284,7 +284,7 @@ async fn grpc_watch_and_stream_reject_revoked_token() {
 }
 
 #[tokio::test]
-async fn grpc_unread_replies_count_against_byte_limit() {
+async fn unread_grpc_replies_count_towards_the_memory_limit() {
     use tonic::codegen::{Service as _, http};
     use wire::v1::lookup_server::Lookup as _;
     let grpc = grpc(vec![], ServiceOptions { reply_bytes_max: 4 * 1500, ..ServiceOptions::default() }).await;
@@ -404,7 +404,7 @@ async fn grpc_stream_is_not_blocked_by_waiting_lookup() {
 }
 
 #[tokio::test]
-async fn grpc_stream_stops_identifying_tokens_on_stale_or_revoked_node() {
+async fn stale_or_revoked_node_stops_verifying_tokens() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     grpc.fixture.consumer("container/shop");
     let token = grpc.fixture.token("container/shop", None).text().expose().to_owned();

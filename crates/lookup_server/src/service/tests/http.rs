@@ -115,8 +115,9 @@ async fn http_get_returns_raw_value_with_metadata_in_headers() {
     assert_eq!(previous, b"first");
 }
 
+/// A request that the fast path cannot serve is passed to the HTTP server.
 #[tokio::test]
-async fn fast_path_responds_like_http_server_or_hands_request_over() {
+async fn fast_path_responses_match_the_http_server() {
     let http = Http::new(vec![]).await;
     let token = http.token();
     let get =
@@ -158,7 +159,7 @@ async fn fast_path_responds_like_http_server_or_hands_request_over() {
 }
 
 #[tokio::test]
-async fn uid_with_several_consumers_acts_as_the_one_with_the_binding() {
+async fn consumer_is_inferred_from_the_requested_binding() {
     let any = LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any };
     let mut http = Http::new(vec![any]).await;
     assert_eq!(http.send_get("/v1/secrets/API_KEY", &[]).await.2, b"first");
