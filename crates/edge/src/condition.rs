@@ -18,8 +18,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Free space changes constantly, so it is reported only this often. The interval is measured on the wall clock, so a
-/// clock step triggers an immediate report.
+/// How often the node's condition is reported when nothing but the free disk space has changed. The interval is
+/// measured on the wall clock, so a jump of that clock triggers an immediate report.
 const REPEAT_INTERVAL_MS: u64 = 30_000;
 /// How many polls in a row must find no recent checkpoint before the replica is reported as stale. This gives the first
 /// checkpoint after a restart time to arrive.
@@ -45,7 +45,8 @@ impl ConditionWatch {
         )
     }
 
-    /// Returns why lookups fail on this edge. An edge without a replica is reported as behind instead.
+    /// Returns why lookups fail on this edge. A missing replica is not among the reasons, because such an edge is
+    /// already reported as lagging.
     fn explain_unready(status: &EdgeStatus) -> Option<&'static str> {
         match status.position {
             _ if status.socket_lost => Some("a UNIX socket file is missing and cannot be recreated"),
@@ -69,7 +70,8 @@ impl ConditionWatch {
             let measured = sampler.sample(move || measuring.measure()).await;
             let status = self.source.read_status();
 
-            // Report a reason only if it persists for two polls, so that a healthy startup reports none.
+            // Report why the edge is not ready only after two polls in a row, because every edge is briefly unready at
+            // startup.
             let unready = Self::explain_unready(&status);
             let lasting = std::mem::replace(&mut unready_before, unready).and(unready).unwrap_or_default();
             stale_polls = if status.position.is_none() || status.has_recent_checkpoint() { 0 } else { stale_polls + 1 };

@@ -1,8 +1,8 @@
 //! Opens the edge's stream to a relay or a control node.
 //!
-//! Each dial opens a new connection. So a renewed certificate is used at once, and a broken connection is never used
-//! again. The TLS handshake chooses the transport: frames, or gRPC if the server is an older control node
-//! (`dial/grpc.rs`).
+//! Each dial opens a new connection, so it uses the latest certificate and never reuses a broken connection. The TLS
+//! handshake negotiates the transport. That is normally the frame protocol of the `feed` crate, and gRPC
+//! (`dial/grpc.rs`) for a control node of an older release.
 
 mod grpc;
 
@@ -29,7 +29,7 @@ use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Me
 /// The initial timeout for connecting and the TLS handshake, enough for their two round trips at any distance. It
 /// doubles after each timeout, because a burst of connecting edges can keep a healthy server busy for longer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The cap on the doubled timeout. An edge with only one upstream always uses this value.
+/// The longest timeout for connecting and the TLS handshake. An edge with only one upstream always uses this value.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The addresses at which an edge reaches the control plane. Clones share the list and its status, such as which
@@ -59,7 +59,7 @@ pub(crate) struct Probe {
 }
 
 impl Upstreams {
-    /// Takes relays in order of preference, and control nodes.
+    /// Creates the list. `relays` are in order of preference, and `endpoints` are the control nodes.
     pub fn new(relays: Vec<HostPort>, endpoints: Vec<HostPort>) -> Self {
         let relay_count = relays.len();
         let addresses = [relays, endpoints].concat();
@@ -153,8 +153,8 @@ impl FeedDial {
         let timed_out = matches!(connected, Err(ConnectError::Timeout { .. }));
         self.timeouts.lock().insert(peer, if timed_out { timeouts + 1 } else { 0 });
 
-        // A configuration from an older release lists relays as control nodes. Fall back to the relay's tunnel, so that
-        // replication survives the upgrade.
+        // A configuration from an older release lists relays as control nodes. So if the handshake with a supposed
+        // control node fails, treat it as a relay and tunnel through it.
         if peer >= self.relays()
             && matches!(connected, Err(ConnectError::Handshake { .. }))
             && let Ok(tunnel) = tls.connect(to).await
@@ -204,7 +204,8 @@ impl RecvHalf<SubscribeDown> for UpstreamReceiver {
             let received = self.receiver.recv().await?;
 
             match &received.message {
-                // The edge will sign this id as its parent in the relay tree, so the id must match the certificate.
+                // The server must announce the node id in its certificate, because this edge will name that id as its
+                // upstream in signed reports.
                 Some(Message::Welcome(welcome)) if self.server != Some(NodeId::new(welcome.node)) => {
                     return Err(LinkClosed {
                         reason: format!(

@@ -136,7 +136,7 @@ impl Edge {
             keys.forget();
         }
 
-        // Apply a recorded revocation before any state is published.
+        // If the data directory marks this node as revoked, disable lookups before any state is published.
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
         let revoked = CancellationToken::new();
         let publisher = StatePublisher {
@@ -346,7 +346,8 @@ fn list_listeners(config: &EdgeConfig) -> ListenAddresses<'_> {
     }
 }
 
-/// The shared parts from which [`Edge::open`] starts its tasks. The methods are listed in the order of the calls.
+/// The shared parts from which [`Edge::open`] starts its tasks. The methods appear in the order in which `open` calls
+/// them.
 struct Startup<'a> {
     config: &'a EdgeConfig,
     identity: &'a NodeIdentity,
@@ -366,8 +367,9 @@ impl Startup<'_> {
         let layout = Layout::edge(self.config);
         let wall_clock = Arc::clone(self.clock);
 
-        // A "revoked" response to a renewal is unsigned. Trust it only once the certificate has expired, because the
-        // replication stream can then no longer deliver the signed revocation.
+        // The control plane may reject a certificate renewal because this node is revoked, but that response is
+        // unsigned. Trust it only after the certificate has expired, when the edge can no longer connect to receive the
+        // signed revocation.
         let on_revoked = move || {
             if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
                 revoked.cancel();
@@ -556,7 +558,7 @@ fn follower_options(config: &EdgeConfig, cluster: ClusterId, node: NodeId) -> Fo
         backoff_min: config.control.reconnect_min,
         backoff_max: config.control.reconnect_max,
         quiet_max: config.control.silence_max,
-        // `silence_max` caps `quiet_max`, so it must be at least the configured value.
+        // The follower never waits longer than `silence_max`, so raise that limit to the configured timeout.
         silence_max: defaults.silence_max.max(config.control.silence_max),
         ..defaults
     }

@@ -19,9 +19,10 @@ use wire::internal::{KeeperReport, NodeCondition, SubscribeDown, SubscribeUp};
 
 use crate::{publish::StatePublisher, table::SledTables};
 
-/// The first pause after the disk has failed. It doubles with each failure.
+/// The initial delay before the follower is reopened after a disk failure. The delay doubles with each failure.
 const REOPEN_MIN: Duration = Duration::from_secs(1);
-/// The longest pause. Replication resumes at most a minute after the disk has free space.
+/// The longest delay before the follower is reopened. Replication therefore resumes within a minute after the disk
+/// recovers.
 const REOPEN_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) const DISK_STALLED_AFTER: Duration = Duration::from_secs(3);
@@ -39,7 +40,7 @@ pub(crate) struct FollowerTask {
     /// Gets everything that the follower has verified, if this node relays.
     pub(crate) relay: Option<Arc<feed::Relay>>,
     pub(crate) publisher: Arc<StatePublisher>,
-    /// The directory that contains the table.
+    /// The data directory, which contains the on-disk table of encrypted values.
     pub(crate) data: std::path::PathBuf,
     pub(crate) table_cache_bytes: u64,
     pub(crate) keepers: watch::Receiver<KeeperReport>,
@@ -221,8 +222,8 @@ impl FollowerTask {
         result
     }
 
-    /// Completes when an upstream has sent this node's signed revocation, and the edge has recorded it on disk. A
-    /// change set also contains the revocation, but a revoked node is disconnected before it receives that change set
+    /// Completes when an upstream has sent this node's signed revocation, and the edge has recorded it on disk. The
+    /// edge cannot rely on replication to learn of its revocation, because upstreams stop replicating to a revoked node
     /// (P7).
     async fn wait_for_revocation(&self, proved: CancellationToken) {
         proved.cancelled().await;
@@ -239,8 +240,8 @@ impl FollowerTask {
     }
 }
 
-/// Runs the follower on a dedicated thread, with its own event loop for its sockets. A change therefore wakes one
-/// thread once, and lookups and relay streams never wait for its fsync. Dropping this future drops the follower.
+/// Runs the follower on a dedicated thread with its own event loop. An incoming change set therefore wakes only this
+/// thread, and the follower's fsyncs never delay lookups or relaying. Dropping this future drops the follower.
 async fn run_on_own_thread(follower: Follower, stop: CancellationToken) -> Result<(), FeedError> {
     let dropped = CancellationToken::new();
     let _guard = dropped.clone().drop_guard();

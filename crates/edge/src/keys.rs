@@ -47,7 +47,7 @@ const ENVELOPE_BYTES_MAX: u64 = 16 << 10;
 
 type EpochName = (KeyDomain, KekEpoch);
 
-/// The node's own key, and the keys of the epochs that it can open.
+/// This node's key pair, and the KEKs that it has unwrapped.
 pub(crate) struct EdgeKeys {
     node: NodeId,
     pub(crate) pair: Mutex<NodeKeyPair>,
@@ -66,7 +66,8 @@ struct Inner {
     waiting: BTreeMap<EpochName, Bytes>,
     /// The epochs in the published state.
     announced: Vec<KekEpochRecord>,
-    /// The key domains that this edge does not hold. It never receives their epochs, which do not count as missing.
+    /// The key domains that this edge does not hold. The edge never receives their KEKs, and does not report those KEKs
+    /// as missing.
     foreign: DomainSet,
     /// Epochs whose envelope is on disk.
     persisted: BTreeSet<EpochName>,
@@ -76,12 +77,13 @@ struct Inner {
     has_destroyed: bool,
     /// Destroyed epochs whose files may still exist.
     pending_removal: BTreeSet<EpochName>,
-    /// Set if the node was revoked, or only relays. It then accepts no envelopes.
+    /// Whether all KEKs were dropped because the node is revoked or only relays. If so, new envelopes are ignored.
     forgotten: bool,
 }
 
 impl EdgeKeys {
-    /// Reads the envelopes from disk. They are opened once the first state provides their commitments.
+    /// Reads the envelopes from disk. They are opened later, when a published state provides the commitments to verify
+    /// their KEKs against.
     ///
     /// # Errors
     /// [`EdgeError::Disk`] if the directory cannot be created or listed. An unreadable envelope is logged and skipped.
@@ -135,8 +137,8 @@ impl EdgeKeys {
         })
     }
 
-    /// Takes the epochs of a new state, and opens the envelopes that match them. Keys of destroyed epochs stay until
-    /// [`EdgeKeys::drop_old_keys`].
+    /// Reads the key epochs from `state`, and opens the waiting envelopes for those epochs. KEKs of destroyed epochs
+    /// stay in memory until [`EdgeKeys::drop_old_keys`].
     pub(crate) fn follow(&self, state: &Propagated) {
         let announced = match epochs(state) {
             Ok(announced) => announced,
@@ -172,8 +174,8 @@ impl EdgeKeys {
             self.drop_destroyed(&mut inner);
         }
 
-        // If new envelopes could not be written, keep the old files too. Otherwise the edge might have neither after a
-        // restart.
+        // Delete the envelope files of destroyed epochs only after all new envelopes are on disk. Otherwise the edge
+        // might have no KEK at all after a restart.
         if inner.unpersisted.is_empty() {
             self.remove_destroyed(&mut inner);
         }
@@ -353,8 +355,8 @@ impl KeyReceiver for EdgeKeys {
             }
 
             if inner.waiting.len() >= WAITING_MAX && !inner.waiting.contains_key(&epoch) {
-                // A relay may have sent envelopes for epochs that will never exist. Evict one, so they cannot block
-                // real ones.
+                // Too many envelopes are waiting. Evict one whose epoch is not in the state, so that a relay cannot
+                // fill the queue with envelopes for made-up epochs.
                 let is_announced = |name: &EpochName| {
                     inner.announced.iter().any(|record| record.domain == name.0 && record.n == name.1)
                 };
@@ -373,8 +375,8 @@ impl KeyReceiver for EdgeKeys {
         }
 
         self.open_waiting(&mut inner);
-        // Write the envelopes now. The next state may be hours away, and a restart without the control plane needs
-        // them.
+        // Write the envelopes now, because the edge needs them to restart without the control plane. The next published
+        // state would also write them, but may be hours away.
         self.write_envelopes(&mut inner);
     }
 
@@ -388,7 +390,7 @@ impl KeyReceiver for EdgeKeys {
     }
 }
 
-/// Returns the epochs of all domains, in the order of their keys in the state.
+/// Returns the key epoch records of all key domains, in the order in which the state stores them.
 fn epochs(state: &Propagated) -> Result<Vec<KekEpochRecord>, FormatError> {
     let prefix = Prefix::keyspace(Keyspace::KekEpoch);
     state.scan(&prefix).filter_map(|(_, content)| content.inline()).map(KekEpochRecord::decode).collect()

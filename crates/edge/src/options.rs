@@ -32,8 +32,8 @@ pub struct EdgeOptions {
     pub metrics: Metrics,
     /// An observer for measurements. There is none in production.
     pub observer: Option<Arc<dyn EdgeObserver>>,
-    /// The highest feature level that this node accepts, at most that of the build. If there is none, the environment
-    /// decides ([`runtime::feature_level_max`]).
+    /// The highest feature level that this node accepts. It cannot exceed the level that this binary supports. If
+    /// `None`, the level is read from the environment ([`runtime::feature_level_max`]).
     pub level_max: Option<FeatureLevel>,
     /// The sockets that systemd holds for this edge. The edge binds the other addresses itself.
     pub passed: PassedSockets,

@@ -10,7 +10,7 @@ use types::{NodeId, Position};
 
 use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationFlag};
 
-/// Receives what the follower publishes.
+/// Passes each state that the follower has verified to the key ring and to lookups.
 #[derive(Clone)]
 pub(crate) struct StatePublisher {
     pub(crate) node: NodeId,
@@ -82,7 +82,7 @@ impl Publish for StatePublisher {
         let position = served.state.position();
         self.serving.publish(served);
 
-        // Drop destroyed keys last, because readers of the previous state needed them.
+        // Drop destroyed KEKs only now, because lookups needed them until the new state was published.
         self.keys.drop_old_keys();
 
         if let Some(observer) = &self.observer {

@@ -112,8 +112,9 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
         return server.reject(RefusedKind::NotRegistered, "replication requires a node certificate".to_owned()).await;
     };
 
-    // Certificates cannot be renewed during a control plane outage. So expiry is checked against the replica's last
-    // checkpoint, for as long as the replica is fresh enough to serve.
+    // Subscribers cannot renew their certificates during a control plane outage. So check expiry against the time of
+    // the last checkpoint, which stands still during an outage. Use the wall clock once the replica is too old to
+    // serve.
     let now = || match serving.checkpoint_time() {
         Some(signed) if serving.fresh_enough() => signed.min(clock.wall()),
         _ => clock.wall(),
@@ -125,8 +126,8 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     }
     peer.keep_slot();
 
-    // Accept a certificate whose key succeeds the registered one. The registry still has the previous key during a key
-    // replacement, and after a restore of an older backup.
+    // Accept a certificate for a new key that replaces the node's registered key. The registry still has the old key
+    // while the replacement is in progress, or after an older backup was restored.
     let registered = serving.served_state().and_then(|served| Some(served.state.node(node).ok()??.public_key));
     let public_key =
         registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());

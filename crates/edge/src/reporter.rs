@@ -19,7 +19,7 @@ use wire::{
 
 use crate::Upstreams;
 
-/// An upstream has this long to accept a report, plus the time that the report takes on a slow link.
+/// The base timeout for sending a report to one upstream. The report's transfer time on a slow link is added to it.
 const DEADLINE: Duration = Duration::from_secs(5);
 const SLOW_LINK_BYTES_PER_SECOND: u64 = 4096;
 
@@ -55,8 +55,8 @@ impl Reporter {
         let deadline = DEADLINE + Duration::from_secs(report.encoded_len() as u64 / SLOW_LINK_BYTES_PER_SECOND);
 
         let mut endpoints = self.upstreams.list_for_calls();
-        // If the cached connection fails, redial its server last, because that server may be frozen. It is still worth
-        // a try, because only the connection's certificate may have expired.
+        // If the cached connection fails, its server may be frozen, so dial the other servers first. Do not skip that
+        // server: the failure may only mean that the connection's certificate has expired.
         endpoints.sort_by_key(|endpoint| connection.as_ref().is_some_and(|(kept, _)| kept == endpoint));
         let mut endpoints = endpoints.into_iter();
 

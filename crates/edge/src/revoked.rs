@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn setting_revocation_flag_is_idempotent_and_survives_crash() {
+    fn revocation_flag_survives_a_crash() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("data")).unwrap();
         let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));

@@ -36,7 +36,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A clock that is further behind than this is reported as a problem.
+/// How far the wall clock can lag before the status lists the clock as a problem.
 const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(2);
 
 /// The age up to which a checkpoint counts as recent. Checkpoints arrive every second, and this leaves time for a
@@ -49,7 +49,7 @@ const DISK_STALLED: &str =
 /// The state of an edge at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EdgeStatus {
-    /// The position that readers see, or none before the first state.
+    /// The position that lookups see. `None` until the edge has a replica.
     pub position: Option<Position>,
     /// The replica's age in milliseconds, if known.
     pub age_ms: Option<u64>,
@@ -272,8 +272,8 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
             biased;
             () = cancel.cancelled() => return,
             () = sleep_aligned(&*clock, WATCH_INTERVAL) => {}
-            // Wake up at the first state, so that the edge is ready immediately. This wakeup must not count as the
-            // second poll that gets a problem logged.
+            // Poll as soon as the edge has a replica, so that it becomes ready without delay. A problem is logged after
+            // two polls in a row, and this early poll must not count as the second.
             Ok(()) = positions.changed(), if status.position.is_none() => {
                 previous.retain(|problem| logged.contains(problem));
             }
@@ -315,7 +315,8 @@ pub(crate) struct StatusService {
 }
 
 impl StatusService {
-    /// Allows consumers in the served state, nodes of the cluster, root, and the user who runs this edge.
+    /// Checks that the caller may read the status. Known consumers, nodes of the cluster, root and the user who runs
+    /// this edge may do so.
     fn check_caller<T>(&self, request: &Request<T>) -> Result<(), LookupError> {
         let peer = request.extensions().get::<Peer>();
         let node = peer.and_then(Peer::identity).is_some_and(|identity| identity.node().is_some());

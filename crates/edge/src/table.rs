@@ -1,5 +1,5 @@
-//! The on-disk layout of the follower's table: a directory for sled, and a directory with one file per large value. The
-//! table is never the only copy of the data.
+//! Opens the on-disk table of encrypted values. It consists of a sled database, and a directory with one file per large
+//! value. A lost table can be rebuilt from the snapshot files and the log.
 
 use std::{
     path::{Path, PathBuf},
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn table_with_large_value_in_sled_is_set_aside_as_corrupt() {
+    fn large_value_inside_sled_counts_as_corruption() {
         let dir = tempfile::tempdir().unwrap();
         let mut batch = TableBatch::default();
         batch.put([feed::LARGE_VALUE_KEY, 0xab, 0xcd], *b"large");

@@ -72,9 +72,11 @@ impl ServerCheck for UpstreamVerifier {
     }
 }
 
-/// Whether `node` was removed from the registry. This matters because a revoked relay's record is removed after a day,
-/// while its certificate may still be valid. The node with the highest id is never removed, so a lower id without a
-/// record cannot be a new node.
+/// Whether `node` was removed from the registry. A revoked relay's record is removed after a day, but its certificate
+/// may still be valid, so it must not be mistaken for a new node.
+///
+/// Node ids only increase, and the record with the highest id is always kept. So a node without a record was removed if
+/// the registry contains a higher id.
 fn is_former(state: &Propagated, node: NodeId) -> bool {
     let has_later =
         || state.nodes(Some(&TypedKey::Node { node }.encode()), 1).is_ok_and(|later| !later.items.is_empty());
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn unregistered_node_with_id_below_highest_counts_as_removed() {
+    fn gap_in_node_ids_means_node_was_removed() {
         let listed = (TypedKey::Node { node: NodeId::new(7) }.encode(), record(NodeRole::Edge, KEY, false).encode());
         let state = Propagated::from_records(state::ChainHead::default(), [listed]);
         assert_eq!([6, 7, 8].map(|node| is_former(&state, NodeId::new(node))), [true, false, false]);

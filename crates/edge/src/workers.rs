@@ -6,8 +6,8 @@
 //! | `/v1/workers/modules/HASH` | the bytes of a module that this plan names |
 //! | `/v1/workers/report` (POST) | none: the [`Report`] is forwarded to the control plane |
 //!
-//! The plan is derived from the signed state alone, so it is available after a restart without the control plane. So
-//! are previously fetched modules, which the edge caches on disk and checks against the hashes in the state.
+//! The plan and previously fetched modules stay available after a restart without the control plane. The plan is
+//! derived from the replica. Modules are cached on disk, and checked against their hashes in the replica.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -95,8 +95,8 @@ impl Workers {
 
     fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
         let served = self.served()?;
-        // A runner keeps per-Worker secret values in memory. So withhold its plan once the replica is too stale for
-        // lookups, which makes it stop too.
+        // Return no plan once the replica is too stale for lookups. The runner keeps per-Worker secrets in memory, and
+        // would otherwise continue to use them.
         if !self.serving.fresh_enough() {
             return Err(PublicError::new(
                 ErrorKind::TooStale,
@@ -285,8 +285,8 @@ async fn post_report(State(workers): State<Arc<Workers>>, request: Request) -> R
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Builds the plan for one account from `state`. If the disk has failed, `newest` may be a later state that could not
-/// be stored. That state can only remove Workers and secrets from the plan.
+/// Builds the plan for one account from `state`. After a disk failure, `newest` may be a later state that exists only
+/// in memory. Workers and secrets that `newest` has removed are left out of the plan, but its additions are ignored.
 fn account_plan(state: &Propagated, newest: &Propagated, account: AccountId) -> Result<AccountPlan, RecordError> {
     let mut workers = Vec::new();
     for (name, record) in state.workers(account)? {
@@ -336,8 +336,8 @@ fn worker_plan(
     }))
 }
 
-/// Lists the bindings created by `cinnabar bind worker/NAME`. Every version gets them in `env`, unless it has its own
-/// binding of the same name.
+/// Lists the bindings created by `cinnabar bind worker/NAME`. They appear in the `env` of every version of the Worker.
+/// A binding that the version itself declares overrides one of the same name.
 fn manual_bindings(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, RecordError> {
     let consumer = ConsumerRef::worker(account, name);
     let mut bound = Vec::new();

@@ -50,7 +50,7 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcksOptions {
-    /// The maximum number of rows. Beyond it, a new node evicts one without a stream.
+    /// The maximum number of rows. When the table is full, a new node replaces the row of a disconnected node.
     pub nodes_max: usize,
     /// How long a node without a stream stays active after it was last seen. Receipts wait for active nodes.
     pub active_for: Duration,
@@ -80,7 +80,7 @@ impl Liveness {
     }
 }
 
-/// The control node at which a node's stream, or that of its topmost relay, is open.
+/// The control node to which a node is connected, directly or through relays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
     /// The stream is open at this process.
@@ -100,10 +100,11 @@ pub struct AckRow {
     /// Whether the node may be on a fork: its chain hash contradicted this node's, or it last replicated from a control
     /// node whose state has diverged.
     pub is_diverged: bool,
-    /// True if several machines use this identity. `durable` is then `None`.
+    /// Whether several machines use this node's identity. If so, `durable` is `None`.
     pub is_cloned: bool,
     pub via: Via,
-    /// The relay that the node follows, or followed when last seen. If set, `durable` is as old as the last report.
+    /// The relay that the node replicates from, or did when last seen. Nodes behind relays report rarely, so `durable`
+    /// may then be out of date.
     pub relay: Option<NodeId>,
     /// Whether the node has an open stream anywhere.
     pub connected: bool,
@@ -157,7 +158,7 @@ struct Inner {
     version: u64,
     /// This node's own subscribers, by the version of their last change.
     changes: BTreeMap<u64, NodeId>,
-    /// The number of open streams behind the relays of this process.
+    /// The number of nodes that are connected to this process through relays.
     relayed_here: usize,
     demand: Demand,
     /// The node that [`Acks::find_behind`] found last.
@@ -179,7 +180,7 @@ impl Inner {
         self.rows.entry(node).or_default()
     }
 
-    /// Returns the row of a claim's node, unless a newer stream has taken it over.
+    /// Returns the row of the node that holds `claim`. Returns `None` if the node has since opened a newer stream.
     fn claimed_row(&mut self, claim: &StreamClaim) -> Option<&mut NodeReports> {
         self.rows.get_mut(&claim.node).filter(|row| row.own.as_ref().is_some_and(|own| own.number == claim.stream))
     }
@@ -208,8 +209,8 @@ pub struct Acks {
     clock: Arc<dyn Clock>,
     inner: Mutex<Inner>,
     changed: Changing<u64>,
-    /// Signals a change to one of this process's own subscribers. Reports from other control nodes do not trigger it,
-    /// so they are not forwarded.
+    /// Signals that the row of one of this process's subscribers has changed, and must be sent to the other control
+    /// nodes.
     own_changed: Changing<u64>,
     demand_changed: Changing<()>,
     report_role: OnceLock<ReportRole>,
@@ -288,7 +289,7 @@ impl Acks {
         }
     }
 
-    /// Returns the nodes that are active only because they may have been seen shortly before this process started.
+    /// Returns the nodes that this process has not seen yet, but assumes to be active because it started only recently.
     pub fn expected(&self) -> Vec<NodeId> {
         let now = self.now();
         let inner = self.lock();
@@ -309,7 +310,8 @@ impl Acks {
         nodes.into_iter().map(last_seen).collect()
     }
 
-    /// Records when an older process last saw a node; `None` means never. This overrides [`Acks::expect_nodes`].
+    /// Records when a control node with a longer uptime last saw `node`; `None` means never. This replaces the
+    /// assumption of [`Acks::expect_nodes`] that the node was just seen.
     pub fn record_last_seen(&self, node: NodeId, unseen_for: Option<Duration>) {
         let now = self.now();
         if let Some(row) = self.lock().rows.get_mut(&node) {
@@ -354,8 +356,8 @@ impl Acks {
         }
     }
 
-    /// Returns an active node on which `position` is not durable. The search starts at the previous result, so right
-    /// after a change it checks a single row.
+    /// Returns an active node on which `position` is not durable. The search starts at the node that the previous call
+    /// returned, because that node is usually still behind.
     pub fn find_behind(&self, position: Position, include: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let now = self.now();
         let mut inner = self.lock();
@@ -486,8 +488,8 @@ impl Acks {
         self.claim_with_ids(node, level, None)
     }
 
-    /// Like [`Acks::claim`], but also takes the ids of the node's streams. If `ids` lists the evicted stream as an
-    /// earlier one, the node has already closed that stream, so it is not reported as a duplicate.
+    /// Like [`Acks::claim`], but also takes the ids of the node's current and earlier streams. Evicting one of the
+    /// earlier streams is an ordinary reconnect, and is not reported as a duplicate identity.
     pub(crate) fn claim_with_ids(
         self: &Arc<Self>,
         node: NodeId,
@@ -524,8 +526,8 @@ impl Acks {
         (StreamClaim { acks: self.clone(), node, stream, superseded }, duplicate)
     }
 
-    /// Whether the node has already replaced `stream` with a newer one. That happens if a hello is delayed, and such a
-    /// hello must not evict the newer stream.
+    /// Whether the node has already replaced `stream` with a newer stream. The hello message of the old stream may
+    /// arrive late, and must not evict the newer stream.
     pub(crate) fn is_abandoned(&self, node: NodeId, stream: &StreamIds) -> bool {
         let inner = self.lock();
         let current = inner.rows.get(&node).and_then(|row| row.own.as_ref()).filter(|own| own.last.connected);

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::{runtime::Handle, sync::oneshot, task::coop::unconstrained};
 
-/// Runs blocking work on threads that may block. A simulation runs it at once.
+/// Runs blocking work on a thread where blocking is allowed. The simulation runs the work inline instead.
 pub trait Offload: Send + Sync + 'static {
     /// Runs `work` once, or drops it if the process stops.
     fn run(&self, work: Box<dyn FnOnce() + Send>);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// The writing side of the value.
+/// A shared value that wakes its receivers whenever it is changed.
 pub struct Changing<T>(Arc<Shared<T>>);
 
 /// A receiver of changes. It remembers the last version that it saw.

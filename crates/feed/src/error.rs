@@ -23,7 +23,7 @@ pub enum VerifyError {
     Protocol(&'static str),
     #[error("{what}: got {got} bytes, but at most {max} are allowed")]
     TooLarge { what: &'static str, got: u64, max: u64 },
-    /// The next state does not fit into the memory that this edge may use. The last state that fitted stays in service.
+    /// The new state would exceed this edge's memory limit. The edge continues to serve its current state.
     #[error(
         "the state at {at} needs {got} bytes of memory, but the limit is {max}: raise limits.index_bytes_max, or \
          use a larger machine"
@@ -33,8 +33,8 @@ pub enum VerifyError {
     WrongCluster { got: ClusterId, want: ClusterId },
     #[error("it belongs to chain {got}, but this node follows {want}")]
     WrongChain { got: ChainId, want: ChainId },
-    /// The position has another generation than ours. Only a recovery that the offline key signed may change the
-    /// generation.
+    /// The received position is in a different generation than the replica. Only a restore signed with the recovery key
+    /// can change the generation.
     #[error(
         "{got} belongs to a different generation than {have}; only a signed recovery of the control plane may change it"
     )]
@@ -67,13 +67,13 @@ pub enum VerifyError {
     /// Change sets were followed by another kind of message instead of their signature.
     #[error("unsigned: change sets after {have} have no signature")]
     Unsigned { have: Position },
-    /// The signer is not in the signer set in force.
+    /// The signing node is not in the signer set that applies at this position.
     #[error("{what} at {at} is signed by node {signer}, which is not in signer set {set}")]
     UnknownSigner { what: &'static str, at: Position, signer: NodeId, set: u32 },
-    /// The signer set in force has this signer, but its node is revoked.
+    /// The signing node is in the signer set, but has been revoked.
     #[error("{what} at {at} is signed by node {signer}, which is revoked")]
     RevokedSigner { what: &'static str, at: Position, signer: NodeId },
-    /// The statement names another version of the signer set than the one in force at its position.
+    /// The statement was signed under a version of the signer set that does not apply at its position.
     #[error("{what} at {at} is signed under signer set {got}, but the current set is {want}")]
     WrongSignerSet { what: &'static str, at: Position, got: u32, want: u32 },
     #[error("{what} at {at}: the signature of node {signer} does not verify")]
@@ -81,21 +81,22 @@ pub enum VerifyError {
     /// No valid chain of signatures leads to this signer set from the one that the edge pinned when it joined.
     #[error("signer set {version} is not trusted: {detail}")]
     UntrustedSignerSet { version: u32, detail: String },
-    /// The signed statement covers another position than that of the last change set.
+    /// The signature is for a different position than that of the last change set received.
     #[error("the signature is for {signed}, but the change sets end at {have}")]
     StatementElsewhere { signed: Position, have: Position },
     #[error("the chain hash at {at} does not match the signed hash")]
     SignedChainHash { at: Position },
     #[error("the state root at {at} does not match the signed root")]
     SignedStateRoot { at: Position },
-    /// The checkpoint is not newer than the last one. This happens when the follower changes to a control node that is
-    /// a tick behind.
+    /// The checkpoint is not newer than the previous one. This happens after a failover to a control node that lags
+    /// slightly.
     #[error("the checkpoint at {} ms is not newer than the previous one at {} ms", got.get(), have.get())]
     OldCheckpoint { got: UnixMillis, have: UnixMillis },
     /// The checkpoint covers a position that this follower has not received.
     #[error("the checkpoint is for {got}, but the chain here is at {have}")]
     CheckpointAhead { got: Position, have: Position },
-    /// The checkpoint names the position held here with another chain hash or state root, so two histories exist.
+    /// The checkpoint and the replica have the same position, but different chain hashes or state roots. The history
+    /// has forked.
     #[error("checkpoint at {at} does not match this edge's state: a fork")]
     CheckpointFork { at: Position },
     /// A chunk of a snapshot does not match the signed state root: a record is missing, changed or added. Chunks count
@@ -160,8 +161,8 @@ impl VerifyError {
         }
     }
 
-    /// Whether an operator should investigate, even if the next stream works. The other variants concern only the order
-    /// of messages, which a new stream fixes.
+    /// Whether an operator should investigate this error, even if reconnecting succeeds. Errors that only concern the
+    /// order of messages need no alert.
     pub const fn needs_alert(&self) -> bool {
         !matches!(
             self,
@@ -209,8 +210,8 @@ pub enum FeedError {
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The on-disk table failed, and its large values are lost or unreadable. Reopening the `FollowerCore` recovers
-    /// them.
+    /// The on-disk table failed, so large values cannot be read. The `FollowerCore` must be reopened, which rebuilds
+    /// the table from the snapshot files and the log.
     #[error("the table failed while it {operation}")]
     Table {
         operation: &'static str,

@@ -46,8 +46,8 @@ use crate::{
 /// catching up need older ones.
 const CACHE_ENTRIES_MAX: usize = 32;
 
-/// The most bytes of change sets that an empty edge replays. Above this, it gets a snapshot. A snapshot begins with 128
-/// KiB of hashes, so it is no cheaper for a short history.
+/// An edge without a replica receives the whole history as change sets if the history is at most this large. Otherwise
+/// it receives a snapshot. A short history is cheaper than a snapshot, which begins with 128 KiB of hashes.
 const REPLAYED_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct Fanout {
@@ -80,11 +80,12 @@ struct Inner {
     signature: Option<Bytes>,
     /// Whether subscribers would accept the signatures that this node can send.
     may_serve: bool,
-    /// The last ticks, newest at the end. A subscriber that always lags slightly gets the checkpoint of an older tick.
-    /// Each has a sequence number, because times start over after a time reset.
+    /// The most recent heartbeats, oldest first. Older ones are kept so that a slightly lagging subscriber can still
+    /// get a checkpoint for its position. Each has a sequence number, because a reset of the cluster's time can make
+    /// timestamps go backwards.
     ticks: VecDeque<(u64, Arc<Tick>)>,
     events: EventLog,
-    /// The key epochs have not changed after this position.
+    /// The position at which the key epochs last changed.
     epochs_changed: Position,
 }
 
@@ -114,12 +115,13 @@ struct BatchRange {
 pub(crate) enum SignatureSource {
     /// This node signs when a stream needs it.
     Own,
-    /// The tip gets no signature. No batch can end there, so its state root need not be computed.
+    /// The newest change set is not signed. It is sent only in a batch with a later, signed change set, so its state
+    /// root need not be computed.
     Skipped,
     Received(Bytes),
 }
 
-/// The next step of a stream.
+/// What a stream should send to its subscriber next.
 pub(crate) struct Next {
     pub(crate) after: After,
     /// The counts of key, tick and relay path events. The stream must handle new events before it sends `after`.
@@ -196,7 +198,8 @@ impl Fanout {
         let is_signed = !matches!(signing, SignatureSource::Skipped);
         let may_serve = touched.has_registry().then(|| self.may_serve_state(state, is_signed));
 
-        // Swap the state. A registry change may invalidate this node's signatures and earlier ticks.
+        // Swap the state. If the node registry has changed, this node may have lost its permission to sign, and its
+        // earlier checkpoints may be invalid.
         let mut inner = self.lock();
         let before = std::mem::replace(&mut inner.state, state.clone());
         if let Some(may_serve) = may_serve {
@@ -214,7 +217,7 @@ impl Fanout {
             inner.signature = Some(signature);
         }
 
-        // Record what streams must handle before they send these change sets.
+        // Record changes to nodes and keys. Each stream handles these before it sends the change sets.
         inner.events.record(touched);
         if touched.has_epochs() {
             inner.epochs_changed = point.position;
@@ -351,8 +354,8 @@ impl Fanout {
         Some(StreamPermit(self))
     }
 
-    /// Keeps old change sets in the window until the result is dropped. Otherwise a slow subscriber would get one
-    /// snapshot after another.
+    /// Keeps old change sets in the window until the returned guard is dropped. Otherwise the change sets that follow a
+    /// snapshot could expire during a slow download, and the subscriber would need another snapshot.
     pub(crate) fn hold_window(&self) -> WindowHold<'_> {
         self.catching_up.fetch_add(1, Ordering::Relaxed);
         WindowHold(self)
@@ -391,7 +394,8 @@ impl Fanout {
         self.signers.is_some() && !self.lock().ticks.is_empty()
     }
 
-    /// Returns the newest checkpoint at or before `position` and its sequence number, if that is greater than `after`.
+    /// Returns the newest checkpoint at or before `position`, with its sequence number. Only checkpoints with a
+    /// sequence number above `after` are considered.
     pub(crate) fn find_checkpoint(&self, position: Position, after: u64) -> Option<(u64, Frame)> {
         let inner = self.lock();
         // After a change of the signer set, wait for the next tick: edges reject a signature under the old set.
@@ -491,8 +495,8 @@ fn signing_point(state: &Propagated, signing: &SignatureSource) -> SigningPoint 
     }
 }
 
-/// Returns the position and chain hash at which the state's generation began. They differ between two control planes
-/// that were restored from the same backup, which reveals that fork.
+/// Returns the position and chain hash at which the state's generation began. If one backup is restored twice, the two
+/// clusters have different hashes here, which reveals the fork.
 fn generation_chain_point(state: &Propagated) -> Option<ChainPoint> {
     let signed = read_generation_start(state, state.generation()).ok().flatten()?;
     Some((signed.statement.begins, signed.statement.chain_hash))

@@ -115,8 +115,8 @@ pub trait Publish: Send + Sync + 'static {
     /// Called with each checkpoint, from which the replica's age is measured.
     fn checkpoint(&self, seen: VerifiedCheckpoint);
 
-    /// Called with a verified state that cannot be stored. Until that state is published, a lookup must be allowed by
-    /// both it and the served state, so that revocations still take effect.
+    /// Called with a newer verified state that cannot be written to disk. From then on, a lookup must be allowed by
+    /// both the served state and the newer state, so that revocations still take effect.
     fn restrict(&self, _newer: &Propagated) {}
 
     /// Called with a position that was verified in memory, for measurements. It is not durable or published yet.
@@ -133,7 +133,8 @@ pub struct VerifiedCheckpoint {
     /// For a checkpoint restored from disk, the latest wall time recorded before the restart. `None` for one that has
     /// just arrived. If the wall clock is behind this time, the clock was set back, and the replica's age is unknown.
     pub restored_wall: Option<UnixMillis>,
-    /// A lower bound for the real time, even if the wall clock was ahead before the restart.
+    /// A time that is known to be in the past. Unlike `restored_wall`, it is reliable even if the wall clock was ahead
+    /// before the restart.
     pub passed: UnixMillis,
 }
 

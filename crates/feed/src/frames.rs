@@ -151,7 +151,7 @@ impl<S: ByteStream> Socket<S> {
 
             let prefix_bytes = written.min(length.len());
             self.length_written += prefix_bytes;
-            // An empty slice releases the body's allocation.
+            // Drop the bytes that were written. Once none remain, this also releases the body's buffer.
             self.body = self.body.slice(written - prefix_bytes..);
         }
 
@@ -232,7 +232,7 @@ struct FrameReader<S> {
     socket: Shared<S>,
     bytes_max: usize,
     length: [u8; LENGTH_BYTES],
-    /// Allocated at its full size once the length is read.
+    /// The body of the frame being read. It is allocated at its full size once the length prefix has arrived.
     body: Vec<u8>,
     /// How many bytes of the current frame have been read, including the length prefix.
     read: usize,

@@ -62,7 +62,7 @@ pub(crate) fn next_hash(rest: &mut impl Buf) -> Hash {
     Hash::from_bytes(bytes)
 }
 
-/// Reads the next 12 bytes, and panics like [`next_hash`].
+/// Reads a position from the next 12 bytes. Panics if there are fewer.
 pub(crate) fn next_position(rest: &mut impl Buf) -> Position {
     Position::new(Generation::new(rest.get_u32_le()), Revision::new(rest.get_u64_le()))
 }

@@ -50,7 +50,7 @@ pub(crate) type ChainPoint = (Position, Hash);
 /// No position is later than this one.
 pub(crate) const LAST_POSITION: Position = Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX));
 
-/// One message may carry at most this many chain points.
+/// The maximum number of old chain hashes that one message carries for fork detection.
 pub(crate) const CHAIN_POINTS_MAX: usize = 8;
 
 pub(crate) fn chain_points_to_proto(chain_points: &[ChainPoint]) -> Vec<proto::ChainMark> {

@@ -1,8 +1,8 @@
 //! The source of the feed on a control node. It receives what consensus has applied, and releases it to the streams.
 //!
-//! When the node is idle, a change is released at once. Under load, changes are batched for a few milliseconds, because
-//! each batch costs a signature here, and a message, a verification and a sync on every edge. A node without streams
-//! releases changes without a state root, which is expensive to compute for a large state.
+//! When the node is idle, a change is released immediately. Under load, changes are batched for a few milliseconds,
+//! because each batch costs a signature here, and a message, a verification and a sync on every edge. A node without
+//! subscribers skips the state root, which is expensive to compute for a large state.
 //!
 //! **Invariants**
 //! 1. This node has applied everything that it signs, and the chain hash and state root of a signed statement belong to
@@ -41,7 +41,7 @@ pub struct PublisherOptions {
     pub chunk_bytes: usize,
     /// The maximum number of snapshots cached for streams that receive or resume them.
     pub cuts_max: usize,
-    /// How many streams may send a snapshot at once. The others wait in a queue.
+    /// How many streams can send a snapshot concurrently. Further streams wait in a queue.
     pub turns_max: usize,
     /// The maximum number of open streams.
     pub subscribers_max: usize,
@@ -110,15 +110,15 @@ pub struct Publisher {
 
 struct Applied {
     state: State,
-    /// The change sets that lead from the fanout's state to `state`.
+    /// The change sets that this node has applied but not yet passed to the streams.
     pending: Vec<Arc<ChangeSet>>,
     /// The monotonic time at which change sets were last passed to the streams.
     released_at: Option<Duration>,
     /// Whether the newest state was passed to the fanout without computing its state root.
     lacks_state_root: bool,
     tick: Option<PendingTick>,
-    /// The monotonic time since which ticks have been too far from this node's clock. Each warning moves it into the
-    /// future, to rate limit the next one.
+    /// The monotonic time since which this node has skipped checkpoints because of clock skew. Logging a warning moves
+    /// this time into the future, which delays the next warning.
     unsigned_since: Option<Duration>,
 }
 
@@ -173,7 +173,7 @@ impl Publisher {
         publisher
     }
 
-    /// Restarts at `state`, after a snapshot from the leader has replaced the whole state.
+    /// Resets the publisher to `state`. Called after a Raft snapshot from the leader has replaced this node's state.
     pub fn replaced(&self, state: &State) {
         let mut applied = self.applied.lock();
         applied.state = state.clone();
@@ -197,8 +197,8 @@ impl Publisher {
         let is_first = applied.pending.is_empty();
         applied.pending.extend_from_slice(sets);
 
-        // Changes to nodes, signers or key epochs skip the batching delay, because streams already read keys and
-        // revocations from the newest state.
+        // Send changes to nodes, signers or key epochs without the batching delay. Streams send key envelopes and
+        // revocations from the newest state, so the matching change sets should not lag behind them.
         let touched = Touched::by(sets);
         if touched.has_registry() || touched.has_epochs() || self.remaining_delay(&applied).is_zero() {
             self.release(&mut applied);
@@ -305,7 +305,7 @@ impl Publisher {
     }
 
     /// Returns a rejection that proves to `node` that it was revoked. It contains the signed revocation, and the signer
-    /// sets by which the node can check the signature. If this node may not sign, the rejection proves nothing.
+    /// sets needed to verify it. If this control node is not a signer, the rejection is unsigned.
     pub(crate) fn prove_revocation(&self, node: NodeId) -> proto::Refused {
         let state = self.state();
         let Some(signed) = self.sign(RevocationStatement { cluster: self.fanout.options.cluster, node }, &state) else {

@@ -73,7 +73,8 @@ pub struct RelayParts {
     pub disk: Arc<dyn Disk>,
 }
 
-/// Everything that the streams of one relay share. It outlives the followers that feed it.
+/// The state shared by all streams of one relay. It survives when the relay's follower is reopened after a disk
+/// failure.
 pub struct Relay {
     pub(crate) fanout: Arc<Fanout>,
     neighbours: Mutex<Neighbours>,
@@ -91,8 +92,8 @@ struct Neighbours {
 }
 
 impl Relay {
-    /// Reads the envelopes from before a restart. The relay serves nothing before
-    /// [`feed_relay`](crate::FollowerCore::feed_relay).
+    /// Creates the relay, and loads its cached key envelopes from disk. The relay serves no subscriber until
+    /// [`feed_relay`](crate::FollowerCore::feed_relay) gives it a state.
     pub fn open(options: RelayOptions, parts: RelayParts) -> Arc<Self> {
         let RelayParts { clock, offload, disk } = parts;
         let below = KeysBelow::open(disk, &options.dir, clock.monotonic());
@@ -171,8 +172,8 @@ impl Relay {
         is_valid || mutation::is_on(Mutation::LoopUnnoticed)
     }
 
-    /// Sets the upstream's path, which is empty after its stream has closed. Returns false if the path would form a
-    /// loop.
+    /// Records `path`, the nodes from the control plane down to this relay's upstream. Pass an empty path after a
+    /// disconnect. Returns false if the path would form a loop.
     fn follow_path(&self, path: &[u64]) -> bool {
         let mut neighbours = self.neighbours.lock();
         if !self.may_follow(&neighbours, path) {

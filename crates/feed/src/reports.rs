@@ -12,8 +12,8 @@
 //! ```
 //!
 //! A control node sends a request when a receipt is needed ([`Acks::want`](crate::Acks::want)). Twice a minute it also
-//! sends a *roll call*, to which all nodes respond at once. A node also reports when it connects, and when its keepers
-//! or its condition change. So a change without a receipt costs the control plane nothing for nodes behind relays.
+//! sends a *roll call*, to which all nodes respond immediately. A node also reports when it connects, and when its
+//! keepers or its condition change. So nodes behind relays send nothing for a write unless a receipt is requested.
 //! [`Reporter`] is the node's side, `collector.rs` the relay's, and `intake.rs` the control node's.
 //!
 //! **Invariants**
@@ -50,8 +50,8 @@ use crate::{is_valid_signature, messages::hash_from_bytes};
 
 /// How often a control node requests a report from all nodes behind its relays.
 pub const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a challenge is valid. A later response to it is ignored, and a node that has responded to no valid
-/// challenge counts as disconnected.
+/// How long the random challenge in a request for reports is valid. A report with an expired challenge is ignored. A
+/// node counts as disconnected once the challenge in its last report has expired.
 const CHALLENGE_TTL: Duration = Duration::from_secs(45);
 
 /// The prefix of a report's signed bytes, for domain separation. The node's key also signs TLS handshakes and
@@ -84,8 +84,8 @@ pub type SignReport = Arc<dyn Fn(&[u8]) -> Option<(u64, Vec<u8>)> + Send + Sync>
 /// valid.
 pub type VerifyReport = fn(&[u8], &[u8], &[u8]) -> bool;
 
-/// Verifies reports if the registry holds raw Ed25519 keys. Their signatures need no randomness, which keeps a
-/// simulation deterministic.
+/// Verifies a report's signature against a raw Ed25519 public key. The simulation uses such keys, because their
+/// signatures are deterministic.
 pub fn is_signed_by_ed25519(public_key: &[u8], bytes: &[u8], signature: &[u8]) -> bool {
     public_key.try_into().is_ok_and(|key| is_valid_signature(key, bytes, signature))
 }
@@ -141,8 +141,8 @@ fn verify_report(
         return Ok(false);
     };
 
-    // Ignore a report that names another key than the registered one. It need not be forged: during a key replacement,
-    // honest nodes disagree about the current key.
+    // Ignore a report signed with a key other than the registered one. This is not an error, because it also happens
+    // while the node's key is being replaced.
     if ![0, types::abbreviate_key(&record.public_key)].contains(&signed.key_id) {
         return Ok(false);
     }

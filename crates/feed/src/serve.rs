@@ -76,20 +76,21 @@ async fn send_rejection(sender: &mut Sender, source: &Source, node: NodeId, kind
     let retry_after_ms = match kind {
         // Without a signed revocation, the node cannot trust this rejection, so let it retry soon.
         RefusedKind::Revoked if proof.is_none() => 10_000,
-        // Let the evicted process reconnect at once. If it does, that proves that two machines share the identity.
+        // Let the evicted process reconnect immediately. It will then evict the other process in turn, and repeated
+        // evictions prove that two machines share the identity.
         RefusedKind::Duplicate if !source.fanout().acks.row(node).is_some_and(|row| row.is_cloned) => 0,
         _ => retry_after(kind),
     };
     let rejected =
         proto::Refused { kind: kind.into(), message: message.to_owned(), retry_after_ms, ..proof.unwrap_or_default() };
 
-    // This stream no longer counts towards the subscriber limit, so do not wait long. If the subscriber is gone or does
-    // not read, only this node's log shows the rejection.
+    // Use a short timeout, because this stream no longer counts towards the subscriber limit, and rejected streams
+    // could otherwise pile up.
     sender.send_last(Message::Refused(rejected), REJECTION_TIMEOUT).await;
     metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
 }
 
-/// Serves a stream. Only a probe finishes without an error.
+/// Serves a stream until it closes, and returns the reason as an error. Returns `Ok` only after responding to a probe.
 async fn serve(
     sender: &mut Sender,
     receiver: &mut dyn RecvHalf<SubscribeUp>,
@@ -105,7 +106,8 @@ async fn serve(
     let hello = admit::receive_hello(receiver, fanout, session).await?;
     let greeting = Greeting::read(&hello)?;
 
-    // Admit the subscriber. Watch the registry from before the checks, so that no revocation is missed in between.
+    // Start watching the node registry before checking the subscriber, so that a revocation right after the check is
+    // not missed.
     let registry = fanout.registry.changes();
     admit::check_subscriber(sender, source, session, &greeting).await?;
     if greeting.is_probe {

@@ -162,8 +162,8 @@ pub struct Anchor {
     /// trusts this set and its successors. The hash is the SHA-256 of [`SignerSetRecord::signing_bytes`], which include
     /// the cluster's id.
     pub first_signer_set: Hash,
-    /// The Ed25519 public key that signs the beginning of a new generation. If there is none, the edge pins the key
-    /// that its first verified state names.
+    /// The public half of the recovery key (Ed25519), which signs the start of each new generation. If `None`, the edge
+    /// takes the key from the first state that it verifies.
     pub recovery: Option<[u8; 32]>,
 }
 
@@ -217,9 +217,8 @@ pub(crate) fn read_generation_start(
 pub(crate) struct Trust {
     pub(crate) cluster: ClusterId,
     anchor: Anchor,
-    /// The newest set that descends from the anchor, or none before the first state was verified. Revoked members stay
-    /// in it: they may have signed the next set while they were trusted, and an edge that joins later must be able to
-    /// check that.
+    /// The newest signer set that descends from the trust anchor. `None` until a state has been verified. Revoked
+    /// members stay in the set, because their earlier signatures on its successor must remain verifiable.
     set: Option<Arc<SignerSetRecord>>,
     /// The parsed keys of `set`. They are cached because parsing one costs a tenth of a signature verification.
     keys: Arc<[VerifyingKey]>,
@@ -283,7 +282,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Forgets the announced generation when its stream has ended.
+    /// Discards the upstream's announcement of a new generation. Called when the stream closes.
     pub(crate) fn forget_announced(&mut self) {
         self.announced = None;
     }
@@ -377,7 +376,8 @@ impl Trust {
         let statement = &signed.statement;
         match &self.anchor.recovery {
             Some(recovery) => verify_generation(self.cluster, recovery, &signed)?,
-            // The edge was enrolled in this generation, so its pinned set belongs to it.
+            // There is no recovery key, and no state has been verified yet. Assume that the edge enrolled in this
+            // generation, and search for the signer set in its trust anchor.
             None if self.set.is_none() => return self.find_pinned_set(state, statement.signer_set),
             None => return Err(untrusted("this node has no recovery key to verify it with; enrol this node again")),
         }
@@ -405,8 +405,8 @@ impl Trust {
         })
     }
 
-    /// Whether the trusted signer set has version `signer_set` and belongs to the generation of `at`, so that `verify`
-    /// can already check such a signature.
+    /// Whether a signature made at `at` under signer set version `signer_set` can be verified now. That requires the
+    /// currently trusted set to have that version and generation.
     pub(crate) fn knows(&self, at: Position, signer_set: u32) -> bool {
         at.generation == self.generation && self.set.as_ref().is_some_and(|set| set.version == signer_set)
     }
@@ -472,8 +472,9 @@ impl Trust {
     }
 }
 
-/// Returns the anchor for a caller that has only the recovery key. The key must have signed the beginning of the
-/// state's generation. In the first generation it must have signed the first signer set, which happens at bootstrap.
+/// Derives a trust anchor from `state`, for a caller that trusts only the recovery key. The start of the state's
+/// generation must be signed with that key. In the first generation, the first signer set must be signed with it
+/// instead.
 ///
 /// # Errors
 /// [`VerifyError::UntrustedGeneration`] or [`VerifyError::UntrustedSignerSet`] if the key has signed neither. Such a
@@ -532,7 +533,8 @@ pub(crate) fn set_in_force(state: &Propagated) -> u32 {
     state.settings().ok().flatten().map_or(0, |settings| settings.signer_set)
 }
 
-/// Whether `node` may sign with `key` at `state`: the set in force lists both, and the node is not revoked.
+/// Whether `node` may sign with `key` at `state`. The current signer set must list the node with that key, and the node
+/// must not be revoked.
 pub(crate) fn may_sign(state: &Propagated, node: NodeId, key: &[u8; 32]) -> bool {
     let set = signer_set_at(state, set_in_force(state));
     set.is_some_and(|set| set.key_of(node) == Some(key)) && !is_revoked(state, node)
@@ -621,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn next_signer_set_needs_signatures_from_enough_distinct_current_members() {
+    fn new_signer_set_needs_enough_distinct_signatures() {
         let first = set(1, 2, &[1, 2, 3]);
         let cases: [(&str, SignerSetRecord, bool); 7] = [
             ("two members", signed_by(set(2, 1, &[4]), &[1, 3]), true),

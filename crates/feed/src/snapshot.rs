@@ -183,7 +183,8 @@ pub struct SnapshotBuilder {
     head: ChainHead,
     signed: Bytes,
     hashes: Vec<Hash>,
-    /// The state that the edge held at the beginning. Buckets that have the right hash already are taken from it.
+    /// The edge's state when the snapshot began. Unchanged buckets of records are copied from it instead of being
+    /// downloaded.
     base: Propagated,
     /// The records of the verified buckets.
     proven: BTreeMap<u16, Vec<Content>>,
@@ -234,7 +235,8 @@ impl SnapshotBuilder {
             trust.verify("batch", at, &signed)?;
         }
 
-        // If the sender understates the size here, `add_chunk` catches it.
+        // Reject an oversized snapshot early. The sender could understate the size, so `add_chunk` enforces the limit
+        // too.
         if begin.memory_bytes > bytes_max {
             return Err(VerifyError::IndexFull { at, got: begin.memory_bytes, max: bytes_max });
         }
@@ -320,7 +322,8 @@ impl SnapshotBuilder {
         }
         let listed = chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
         let mut buckets: BTreeMap<u16, Vec<Content>> = listed.map(|bucket| (bucket, Vec::new())).collect();
-        // Each chunk must make progress. Otherwise a sender could appear alive forever.
+        // Each chunk must contain only new buckets, and at least one. Otherwise a sender could stall the edge forever
+        // with useless chunks.
         if buckets.is_empty() || buckets.keys().any(|bucket| self.proven.contains_key(bucket)) {
             return Err(reject("its bucket list is empty or repeats an earlier bucket".into()));
         }
@@ -363,8 +366,8 @@ impl SnapshotBuilder {
     /// Returns the whole state and its signed statement, once every bucket was received or taken from the old state.
     /// The caller must still check the signature.
     ///
-    /// The time in a snapshot's head is not signed, so it is capped at `proven_time`. Otherwise, after the next
-    /// corruption, a time far in the future would keep the edge from publishing until then.
+    /// The snapshot's timestamp is not signed, so it is capped at `proven_time`. A forged timestamp would otherwise end
+    /// up in the high-water mark. After disk corruption, the edge would then serve nothing until that time.
     pub(crate) fn finish(mut self, proven_time: UnixMillis) -> Result<(Propagated, Bytes), VerifyError> {
         self.head.time = self.head.time.min(proven_time);
         let at = self.head.position;

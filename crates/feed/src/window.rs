@@ -63,7 +63,7 @@ impl Default for WindowLimits {
     }
 }
 
-/// What follows a subscriber's position.
+/// The result of comparing a subscriber's position with the window, which determines what to send next.
 pub(crate) enum After {
     /// The next change sets to send: as many as fit the byte limit, ending at a position that can be signed.
     Tail(Tail),
@@ -73,7 +73,7 @@ pub(crate) enum After {
     Behind,
     /// The subscriber is ahead of this node.
     Ahead,
-    /// This node has another hash for the position, so two histories exist.
+    /// The subscriber is on a fork: this node has a different chain hash at the same position.
     Fork,
     OtherGeneration,
 }
@@ -113,7 +113,8 @@ struct Entry {
     previous: Hash,
     hash: Hash,
     encoded: Bytes,
-    /// Set if a batch can end at this change set: it was the last of a push, and this node may sign.
+    /// The data needed to sign a batch that ends at this change set. Set only for the last change set of each `push`
+    /// call, and only if this node is allowed to sign.
     signable: Option<Signable>,
     /// On a relay, the signed statement that it received for this position.
     signature: Option<Bytes>,
@@ -230,8 +231,8 @@ impl Window {
 
         let every = self.limits.chain_point_every.max(1);
         let until = self.chain_points.range(..=position.revision).rev();
-        // Use only multiples of `every`, because all control nodes keep those hashes. The others exist only on this
-        // node.
+        // Return only revisions that are multiples of `every`. All control nodes keep the hashes of those revisions, so
+        // any of them can compare the result.
         let sparse = until.filter(|(revision, _)| revision.get().is_multiple_of(every)).take(2);
 
         let mut chain_points: Vec<_> =
@@ -360,7 +361,7 @@ impl Window {
         let every = self.limits.chain_point_every.max(1);
         let tip = self.tip.position.revision.get();
         if tip == 0 {
-            // No history can diverge from this one before the first change set.
+            // The chain is empty, so there is no earlier history from which it could have forked.
             return;
         }
 
@@ -369,8 +370,8 @@ impl Window {
         self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
     }
 
-    /// Drops the chain hashes between multiples of `every`, except in the newest `DENSE_RUNS_KEPT` intervals that have
-    /// any.
+    /// Thins out old chain hashes. Hashes at multiples of `every` are always kept. The runs of per-revision hashes
+    /// between them are dropped, except for the newest `DENSE_RUNS_KEPT` runs.
     fn drop_old_dense_runs(&mut self, every: u64) {
         let mut runs: Vec<u64> = self
             .chain_points

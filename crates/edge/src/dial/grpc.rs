@@ -43,8 +43,8 @@ impl SendHalf<SubscribeUp> for Up {
     }
 }
 
-/// The receiving half. It first waits for the response to the call. Cancelling a receive loses nothing, because the
-/// progress is kept here.
+/// The receiving half of the gRPC stream. It stores the pending `Subscribe` call, so that a cancelled receive can be
+/// retried without losing the response.
 enum Down {
     Opening(BoxFuture<'static, Result<Streaming<SubscribeDown>, Status>>),
     Open(Box<Streaming<SubscribeDown>>),

@@ -87,7 +87,7 @@ pub(super) fn list_reloaders(identity: &NodeIdentity, tls: &PeerTls) -> Vec<Relo
     reloaders
 }
 
-/// Takes the cluster and the node id from the certificate. If the configuration names them too, they must be the same.
+/// Reads the cluster id and the node id from the certificate. Fails if the configuration specifies different ids.
 fn read_certified_ids(config: &EdgeConfig, tls: &ServerTls) -> Result<(ClusterId, NodeId), EdgeError> {
     let own = tls.own_certificate().identity;
     let wanted = config.node.id.or(own.node()).unwrap_or_default();

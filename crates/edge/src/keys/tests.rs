@@ -106,7 +106,7 @@ fn persisted_envelope_opens_after_restart() {
 }
 
 #[test]
-fn invalid_envelope_is_rejected_without_blocking_valid_one() {
+fn invalid_envelope_does_not_block_valid_envelope() {
     let node = Node::new();
     let (good, record) = node.epoch(1, KekState::Active);
     let (forged, _) = node.epoch(1, KekState::Active);
@@ -142,7 +142,7 @@ fn destroyed_epoch_is_removed_from_key_ring_and_disk() {
     assert_eq!(keys.ring.epochs(), [(domain(), KekEpoch::new(2))]);
     assert_eq!(node.files(), ["global-eu-2.envelope"]);
 
-    // After a long absence, the state has no record of the edge's epoch any more.
+    // The state no longer lists the edge's key epoch, as if the edge had been offline for many rotations.
     keys.follow(&chain(&[&node.epoch(40, KekState::Active).1]));
     keys.drop_old_keys();
     assert!(keys.ring.is_locked() && node.files().is_empty());
@@ -168,7 +168,7 @@ fn destroyed_epoch_files_are_removed_even_if_unreadable() {
     let keys = node.start();
     assert_eq!(node.files(), ["global-eu-1.envelope", "global-eu-2.envelope"], "what a crash left is swept");
 
-    // The second envelope does not open, so the edge drops it and forgets its file.
+    // The second envelope cannot be decrypted, so the edge drops it from memory. Its file stays on disk.
     keys.follow(&chain(&[&record, &other]));
     let destroyed = [record, other].map(|record| KekEpochRecord { state: KekState::Destroyed, ..record });
     keys.follow(&chain(&[&destroyed[0], &destroyed[1]]));
@@ -195,7 +195,7 @@ fn revoked_edge_erases_keys_and_ignores_new_envelopes() {
 }
 
 #[test]
-fn number_of_envelopes_waiting_for_their_epoch_is_limited() {
+fn queue_of_waiting_envelopes_is_bounded() {
     let node = Node::new();
     let keys = node.start();
     let (envelope, _) = node.epoch(1, KekState::Active);

@@ -1,4 +1,5 @@
-//! Reports who read and who holds which secrets. The reads of a failed report are sent again with the next one.
+//! Reports which consumers have read or still hold which secrets. If a report is not delivered, its read counts are
+//! included in the next report.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +12,7 @@ use wire::internal::{ReadsReport, SecretRead, reads_client::ReadsClient};
 
 use super::Reporter;
 
-/// One call has at most this many rows.
+/// The maximum number of rows in one call to the control plane.
 const REPORTED_MAX: usize = 1000;
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, interval: Duration) {

@@ -1,5 +1,5 @@
-//! Reports the health of rollouts at this edge. Reports are repeated while their rollout runs, because the control node
-//! that received one may have been behind, and a restore discards them.
+//! Reports the health of rollouts at this edge. Each report is repeated until its rollout ends, because a report can be
+//! lost: a lagging control node may not know the rollout yet, and a restore discards reports.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff for repeating unchanged reports. Each repeat costs a control node a handshake.
 const REPEAT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
-/// The longest pause after an undelivered report. A report of a failed rollout is retried at the next poll instead.
+/// The longest delay before an undelivered report is retried. A report that a rollout has failed is urgent, and is
+/// retried at the next poll.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 struct HealthJob {
@@ -36,8 +37,8 @@ struct HealthJob {
 }
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entropy: Arc<dyn Entropy>) {
-    // The job's own backoff does not grow, because each run also measures the soak time and may find a new failure.
-    // Repeated reports have a separate backoff.
+    // Keep running the job at a fixed interval after an error, because each run also measures the soak time and may
+    // detect a failed rollout. Only the resending of reports backs off.
     let job = Job {
         backoff: Backoff::new(IDLE_POLL_INTERVAL, IDLE_POLL_INTERVAL),
         ..Job::new("report_rollout_health", IDLE_POLL_INTERVAL)
@@ -76,7 +77,8 @@ impl HealthJob {
         self.is_failing = result.is_err();
         self.reporter.upstreams.probe().is_wanted.fetch_or(has_changed, Ordering::Relaxed);
 
-        // Schedule the repeat. It needs jitter, because all edges of a stage finish soaking at the same time.
+        // Schedule when to resend the reports. Add jitter, because all edges of a rollout stage finish soaking at the
+        // same time.
         if has_changed || due != self.sent {
             self.backoff.reset();
         }

@@ -6,7 +6,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_requires_recovery_key_signature_to_follow_restored_cluster() {
+async fn restored_cluster_needs_recovery_key_signature() {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
     cluster.write("GREETING", "of yesterday");

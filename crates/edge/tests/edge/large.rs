@@ -1,5 +1,5 @@
-//! Large values on a whole edge. They are stored in files instead of memory, and survive corruption of the files or of
-//! sled.
+//! Tests large values on a running edge. The edge stores each in its own file, and must recover it if that file or the
+//! sled database is corrupt.
 
 use std::{
     fs,
@@ -66,7 +66,7 @@ fn corrupt(path: &Path) {
 type Corruption = fn(&Path);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_values_survive_offline_restart_with_lost_or_corrupt_table() {
+async fn large_values_survive_table_loss_and_corruption() {
     let mut cluster = stopped_cluster().await;
     let corruptions: [Corruption; 6] = [
         |_| {},
@@ -85,7 +85,7 @@ async fn large_values_survive_offline_restart_with_lost_or_corrupt_table() {
         assert!(value_files(&cluster.data()).len() >= 2);
     }
 
-    // The rebuilt table and files take new changes too.
+    // The edge can store new changes after rebuilding its table.
     let edge = cluster.edge().await;
     cluster.serve().await;
     cluster.tick();

@@ -89,7 +89,7 @@ async fn start_with_greeting(cluster: &mut TestCluster, config: EdgeConfig) -> E
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_serves_writes_and_rejects_unbound_names() {
+async fn edge_serves_only_bound_secrets() {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
 
@@ -200,8 +200,7 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked() {
     assert_eq!((status.position, status.unlocked, status.connected), (Some(position.into()), true, true));
     assert_eq!((status.problems.len(), status.node_name.as_str()), (0, "edge-1"));
 
-    // Metrics also count credentials that are rejected before the state is read. The error has a request id that the
-    // caller can quote.
+    // A lookup without credentials is rejected early, but must still be counted in the metrics and get a request id.
     let mut unauthenticated = get(&cluster, "API_KEY", None, None);
     unauthenticated.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
     let rejected = LookupClient::new(unix(&edge)).get(unauthenticated).await.unwrap_err();
@@ -291,7 +290,7 @@ async fn frame_protocol_accepts_tokens_and_uids() {
         assert_eq!((reply.tag, reply.outcome.unwrap().into_result().unwrap().value), (5, b"hello".to_vec()));
     }
 
-    // A drain does not wait for connections that a caller leaves open.
+    // Shutdown does not wait for an idle connection that a client leaves open.
     let _open = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
     edge.shutdown(TIMEOUT).await.unwrap();
 }

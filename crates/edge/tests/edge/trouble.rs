@@ -123,7 +123,7 @@ async fn edge_with_full_disk_keeps_serving_and_later_resumes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_counts_for_receipts_only_once_it_has_the_kek() {
+async fn receipt_waits_until_edge_has_the_kek() {
     let mut cluster = TestCluster::start().await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
@@ -169,7 +169,7 @@ async fn revoked_edge_stops_serving_even_after_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_below_feature_level_serves_old_state_until_upgraded() {
+async fn outdated_edge_serves_old_state_until_upgraded() {
     let mut cluster = TestCluster::start().await;
     let outdated = EdgeOptions { level_max: Some(FeatureLevel::new(1)), ..options(cluster.config(Vec::new())) };
     let edge = Edge::start(outdated).await.unwrap();

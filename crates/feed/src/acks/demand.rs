@@ -20,8 +20,8 @@ use crate::changes::Changes;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a status page waits for nodes to report their current positions.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
-/// The minimum time between two refreshes, per node that must respond. It limits the load from status pages to a tenth
-/// of a CPU core.
+/// The minimum time between two requests for acknowledgements by status pages is this value times the number of nodes
+/// that must respond. That limits the load to a tenth of a CPU core.
 const REFRESH_PAUSE_PER_NODE: Duration = Duration::from_millis(1);
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 
@@ -101,8 +101,8 @@ impl Acks {
         self.want(position);
     }
 
-    /// Updates the table for a page that shows which nodes hold `position`: calls [`Acks::want_sparingly`] and waits
-    /// briefly for the responses. Returns at once if no report is needed. Safe to cancel.
+    /// Brings the table up to date for a status page that shows which nodes hold `position`. Calls
+    /// [`Acks::want_sparingly`], and waits briefly for any outstanding responses. Safe to cancel.
     pub async fn refresh(&self, position: Position) {
         self.want_sparingly(position);
         let Some(refresh) = self.lock().demand.refresh else { return };

@@ -18,7 +18,8 @@ use super::{
 };
 use crate::reports::{truncate_condition, truncate_keepers};
 
-/// Identifies a relay's stream to this process. A relay can close only the streams whose reports it has carried.
+/// Identifies a relay's stream to this process. It is recorded with each report, so that a relay can declare a node
+/// disconnected only if it forwarded that node's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Carrier(u64);
 
@@ -31,7 +32,7 @@ pub(crate) struct RelayedReport {
     pub(crate) signed_after: Duration,
 }
 
-/// The newest stream of a node behind the relays of this process.
+/// The newest stream of a node that is connected to this process through relays.
 pub(super) struct RelayedStream {
     pub(super) last: StreamReport,
     carrier: Carrier,
@@ -76,7 +77,7 @@ impl Acks {
         Carrier(inner.streams)
     }
 
-    /// Counts the nodes that have a stream behind the relays of this process.
+    /// Counts the nodes that are connected to this process through relays.
     pub(crate) fn count_relayed_here(&self) -> usize {
         self.lock().relayed_here
     }
@@ -143,7 +144,7 @@ impl Acks {
         })
     }
 
-    /// Closes the streams of those `nodes` that follow one of `relays`, and returns these nodes.
+    /// Marks each of `nodes` as disconnected if its upstream is one of `relays`. Returns the nodes that were marked.
     pub(crate) fn end_behind(
         &self,
         carrier: Carrier,
@@ -153,7 +154,7 @@ impl Acks {
         self.end_relayed(carrier, nodes, |_, signed| relays.contains(&signed.relay))
     }
 
-    /// Closes the streams of those `nodes` that have responded to no challenge issued in the last `within`.
+    /// Marks each of `nodes` as disconnected if the newest challenge that it has signed is older than `within`.
     pub(crate) fn end_unresponsive(&self, carrier: Carrier, nodes: impl Iterator<Item = NodeId>, within: Duration) {
         let oldest = ago(self.now(), within);
         self.end_relayed(carrier, nodes, |_, signed| signed.after < oldest);
@@ -180,7 +181,8 @@ impl Acks {
                 && stream.last.signed.is_some_and(|signed| has_ended(node, signed))
             {
                 stream.last.connected = false;
-                // The node counts as seen until now, so that a relay cannot shorten how long receipts wait for it.
+                // Record the node as seen just now. Receipts wait for recently seen nodes, and a relay must not be able
+                // to shorten that wait.
                 stream.last.last_message_at = now;
                 inner.relayed_here -= 1;
                 inner.touch(node);
@@ -234,7 +236,8 @@ impl NodeReports {
             self.relayed = Some(new);
         }
 
-        // Signed reports show two streams alive at once. A relay's delay cannot fake that, so the node is cloned.
+        // The signed reports show that the node had two streams open at the same time, so several machines share its
+        // identity. A relay cannot fake this by delaying reports.
         if overlaps {
             self.clones.record_proof(now);
         }

@@ -57,7 +57,7 @@ pub(super) struct SignedAt {
 }
 
 impl StreamReport {
-    /// Returns a time at which this was surely the node's newest stream.
+    /// Returns a time at which the node had certainly not yet opened a newer stream than this one.
     pub(super) fn newest_at(&self) -> Moment {
         self.signed.map_or(self.claimed_at, |signed| signed.after)
     }
@@ -70,9 +70,9 @@ impl StreamReport {
         self.signed.zip(other.signed).is_some_and(|(one, other)| one.stream == other.stream)
     }
 
-    /// Whether two streams were alive at once: the older one sent a message after the newer one began. A relay can make
-    /// a stream seem to begin later, so if a relay is involved, each stream must have sent a message after the other
-    /// began.
+    /// Whether the two streams were alive at the same time. For direct streams, that means that the older stream sent a
+    /// message after the newer stream began. If a relay is involved, each stream must have sent a message after the
+    /// other began, because a relay's delay can hide which stream is older.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         let outlives_start = |one: &Self, other: &Self| {
             one.signed.map_or(one.last_message_at, |signed| signed.after)
@@ -102,7 +102,7 @@ pub(super) struct LocalStream {
     pub(super) number: u64,
     /// The ids that the node gave this stream and earlier ones. Older versions send none.
     pub(super) ids: Option<StreamIds>,
-    /// Each stream has its own `Notify`, so that an acknowledgement from one node does not wake the streams of others.
+    /// Wakes this stream when the same node opens a newer one.
     pub(super) superseded: Arc<Notify>,
 }
 
@@ -118,7 +118,7 @@ pub(super) struct NodeReports {
     pub(super) highest: Option<Position>,
     /// When this process began to treat the node as active without having seen it, so that receipts wait for it.
     pub(super) expected: Option<Moment>,
-    /// When the node was last seen, according to older processes.
+    /// When the node was last seen, according to control nodes that started before this process.
     pub(super) recalled: Option<Moment>,
     /// When the alert for two live streams was last raised.
     pub(super) alerted_at: Option<Moment>,
@@ -215,7 +215,7 @@ impl NodeReports {
         self.last_message_at().max(self.recalled)
     }
 
-    /// Returns the last time at which the node was seen or expected.
+    /// Returns when the node was last seen, or when this process began to assume that it is active, whichever is later.
     pub(super) fn last_seen_or_expected(&self) -> Moment {
         self.last_seen().max(self.expected).unwrap_or(Moment::MIN)
     }
@@ -260,7 +260,7 @@ impl NodeReports {
         }
         self.is_diverged |= report.is_diverged && self.durable().is_none();
 
-        // Drop reports of closed streams, except the current one and the one with the latest message.
+        // Drop reports about closed streams. Keep the two that determine the node's position and when it was last seen.
         let current = self.newest().map(|(via, _)| via);
         let last_message_at = self.last_message_at();
         self.remote.retain(|(node, last)| {
@@ -291,7 +291,8 @@ impl NodeReports {
             report.durable = None;
         }
 
-        // The node must discard its replica, so a lower position must not raise an alert.
+        // A node on a fork must discard its replica. Clear its highest position, so that starting over does not raise
+        // the data loss alert.
         self.highest = None;
         self.is_diverged = true;
     }
@@ -304,7 +305,7 @@ impl NodeReports {
         self.reports_here().any(|here| here.connected && self.reports().any(|(_, other)| is_rival(here, other)))
     }
 
-    /// Returns the last time at which two open streams were both alive, at any control nodes.
+    /// Returns the last time at which the node had two live streams, on the same control node or on different ones.
     pub(super) fn find_overlap(&self) -> Option<Moment> {
         let open = || self.reports().map(|(_, report)| report).filter(|report| report.connected);
         let pairs = open().enumerate().flat_map(|(index, one)| open().skip(index + 1).map(move |other| (one, other)));

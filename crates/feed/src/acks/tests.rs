@@ -62,7 +62,7 @@ fn wait_live_completes_on_last_acknowledgement() {
 }
 
 #[test]
-fn wait_live_completes_when_last_lagging_node_acknowledges_or_expires() {
+fn wait_live_waits_for_every_lagging_node() {
     let (clock, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
@@ -85,7 +85,7 @@ fn wait_live_completes_when_last_lagging_node_acknowledges_or_expires() {
 }
 
 #[test]
-fn wait_live_completes_when_last_lagging_node_is_revoked() {
+fn revoking_the_lagging_node_completes_wait_live() {
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
@@ -101,7 +101,7 @@ fn wait_live_completes_when_last_lagging_node_is_revoked() {
 }
 
 #[test]
-fn newer_stream_supersedes_older_one_and_lost_data_is_detected() {
+fn reconnecting_at_lower_position_reveals_data_loss() {
     let (_, acks) = table();
     let (old, duplicate) = acks.claim(NodeId::new(1), LEVEL);
     assert_eq!((duplicate, old.present(Some(at(9)), true)), (false, None));
@@ -119,7 +119,7 @@ fn newer_stream_supersedes_older_one_and_lost_data_is_detected() {
 }
 
 #[test]
-fn position_counts_for_receipts_once_node_reports_it_as_published() {
+fn only_published_positions_count_for_receipts() {
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its history was not compared yet");
@@ -186,7 +186,7 @@ fn two_tables() -> (Arc<ManualClock>, Arc<Acks>, Arc<Acks>) {
 }
 
 #[test]
-fn edges_reported_by_another_control_node_count_for_receipts() {
+fn receipts_count_edges_of_other_control_nodes() {
     let (_, a, b) = two_tables();
     let (one, _) = a.claim(NodeId::new(1), LEVEL);
     let (two, _) = b.claim(NodeId::new(2), LEVEL);
@@ -238,7 +238,7 @@ fn edge_that_switches_upstream_is_counted_once() {
 }
 
 #[test]
-fn reports_of_disconnected_control_node_remain_until_they_expire() {
+fn reports_are_kept_after_their_sender_disconnects() {
     let (clock, a, b) = two_tables();
     let (one, _) = a.claim(NodeId::new(1), LEVEL);
     one.acknowledge(at(5), LEVEL);
@@ -289,7 +289,7 @@ fn own_reports_returns_changes_in_pages() {
 }
 
 #[test]
-fn two_live_streams_of_one_node_raise_one_duplicate_alert() {
+fn duplicate_identity_alert_is_raised_once() {
     let (clock, a, b) = two_tables();
     let count_alerts = |acks: &Acks, from: NodeId, reports: &[Report]| {
         let now = acks.now();
@@ -316,7 +316,7 @@ fn two_live_streams_of_one_node_raise_one_duplicate_alert() {
 }
 
 #[test]
-fn node_not_seen_since_startup_counts_as_active_until_timeout() {
+fn unseen_node_is_assumed_active_after_startup() {
     let (clock, acks) = table();
     acks.expect_nodes([NodeId::new(1)]);
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 });
@@ -327,7 +327,7 @@ fn node_not_seen_since_startup_counts_as_active_until_timeout() {
 }
 
 #[test]
-fn new_process_adopts_last_seen_times_from_older_process() {
+fn restarted_node_learns_when_edges_were_last_seen() {
     let (_, older, newer) = two_tables();
     let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
     let ids = [1, 2, 3].map(NodeId::new);
@@ -367,8 +367,9 @@ fn new_process_adopts_last_seen_times_from_older_process() {
     );
 }
 
+/// A new stream of the node also clears the report.
 #[test]
-fn keeper_report_is_truncated_and_cleared_by_new_stream() {
+fn oversized_keeper_report_is_truncated() {
     let clock = Arc::new(ManualClock::default());
     let here = Acks::new(AcksOptions::default(), clock.clone());
     let there = Acks::new(AcksOptions::default(), clock);
@@ -395,7 +396,7 @@ fn keeper_report_is_truncated_and_cleared_by_new_stream() {
 }
 
 #[test]
-fn edge_of_diverged_control_node_confirms_no_write_until_it_switches_upstream() {
+fn edge_following_diverged_node_cannot_confirm_writes() {
     let (clock, acks) = table();
     let (_, diverged) = table();
     let edge = NodeId::new(7);
@@ -419,7 +420,7 @@ fn edge_of_diverged_control_node_confirms_no_write_until_it_switches_upstream() 
 }
 
 #[test]
-fn node_whose_streams_keep_evicting_each_other_temporarily_confirms_no_write() {
+fn repeated_stream_evictions_mark_node_as_cloned() {
     let (clock, here) = table();
     let (_, there) = table();
     let edge = NodeId::new(7);

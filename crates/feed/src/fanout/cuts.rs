@@ -52,8 +52,8 @@ impl Fanout {
         // Otherwise reuse a snapshot whose following change sets are all still buffered in the window.
         let base = cached.iter().find(|cut| held == Some((cut.position(), cut.chain_hash())));
         let inner = self.lock();
-        // A snapshot must be recent, or the subscriber would immediately need a second one, or KEKs that no longer
-        // exist.
+        // An older snapshot is useless: the subscriber could not catch up from it, or its values would need KEKs that
+        // have been destroyed.
         let is_recent = |cut: &Cut| {
             cut.position() >= inner.epochs_changed && inner.window.reaches(cut.position(), cut.chain_hash())
         };
@@ -64,7 +64,7 @@ impl Fanout {
             return Ok(cut.clone());
         }
 
-        // Otherwise create and cache a new one.
+        // No cached snapshot is suitable, so create and cache a new one.
         let state = inner.state.clone();
         let signature = inner.signature.clone();
         drop(inner);
@@ -93,7 +93,8 @@ impl Fanout {
         self.cuts.cached.lock().retain(|(created_at, _)| now.saturating_sub(*created_at) <= CUT_TTL);
     }
 
-    /// Drops all snapshots, because their large values can no longer be read.
+    /// Empties the snapshot cache. Call it when the table from which the snapshots read their large values is no longer
+    /// usable.
     pub(crate) fn drop_cuts(&self) {
         self.cuts.cached.lock().clear();
     }

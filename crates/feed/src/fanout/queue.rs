@@ -1,5 +1,5 @@
-//! The FIFO queue that limits how many snapshots are sent at once. If 200 edges shared the bandwidth, none would be
-//! ready until all were.
+//! The FIFO queue that limits how many snapshots are sent concurrently. Without it, 200 new edges would share the
+//! bandwidth, and the first download would finish as late as the last.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub(crate) struct Queue {
-    /// How many tickets at the front of the queue are served at once.
+    /// How many snapshots are sent concurrently.
     concurrency: usize,
     state: Mutex<QueueState>,
 }

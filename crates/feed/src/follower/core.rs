@@ -15,8 +15,8 @@
 //!
 //! **Failure**: after [`FeedError::VerifyError`] or a rejection, the stream must be closed. After [`FeedError::Log`],
 //! [`FeedError::Disk`] or [`FeedError::Snapshot`], it is unknown what is durable, so the core must be dropped and
-//! reopened. A failed table is replaced at once. If large values were lost with it, the error is [`FeedError::Table`],
-//! and the core must be reopened too.
+//! reopened. A failed table is replaced immediately. If large values were lost with it, the error is
+//! [`FeedError::Table`], and the core must be reopened too.
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
@@ -47,8 +47,8 @@ use crate::{FeedError, Relay, SnapshotBuilder, VerifyError, blocking::block_on, 
 /// The bytes added to the size of each change set, so that empty ones count towards limits too.
 pub(super) const SET_OVERHEAD: usize = 64;
 
-/// The longest time between two writes of the high-water mark, even without a control plane. Each write records the
-/// wall time, so that the next startup detects a clock that was set back by a power cut.
+/// The longest time between two writes of the high-water mark file. Each write records the wall time, so that the next
+/// startup can detect that the clock has gone backwards, for example after a power cut.
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This node's clock may be this far behind the control plane's and still count as correct.
@@ -80,7 +80,7 @@ pub struct FollowerCore {
     pub(super) log: LogWriter,
     pub(super) reader: LogReader,
     pub(super) snapshots: SnapshotDir,
-    /// `None` in a standby, whose log, snapshot directory and table are not used either.
+    /// The high-water mark and chain metadata files. `None` in a standby, which replicates only in memory.
     pub(super) files: Option<MetadataFiles>,
     pub(super) mark: HighWaterMark,
     pub(super) past: Past,
@@ -89,8 +89,8 @@ pub struct FollowerCore {
     pub(super) values: Arc<Values>,
     /// The *held state*: the newest state that is verified and durable.
     pub(super) held: VerifiedState,
-    /// The control plane time up to which `held` is known to have every change, from a verified change set or
-    /// checkpoint.
+    /// The control plane's timestamp in the newest verified change set or checkpoint. `held` contains every change up
+    /// to this time.
     pub(super) proven_time: UnixMillis,
     /// The position of the last restore or time reset in `held`: its [time base](Propagated::time_base).
     pub(super) time_base: Position,
@@ -215,7 +215,8 @@ impl FollowerCore {
                 if self.stage_batch(joined, staged, outcome).is_ok() {
                     messages.drain(..count);
                 } else {
-                    // Retry the batches one by one, so that those before the invalid one still count.
+                    // The combined batch failed to verify. Retry the batches one by one, so that the valid ones before
+                    // the failure are still applied.
                     may_join = false;
                 }
                 continue;
@@ -347,7 +348,7 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Forgets a snapshot that is queued or partly received.
+    /// Discards a partly received snapshot, and this edge's position in the upstream's snapshot queue.
     fn abandon_snapshot(&mut self) {
         self.builder = None;
         self.sender.queue_position = None;
@@ -481,7 +482,7 @@ impl FollowerCore {
     fn accept_checkpoint(&mut self, checkpoint: Signed<CheckpointStatement>) {
         self.proven_time = self.proven_time.max(checkpoint.statement.time);
 
-        // The control plane has signed this time, so it has passed even if the local wall clock is behind.
+        // The real time is at least the checkpoint's signed time, even if the local wall clock shows an earlier one.
         let signed = subtract_skew(checkpoint.statement.time);
         let now = self.parts.clock.monotonic();
         self.wall_floor = TimeFloor { time: self.parts.clock.wall().max(signed), set_at: now };
@@ -509,8 +510,8 @@ impl FollowerCore {
         self.past.add_chain_points_of(sets, self.options.chain_point_every);
     }
 
-    /// Discards all recorded times after a restore or a time reset. They may be in the future, which would make every
-    /// new checkpoint look old.
+    /// Discards the recorded control plane timestamps if the cluster was restored or its time was reset. The control
+    /// plane's clock may have gone backwards, and new checkpoints would otherwise be rejected as old.
     pub(super) fn follow_time_base(&mut self) {
         let base = self.held.state.time_base();
         if mem::replace(&mut self.time_base, base) == base {
@@ -552,10 +553,11 @@ impl FollowerCore {
         };
         self.mark.hold = None;
 
-        // Persist the first checkpoint at once. Without one, an edge that restarts offline does not know its replica's
-        // age, and may not serve.
+        // Write the first checkpoint to disk immediately. An edge that restarts offline without a checkpoint does not
+        // know its replica's age, so it cannot serve lookups.
         let first_checkpoint = checkpointed && self.mark.checkpoint.is_none();
-        // Write the high-water mark first, because published state may be at most `STRIDE` later than the mark on disk.
+        // Write the high-water mark before publishing, because readers must never see a state that is more than
+        // `STRIDE` newer than the high-water mark on disk.
         if released || first_checkpoint || self.published.is_none() || self.newest_time() > self.mark.time.plus(STRIDE)
         {
             self.write_mark()?;
@@ -612,8 +614,8 @@ impl FollowerCore {
         files.mark.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))
     }
 
-    /// Checks that all large values are still readable. If not, reopening the core recovers them from the snapshot file
-    /// and the log, or from the control plane.
+    /// Returns an error if a large value could not be read from the table. The caller then reopens the core, which
+    /// rebuilds the table from the snapshot file and the log, or from the control plane.
     fn check_large_values(&self) -> Result<(), FeedError> {
         let read_error = self.values.read_error();
         if self.is_standby() {

@@ -28,10 +28,10 @@ use super::{
     upward::Upward,
 };
 
-/// The time between two probes of relays in a round.
+/// The delay between probing one relay and probing the next upstream.
 const RELAY_STEP: Duration = Duration::from_millis(150);
-/// The time between two probes of control nodes in a round. It is longer than for relays, because one control node's
-/// response is enough.
+/// The delay between probing one control node and probing the next. It is longer than for relays, because the first
+/// control node's response usually makes further probes unnecessary.
 const CONTROL_STEP: Duration = Duration::from_millis(400);
 /// An edge behind a relay waits for a random time in this range before it probes a control node. Another relay or a new
 /// leader may make the probe unnecessary.
@@ -40,10 +40,11 @@ const CONTROL_DELAY_MAX: Duration = Duration::from_millis(900);
 /// The first pause between two rounds of probes.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// A reason to close a stream that has not failed by itself.
+/// Why the follower decides to disconnect from its current upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leave {
-    /// Nothing has arrived for this long, and no other upstream confirms that the control plane is silent.
+    /// Nothing has arrived for this long. The connection may be dead, because no probe has shown that other upstreams
+    /// receive nothing either.
     Silent(Duration),
     /// The upstream with this index has newer data than the current one.
     Overtaken(usize),
@@ -64,23 +65,24 @@ pub(super) struct FailoverContext<'a> {
 /// What the probes in flight are meant to find out.
 #[derive(Clone, Copy)]
 enum ProbeGoal {
-    /// Whether any upstream has newer data. Holds the best "nothing newer" response so far; a control node's outranks a
-    /// relay's.
+    /// Find an upstream with newer data than the current one. The field records a probed upstream that had nothing
+    /// newer, preferring a control node to a relay.
     Newer(Option<NothingNewer>),
-    /// Whether a preferred relay has reached this checkpoint.
+    /// Find out whether a preferred relay has received the checkpoint with this timestamp.
     Reached(UnixMillis),
 }
 
 /// The result of probing an upstream that had nothing newer than the current stream.
 #[derive(Clone, Copy)]
 struct NothingNewer {
-    /// The newest signed time that the probed upstream or the current stream had at the monotonic time `seen`.
+    /// The latest control plane timestamp from either the probed upstream or the current stream, as of the monotonic
+    /// time `seen`.
     newest: UnixMillis,
     seen: Duration,
     by_control: bool,
 }
 
-/// An upstream's unproven claim to be at a later position.
+/// A probed upstream's claim to be ahead of this edge, which no valid signature confirms.
 #[derive(Clone, Copy)]
 struct AheadClaim {
     peer: usize,
@@ -98,8 +100,8 @@ pub(super) struct Failover {
     planned: VecDeque<(Duration, usize)>,
     rounds: u32,
     next_round: Duration,
-    /// Whether the last round of probes found an upstream with nothing newer either. The control plane itself is then
-    /// silent, so the stream stays open.
+    /// Whether the last round of probes found that another upstream has no new data either. The cause is then the
+    /// control plane and not the current upstream, so the stream stays open.
     is_explained: bool,
     claim: Option<AheadClaim>,
 }
@@ -187,7 +189,7 @@ impl Failover {
             self.begin_probe(context, peer);
         }
 
-        // The round is empty if all other upstreams have requested a backoff.
+        // The round may be complete already: no probes are planned if every other upstream has requested a backoff.
         self.finish_round_if_complete(context, now);
         let after_plan = if self.goal.is_some() { Duration::MAX } else { self.next_round };
         self.planned.front().map_or(after_plan, |(at, _)| *at)
@@ -209,8 +211,8 @@ impl Failover {
                 self.planned.push_back((at, peer));
                 at += RELAY_STEP;
             } else if !(is_behind_relay && self.pace.is_in_initial_sync(now)) {
-                // An edge in its initial sync from a relay probes no control nodes. Empty edges often start together
-                // and slow a relay down, and they must not all fail over to control nodes.
+                // An edge skips the control nodes during its initial sync from a relay. Many new edges often start
+                // together and slow the relay down, and they would overload the control nodes if they all failed over.
                 at = at.max(control_at);
                 self.planned.push_back((at, peer));
                 at += CONTROL_STEP;
@@ -291,8 +293,8 @@ impl Failover {
                     self.claim = Some(AheadClaim { peer, head });
                 }
 
-                // Count the response as "nothing newer" if it has a valid checkpoint. If this edge has no checkpoint
-                // either, it is enough that the upstream is not ahead.
+                // The probed upstream has no newer data. Believe that only if it sent a valid checkpoint, or if this
+                // edge has no checkpoint yet and the upstream does not claim to be ahead.
                 if proven.is_some() || !is_ahead && context.core.checkpoint_time().is_none() {
                     let by_control = !context.upstreams.is_relay(peer) && proven >= context.core.checkpoint_time();
                     if by_control {

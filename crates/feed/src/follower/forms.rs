@@ -1,5 +1,5 @@
-//! The formats that only this crate can read, as a list for fuzz tests. Each test decodes hostile bytes and encodes the
-//! result again.
+//! Exposes this crate's private decoders to the fuzz tests. Each entry decodes arbitrary bytes and encodes the result
+//! again.
 
 use bytes::Bytes;
 

@@ -47,8 +47,8 @@ use types::{Hash, Position, UnixMillis};
 
 use crate::head::{next_hash, next_position};
 
-/// How far published state may be ahead of the high-water mark on disk, in control plane time. Five seconds cost one
-/// small fdatasync per five seconds, and delay serving after corruption by at most as long.
+/// How much newer than the high-water mark on disk a published state can be, in control plane time. A smaller value
+/// means more fdatasyncs. A larger value means a longer wait before the edge serves again after disk corruption.
 pub(crate) const STRIDE: Duration = Duration::from_secs(5);
 
 const BLOCK: usize = 4096;
@@ -71,8 +71,8 @@ pub struct HighWaterMark {
     pub wall: UnixMillis,
     /// A lower bound for the real time, even if the wall clock was ahead. `None` if an older version wrote the file.
     pub passed: Option<UnixMillis>,
-    /// Set after corruption: nothing may be published until the state, or a checkpoint for it, is later than this
-    /// control plane time.
+    /// Set after disk corruption, to keep readers from seeing older data than before. The edge publishes nothing until
+    /// its state or checkpoint is newer than this control plane timestamp.
     pub hold: Option<UnixMillis>,
     /// The last verified checkpoint, encoded.
     pub checkpoint: Option<Bytes>,
@@ -175,7 +175,7 @@ pub(super) fn encode(sequence: u64, mark: &HighWaterMark) -> Vec<u8> {
 }
 
 pub(super) fn decode(block: &[u8]) -> Option<(u64, HighWaterMark)> {
-    // Returns the bytes before `end`, if their checksum follows them.
+    // Returns the bytes before `end`, or `None` if they do not match the checksum stored at `end`.
     let checked_until = |end: usize| {
         let (body, mut rest) = block.split_at_checked(end)?;
         (rest.try_get_u32_le() == Ok(crc32c::crc32c(body))).then_some(body)
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn high_water_mark_file_tolerates_one_corrupt_block_of_two() {
+    fn high_water_mark_survives_one_corrupt_block() {
         let disk = SimDisk::new();
         let (mut file, _) = open(&disk);
         file.write(&mark(1)).unwrap();

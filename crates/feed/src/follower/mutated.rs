@@ -12,7 +12,7 @@ use super::{
 };
 use crate::VerifyError;
 
-/// Accepts change sets without checking them against the signed statement.
+/// A deliberate bug: accepts change sets without checking their signature.
 pub(super) fn stage_unverified(
     sets: Vec<Bytes>,
     signed: &Bytes,
@@ -29,7 +29,7 @@ pub(super) fn stage_unverified(
     Ok(())
 }
 
-/// Applies only half of a change set, at the position of the whole one.
+/// A deliberate bug: applies only half of a change set, but advances the position as if all of it were applied.
 pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Option<VerifiedState> {
     let (_, index) = held.signed.zip(sets.iter().position(|set| set.changes.len() > 1))?;
     let mut torn = held.clone();
@@ -43,7 +43,7 @@ pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Optio
     before.iter().map(|set| &**set).chain([&half]).all(|set| torn.state.accept(set).is_ok()).then_some(torn)
 }
 
-/// Keeps old records that the new snapshot does not have.
+/// A deliberate bug: keeps old records that the new snapshot does not contain.
 pub(super) fn merge_snapshot(before: &Propagated, snapshot: &Propagated) -> Propagated {
     let mut loading = before.emptied().load();
     let gone = before.records().filter(|(key, _)| snapshot.get(key).is_none());

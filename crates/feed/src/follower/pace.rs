@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use types::{Position, UnixMillis, to_millis};
 
-/// The lowest data age at which a stream may be suspected of lagging. It exceeds a second, because a healthy stream
-/// delivers only one checkpoint per second.
+/// A stream is never suspected of lagging while its newest data is younger than this. The value exceeds a second,
+/// because an idle, healthy stream delivers only one checkpoint per second.
 const SUSPECT_AGE_MIN: Duration = Duration::from_millis(1250);
 /// The time reserved for probing other upstreams. Probing starts this long before the failover deadline.
 const PROBING_TIME: Duration = Duration::from_millis(1500);
@@ -27,9 +27,10 @@ const LAG_TOLERATED: Duration = Duration::from_millis(500);
 const GRACE_MAX: Duration = Duration::from_secs(120);
 /// Each time a stream delivers this many bytes of bulk data, its grace period grows by one second.
 const BULK_BYTES: u64 = 64 << 10;
-/// A long transfer counts as silence if it is this many times slower than `BULK_BYTES` per second.
+/// An upstream is treated as unresponsive if a long transfer is slower than `BULK_BYTES / SLOWEST_FACTOR` bytes per
+/// second.
 const SLOWEST_FACTOR: u32 = 8;
-/// This many bytes may count as progress before any of them are verified.
+/// The maximum number of received but unverified bytes that count as evidence that a stream is making progress.
 const UNVERIFIED_BYTES_MAX: u64 = wire::FEED_MESSAGE_BYTES_MAX as u64;
 /// How often the `Offset` between signed times and the local clock is estimated again.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,7 +42,7 @@ const DRIFT_MS: i64 = 30;
 #[derive(Debug)]
 pub(super) struct Offset {
     min_ms: i64,
-    /// Extra lag that is tolerated because probes found no upstream with less. It is reset every `REVIEW_INTERVAL`.
+    /// Extra lag that is tolerated because the probed upstreams lag just as much. It is reset every `REVIEW_INTERVAL`.
     slack_ms: i64,
     reviewed: Duration,
 }
@@ -59,7 +60,7 @@ impl Offset {
         }
     }
 
-    /// Returns the monotonic time at which the signed `time` is `age` old.
+    /// Returns the local monotonic time at which data with the control plane timestamp `time` reaches the given `age`.
     fn when_aged(&self, time: UnixMillis, age: Duration) -> Duration {
         let signed = i64::try_from(time.get()).unwrap_or(i64::MAX);
         let arrival = signed.saturating_add(self.min_ms).saturating_add(self.slack_ms);
@@ -95,7 +96,8 @@ struct Gain {
 pub(super) struct Pace {
     /// The stream is suspected of lagging once its newest data is this old.
     suspect_age: Duration,
-    /// A multiplier for grace periods. It grows if every upstream seems too slow, since the cause is then local.
+    /// A multiplier for the time that a stream is allowed to lag. It grows if every upstream seems slow, because this
+    /// edge or its network is then the likely cause.
     lenience: u32,
     best: Progress,
     /// When the newest signed time arrived.
@@ -103,7 +105,7 @@ pub(super) struct Pace {
     last_gain: Option<Gain>,
     /// The end of the grace period. The stream is not suspected of lagging before this time.
     grace_until: Duration,
-    /// After this time, only catching up extends the grace period.
+    /// After this time, the grace period is extended only while the stream's lag is shrinking.
     grace_limit: Duration,
     /// The time of the last sign of life.
     pub(super) last_alive_at: Duration,
@@ -118,7 +120,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Starts tracking a stream that must be left within `lag_timeout` if it falls behind.
+    /// Starts tracking a new stream. If the stream falls behind, the follower should fail over within `lag_timeout`.
     pub(super) fn new(held: Progress, lag_timeout: Duration, lenience: u32, now: Duration) -> Self {
         let suspect_age = lag_timeout.saturating_sub(PROBING_TIME).max(SUSPECT_AGE_MIN);
         Self {
@@ -138,7 +140,7 @@ impl Pace {
         }
     }
 
-    /// Returns when to suspect the stream of lagging, and so to probe other upstreams, if nothing more arrives.
+    /// Returns the time at which the follower starts probing other upstreams if this stream delivers nothing more.
     pub(super) fn suspect_at(&self, offset: &Offset) -> Duration {
         let signed = self.best.signed;
         let Some(arrived_at) = self.arrived_at else {
@@ -156,7 +158,7 @@ impl Pace {
         due.max(self.grace_until)
     }
 
-    /// Returns the newest signed time that counts for this stream.
+    /// Returns the latest control plane timestamp, from which this stream's lag is measured.
     pub(super) const fn signed_time(&self) -> UnixMillis {
         self.best.signed
     }
@@ -214,12 +216,12 @@ impl Pace {
 
         let may_extend_grace = now < self.grace_limit;
         let bulk = Duration::from_millis(bytes as u64 * 1000 / BULK_BYTES) * self.lenience;
-        // An upstream could stall with nearly empty snapshot chunks. So after `grace_limit`, a chunk postpones the
-        // silence timeout only in proportion to its size. That also limits how long an edge without a replica waits.
+        // Count a snapshot chunk as a sign of life. After `grace_limit`, it postpones the timeout only in proportion to
+        // its size. Otherwise an upstream could stall the edge by trickling nearly empty chunks.
         self.last_alive_at =
             if has_chunks && !may_extend_grace { now.min(self.last_alive_at + bulk * SLOWEST_FACTOR) } else { now };
 
-        // Extend the grace period for local work and for bulk data.
+        // Allow extra lag for the time that this edge spent processing the messages, and for large transfers.
         let mut earned = if may_extend_grace { 2 * work_time } else { Duration::ZERO };
         if may_extend_grace && (has_chunks || !self.has_checkpoint) {
             earned += bulk;
@@ -239,7 +241,7 @@ impl Pace {
         offset.slack_ms = offset.slack_ms.min(difference.saturating_sub(offset.min_ms));
         self.arrived_at = Some(now);
 
-        // A stream is catching up if its signed times advance at least a quarter faster than the clock.
+        // A stream is catching up if it delivers more than 1.25 seconds of history per second.
         let is_catching_up = self.last_gain.is_none_or(|last| {
             difference.saturating_add_unsigned(to_millis(now.saturating_sub(last.at)) / 4) < last.difference_ms
         });
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_that_does_not_catch_up_gets_limited_grace_period() {
+    fn lagging_stream_has_limited_grace_period() {
         let snapshot = |bytes, chunks: fn(u32) -> u32| {
             suspect_after(|pace, offset, held, second| {
                 pace.record_progress(

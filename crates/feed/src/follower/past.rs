@@ -43,8 +43,8 @@ use crate::{
     messages::ChainPoint,
 };
 
-/// How many old chain hashes the edge keeps for fork detection. The older ones are for a control node that has not
-/// reached the newest yet.
+/// How many old chain hashes the edge keeps for fork detection. It keeps several, so that a lagging control node can
+/// still compare one of them.
 pub(crate) const CHAIN_POINTS_KEPT: usize = 4;
 
 const MAGIC: &[u8; 8] = b"CINPAST1";
@@ -59,9 +59,9 @@ impl FollowerCore {
         &self.past.chain_points
     }
 
-    /// Verifies the recovery key's statement that begins a new generation. Until then, the edge accepts no data of that
-    /// generation. An edge without a replica skips this check, and relies on the signer set that it pinned when it
-    /// joined.
+    /// Verifies that the start of a new generation is signed with the recovery key. Until then, the edge accepts no
+    /// data of that generation. An edge without a replica skips this check, and relies on the signer set that it pinned
+    /// when it joined.
     pub(super) fn accept_generation(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
         let signed = SignedGeneration::decode(&begun.signed_encoded)
             .map_err(|error| VerifyError::malformed("generation", error))?;
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_metadata_keeps_newest_hashes_of_newest_generation() {
+    fn only_the_newest_chain_hashes_are_kept() {
         let mut past = Past::default();
         past.add_chain_points((1..9).map(|n| (at(1, n * 4), Hash::ZERO)));
         assert_eq!(

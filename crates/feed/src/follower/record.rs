@@ -16,7 +16,7 @@ use crate::VerifyError;
 const FORMAT: u8 = 1;
 const HEADER: usize = 3;
 
-/// Encodes an entry. A signed statement has about 180 bytes, so its length always fits.
+/// Encodes a log entry. A signed statement has about 180 bytes, so its length always fits the 16-bit length field.
 pub(crate) fn encode(change_set: &[u8], signed: Option<&[u8]>) -> Bytes {
     let signed = signed.unwrap_or_default();
     let mut bytes = BytesMut::with_capacity(HEADER + signed.len() + change_set.len());

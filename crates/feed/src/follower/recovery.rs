@@ -35,7 +35,7 @@ use crate::{FeedError, VerifyError, sign::Trust};
 const LOG_DIR: &str = "log";
 /// How many corrupt logs are kept for inspection.
 const CORRUPT_LOGS_KEPT: usize = 2;
-/// The replay reads this many bytes at once.
+/// The number of bytes per read while the log is replayed.
 const REPLAY_BYTES: usize = 4 << 20;
 
 /// Exports the counters used by alerts as zero. Prometheus detects an increase only if it has an earlier sample.
@@ -129,7 +129,8 @@ impl FollowerCore {
     /// Loads the replica from the table or a snapshot file. Returns the state that is in the table afterwards.
     fn choose_base(&mut self, in_table: TableContent) -> Result<Propagated, FeedError> {
         match in_table {
-            // Use the table only if there is no gap between it and the log. With a gap, a snapshot file may be newer.
+            // Use the table only if the log contains the change sets that follow it. Otherwise try a snapshot file,
+            // which may be newer.
             TableContent::Proven(held) if self.log_continues(&held) => {
                 self.base = Base::Table(held.state.position());
                 self.held = *held;
@@ -137,8 +138,9 @@ impl FollowerCore {
             }
             TableContent::Empty => {}
             unusable @ (TableContent::Proven(_) | TableContent::Unfinished) => {
-                // Drop the state first, because its large values would count as lost with the table. Reset the table
-                // before a snapshot file is read, because the large values of that file go into the table at once.
+                // Drop the table's state before the reset, which would otherwise report that state's large values as
+                // lost. Reset before reading a snapshot file, because reading the file writes its large values to the
+                // table.
                 drop(unusable);
                 self.table.reset(&mut *self.parts.tables);
             }
@@ -181,8 +183,8 @@ impl FollowerCore {
             is_complete = false;
         }
 
-        // The log must end where the state ends, because the next entry follows there. So truncate an unfinished batch,
-        // or restart the log after the state.
+        // New entries are appended after the state's position, so the log must end exactly there. If the log is longer,
+        // truncate its unfinished batch. Otherwise start an empty log at that position if necessary.
         let end = self.held.state.position().revision.get() + 1;
         if is_complete && self.reader.next_index() > end {
             wait_for_log("discarded an incomplete batch", |done| self.log.truncate_from(end, done))?;
@@ -247,7 +249,8 @@ impl FollowerCore {
             StoredMark::Mark(mark) if mark.position < self.time_base => Some(self.parts.clock.wall()),
             StoredMark::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
             StoredMark::Corrupt if is_complete => None,
-            // It is unknown what was published. Wait for a change or a checkpoint from after this moment.
+            // Without the high-water mark, it is unknown what readers have seen. Publish nothing until a change set or
+            // checkpoint arrives that is newer than the current time.
             StoredMark::Corrupt => Some(self.parts.clock.wall()),
         };
 
@@ -337,7 +340,7 @@ fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Op
             fault.count_rejection();
         }
         report_corrupt_table(&error);
-        // The caller resets the table, as it does with an unfinished one.
+        // Report the corrupt table as unfinished, so that the caller replaces it with an empty one.
         TableContent::Unfinished
     });
     (Some(opened.table), content)

@@ -1,8 +1,8 @@
 //! The async loop around the [`FollowerCore`]: choose an upstream, follow its stream (`stream.rs`), and start over when
 //! the stream closes.
 //!
-//! If a stream fails, the follower dials the next upstream at once. It backs off only after all have failed in turn
-//! ([`UpstreamSelector`]).
+//! If a stream fails, the follower immediately dials the next upstream. It backs off only after every upstream has
+//! failed ([`UpstreamSelector`]).
 //!
 //! **Concurrency**: one task, which also does the core's blocking work. So a change is read, verified, synced and
 //! published without a hop between threads, and the task needs a dedicated thread. Only snapshot files are written
@@ -35,13 +35,13 @@ pub struct FollowerOptions {
     pub node: NodeId,
     /// The highest feature level that this node supports.
     pub level: FeatureLevel,
-    /// How long a stream may deliver nothing new before it is closed. It stays open if probes show that another
-    /// upstream has nothing newer either.
+    /// How long a stream can deliver nothing new before the follower closes it. The stream stays open if probes show
+    /// that other upstreams have no new data either.
     pub silence_max: Duration,
     /// The follower leaves an upstream within this time if another one has newer data. The time doubles whenever all
     /// upstreams were too slow, up to [`FollowerOptions::silence_max`].
     pub quiet_max: Duration,
-    /// The approximate upper bound of the first, random backoff. The bound doubles with each failure.
+    /// The approximate maximum of the random delay before the first reconnect. The maximum doubles with each failure.
     pub backoff_min: Duration,
     /// The longest backoff, unless a peer requests a longer one.
     pub backoff_max: Duration,
@@ -184,8 +184,7 @@ impl Follower {
 
         self.report_loss(&error);
         if let Some(running) = self.snapshot.take() {
-            // The owner is about to reopen the directory, so the snapshot writer must finish first. Its file is valid,
-            // but it is too late to truncate the log. A normal stop skips this wait, since the process exits anyway.
+            // Wait for the background snapshot writer, because the caller will reopen the directory after this error.
             let _ = running.await;
         }
         Err(error)
@@ -204,7 +203,7 @@ impl Follower {
             let peers = self.parts.dial.peers();
             self.upstreams.resize(peers);
             let peer = match chosen.take() {
-                // The list may have shrunk since the choice.
+                // Check the index, because the list of upstreams may have shrunk since failover picked this one.
                 Some(peer) if peer < peers => peer,
                 _ => self.upstreams.choose(self.parts.clock.monotonic()),
             };
@@ -289,7 +288,8 @@ impl Follower {
                 self.core.truncate_log()
             }
             Err(error) => {
-                // The log is not truncated. The next attempt follows after another `snapshot_every_bytes` of log.
+                // Without a new snapshot file, the log cannot be truncated. Retry once it has grown by another
+                // `snapshot_every_bytes`.
                 metrics::counter!("cinnabar_feed_snapshot_failures_total").increment(1);
                 tracing::error!(
                     error = &error as &dyn std::error::Error,
@@ -307,7 +307,8 @@ impl Follower {
         }
     }
 
-    /// Returns a random delay, so that a thousand edges do not reconnect at once. Its limit doubles with each failure.
+    /// Returns a random reconnect delay, so that many edges do not reconnect simultaneously. The maximum delay doubles
+    /// with each failure.
     fn backoff(&self, failures: u32) -> Duration {
         let bound = Backoff::new(self.options.backoff_min, self.options.backoff_max).pause_after(failures);
         jitter_between(Duration::ZERO, bound, self.parts.entropy.number())

@@ -45,8 +45,8 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Records the start of a snapshot. Fails if a relay starts one before finishing the last, because it could
-    /// otherwise appear alive forever.
+    /// Records the start of a snapshot. Fails if a relay has not finished its previous snapshot, because a relay could
+    /// otherwise stall the edge forever by restarting snapshots.
     pub(super) fn begin_snapshot(&mut self) -> Result<(), VerifyError> {
         self.queue_position = None;
         if std::mem::replace(&mut self.sends_snapshot, true) && self.is_relay {
@@ -99,8 +99,8 @@ impl FollowerCore {
         }
     }
 
-    /// Treats a relay as silent while it sends changes or checkpoints without the KEKs that they need. Such a stream is
-    /// useless, so not even queue updates or snapshot chunks count as progress.
+    /// Clears the signs of progress in `outcome` while a relay sends data without the KEKs needed to decrypt it. The
+    /// stream then appears silent, so the follower fails over.
     pub(super) fn discount_if_keys_withheld(&mut self, has_advanced: bool, outcome: &mut HandleOutcome) {
         let is_suspect = self.sender.is_relay && (has_advanced || self.sender.withholds_keys);
         self.sender.withholds_keys = is_suspect && self.parts.keys.lacks_epochs();

@@ -163,8 +163,8 @@ impl FollowerCore {
         let order = snapshot_order(job.run()?);
 
         let failed = FeedError::snapshot("removing old files");
-        // Files at later positions are unusable, or startup would have loaded them. Do not count them towards the
-        // limit, so that they cannot evict the new file.
+        // Any snapshot file with a later position is unusable, or startup would have loaded it. Exclude such files from
+        // `SNAPSHOTS_KEPT`, so that the file just written is not deleted as the oldest.
         let later = self.snapshots.orders().map_err(failed)?.iter().filter(|other| **other > order).count();
         self.snapshots.keep_newest(later + SNAPSHOTS_KEPT).map_err(failed)
     }

@@ -38,7 +38,7 @@ pub struct Handoff {
 #[derive(Clone)]
 struct NewestState {
     verified: VerifiedState,
-    /// Holds the large values of `verified` and of the states that follow it.
+    /// Holds the large values of `verified` and of later states.
     values: Arc<Values>,
 }
 
@@ -115,8 +115,8 @@ impl FollowerCore {
         }
     }
 
-    /// Applies verified changes in memory, where they can only deny lookups. A standby does this instead of storing and
-    /// publishing them.
+    /// Applies verified changes in memory only. Revocations among them take effect, but new values and permissions are
+    /// not served. A standby calls this instead of storing and publishing the changes.
     pub(super) fn enforce_in_memory(&mut self, staged: StagedChanges) {
         if staged.held.state.position() > self.held.state.position() {
             self.advance_held(staged.held, &staged.sets);

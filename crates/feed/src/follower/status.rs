@@ -38,7 +38,8 @@ pub struct FollowerStatus {
 }
 
 impl FollowerStatus {
-    /// Copies the positions from `core`. `sync` applies only if a state is published.
+    /// Copies the positions from `core`, and sets the replication state to `sync`. The state is `NotSynced` while
+    /// nothing has been published.
     pub(super) fn record_progress(&mut self, core: &FollowerCore, sync: SyncState) {
         self.durable = core.synced().map(|synced| synced.position);
         self.published = core.published();

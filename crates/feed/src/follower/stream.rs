@@ -43,7 +43,8 @@ enum Event {
 }
 
 impl Event {
-    /// Whether this is a message that counts as progress by its verified content, rather than by its size.
+    /// Whether this event is a message that can be verified on arrival, such as a signed batch. For other events, the
+    /// stream's progress is measured in bytes received.
     fn is_verifiable(&self) -> bool {
         match self {
             Self::Message(Ok(SubscribeDown { message: Some(Message::Batch(batch)) })) => !batch.seal_encoded.is_empty(),
@@ -242,13 +243,13 @@ impl Follower {
         Ok(())
     }
 
-    /// Reports a disk failure to the upstream before the stream closes. If no in-memory standby takes over, there is no
-    /// later chance.
+    /// Reports a disk failure to the upstream before the stream closes. This may be the last chance, because the
+    /// follower does not reconnect while its disk is failing.
     async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
         let Some(report) = self.upward.reporter.report_failed_disk() else { return };
         if self.send(&mut link, report, LAST_REPORT_TIMEOUT).await.is_ok() {
-            // Dropping both halves at once could discard the report. The peer closes the stream once it has read
-            // everything.
+            // Close only the sending half, and wait for the upstream to close the stream. Dropping the whole connection
+            // now could discard the report before it is read.
             let Link { sender, mut receiver, .. } = link;
             drop(sender);
             timeout(&*self.parts.clock, LAST_REPORT_TIMEOUT, async move { while receiver.recv().await.is_ok() {} })

@@ -8,7 +8,7 @@ use crate::FeedError;
 /// Shares the follower's stream, to send and receive messages of its own. It runs on the follower's thread, and must
 /// not block.
 pub trait StreamHook: Send + 'static {
-    /// Adds to the hello of a new stream.
+    /// Called before a new stream's hello message is sent, so that the hook can fill in its own fields.
     fn begin(&mut self, _hello: &mut proto::Hello) {}
 
     /// Called with each message before the core has verified it. An error closes the stream.

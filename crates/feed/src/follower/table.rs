@@ -45,10 +45,12 @@ const LARGE: u8 = 1;
 /// The number of records per batch of a rewrite.
 const REWRITE_RECORDS: usize = 128;
 
-/// The queue space charged for each changed record. So the table is at most about 65,000 records behind.
+/// How many bytes each changed record counts towards `QUEUE_BYTES_MAX`. This limits the write queue to about 65,000
+/// records.
 const WAITING_RECORD_BYTES: usize = 64;
 
-/// Large values are queued for writing once they reach this total size, even if their records follow much later.
+/// New large values are queued for writing once they reach this total size, without waiting for the records that
+/// reference them.
 const SPILL_BYTES: usize = 1 << 20;
 
 /// The capacity of the table writer's queue. Queued large values are in memory twice, because readers need them until
@@ -81,7 +83,7 @@ pub(super) struct TableLoader<'a> {
 }
 
 impl<'a> TableLoader<'a> {
-    /// The table's large values are added to `values`.
+    /// Creates a loader that registers the table's large values in `values`.
     pub(super) fn new(values: &'a Arc<Values>) -> Self {
         let loading = Propagated::empty_with(values.clone()).load();
         Self { values, head: None, loading, records: 0, referenced: BTreeMap::new(), unreferenced: Vec::new() }
@@ -165,8 +167,8 @@ pub(super) struct TableBehind {
     last_batch: u64,
     /// The number of the batch that ends the last rewrite of this table.
     last_rewrite_batch: u64,
-    /// Whether large values were lost with a failed table. The next startup recovers them from the snapshot file and
-    /// the log.
+    /// Whether a table has failed while it held large values that are still in use. These values are unreadable until
+    /// the follower is reopened and reloads them from the snapshot file and the log.
     lost: bool,
 }
 
@@ -197,8 +199,8 @@ impl TableBehind {
         }
     }
 
-    /// Queues large values if many have accumulated, so that they do not fill the memory. Their records follow later,
-    /// or never if verification fails.
+    /// Queues new large values for writing if many have accumulated, so that they do not fill the memory. The records
+    /// that reference them are written later, after verification.
     pub(super) fn spill_values(&mut self) {
         if self.values.fresh_bytes() >= SPILL_BYTES {
             // Ignore a failure here: the next batch of records then fails too, and rebuilds the table.
@@ -232,7 +234,7 @@ impl TableBehind {
     /// Sets the table aside and fills a new one.
     fn rebuild(&mut self, held: &VerifiedState, tables: &mut dyn Tables) {
         if self.writer.is_none() {
-            // The table failed before, and so did its replacement. The next start tries again.
+            // There is no table, because an earlier attempt to replace it failed. The next startup tries again.
             return;
         }
 
@@ -334,10 +336,11 @@ impl TableBehind {
             .is_ok()
     }
 
-    /// Writes the differences between two states in the order of their keys. sled then fills one page after another,
-    /// and reads none back.
+    /// Writes the differences between two states to the table. Writing in key order lets sled fill its pages one after
+    /// another, without rereading any.
     fn rewrite(&mut self, before: &Propagated, held: &VerifiedState) -> bool {
-        // A rewrite takes almost no queue space, but keeps its state's records in memory. So only one may be queued.
+        // Wait for the previous rewrite. Each queued rewrite keeps a whole state in memory, which the queue's size
+        // limit does not account for.
         if let Some(writer) = &self.writer {
             block_on(writer.wait_for(self.last_rewrite_batch));
         }
@@ -433,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_queue_is_charged_for_size_of_replaced_and_deleted_values() {
+    fn replaced_values_count_towards_write_queue_limit() {
         let [replaced, deleted, added] = [1, 2, 3].map(|number| Key::from_bytes([9, number]));
         let load = |records: [(&Key, usize); 2]| {
             Propagated::from_records(ChainHead::default(), records.map(|(key, len)| (key.clone(), vec![0; len].into())))

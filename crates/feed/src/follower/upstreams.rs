@@ -12,7 +12,7 @@ use crate::FeedError;
 
 /// The longest backoff that a peer can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-/// The backoff after a *miss*: a relay was unreachable, or still behind.
+/// The backoff before a relay is probed again after a *miss*, which means that it was unreachable or still lagging.
 const MISS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(30));
 /// The backoff after a *strike*: a relay failed while the edge replicated from it. Each switch back to such a relay may
 /// stall replication again, so this backoff grows much longer than `MISS_BACKOFF`.
@@ -28,7 +28,7 @@ struct Peer {
     tried: bool,
     /// The peer has requested a backoff until this time.
     retry_at: Duration,
-    /// The peer has lied or lagged, so it ranks last until this time.
+    /// Until this time, the peer is chosen last, because it has sent invalid data or has lagged.
     penalised_until: Duration,
     /// The earliest time to probe whether the follower can switch back.
     probe_at: Duration,
@@ -56,7 +56,7 @@ pub(super) struct UpstreamSelector {
     control_turn: usize,
     /// How many times in a row all peers have failed.
     rounds: u32,
-    /// The number of streams in a row that were left as too slow, and were never up to date.
+    /// The number of consecutive streams that the follower closed for being too slow before they had caught up.
     slow_streams: u32,
     /// No peer is dialled until this time. It is set after a rejection that every peer would repeat, such as a
     /// revocation.
@@ -103,8 +103,8 @@ impl UpstreamSelector {
         self.peers[peer].penalised_until > now
     }
 
-    /// Returns the peers to probe when the stream from `current` seems to lag, best first. The control nodes rotate
-    /// with each call.
+    /// Returns the peers to probe when the stream from `current` seems to lag, best first. Each call starts the control
+    /// nodes at a different one, to spread the load.
     pub(super) fn list_others(&mut self, current: usize, now: Duration) -> Vec<usize> {
         let mut others: Vec<usize> =
             self.ranked().filter(|peer| *peer != current && self.peers[*peer].retry_at <= now).collect();
@@ -119,7 +119,8 @@ impl UpstreamSelector {
         better.enumerate().map(|(index, peer)| (peer.probe_at.max(peer.retry_at), index)).min()
     }
 
-    /// Records the probe of a better relay. Returns true if the follower should return to it now.
+    /// Records the result of probing a relay that is preferred over the current upstream. Returns true if the follower
+    /// should switch to that relay now.
     pub(super) fn record_probe(&mut self, peer: usize, passed: bool, now: Duration, random: u64) -> bool {
         let peer = &mut self.peers[peer];
         if !passed {
@@ -135,7 +136,7 @@ impl UpstreamSelector {
         peer.passes >= PASSES_REQUIRED
     }
 
-    /// Records that a stream from `index`, which has ended now, was up to date.
+    /// Resets the failure counts, because the stream from the peer `index` delivered up-to-date data before it closed.
     pub(super) fn record_success(&mut self, index: usize, stream: StreamRecord) {
         self.slow_streams = 0;
         self.rounds = 0;
@@ -149,8 +150,8 @@ impl UpstreamSelector {
         }
     }
 
-    /// Records how a stream from `index` ended. Returns how often all peers have failed in turn, or zero while there is
-    /// another one to try.
+    /// Records why the stream from the peer `index` closed. Returns zero if some peer has not been tried yet. Otherwise
+    /// returns how many times in a row every peer has failed.
     pub(super) fn record_end(
         &mut self,
         index: usize,
@@ -193,7 +194,7 @@ impl UpstreamSelector {
         }
     }
 
-    /// Returns how long no peer may be dialled, because of the backoffs that they requested.
+    /// Returns the time until some peer can be dialled, given the backoffs that the peers have requested.
     pub(super) fn requested_wait(&self, now: Duration) -> Duration {
         let soonest = self.peers.iter().map(|peer| peer.retry_at).min().unwrap_or_default();
         self.all_retry_at.max(soonest).saturating_sub(now)
@@ -275,8 +276,9 @@ mod tests {
         );
     }
 
+    /// The follower trusts a signed revocation, and a control node's report of a duplicate identity.
     #[test]
-    fn signed_revocation_or_duplicate_reported_by_control_node_pauses_all_dialling() {
+    fn trusted_rejection_pauses_dialling_of_all_peers() {
         let wait = |peer, error: FeedError| {
             let mut upstreams = UpstreamSelector::new(3, 1, 0);
             upstreams.record_end(peer, &error, NO_DATA, SECOND, 0);

@@ -11,7 +11,7 @@ use crate::{
     messages::{CHAIN, chain_points_to_proto},
 };
 
-/// Decides which positions of the follower count for receipts.
+/// Builds the follower's messages to its upstream, and decides when a position can be acknowledged.
 pub(super) struct Upward {
     options: FollowerOptions,
     keys: Arc<dyn KeyReceiver>,
@@ -39,8 +39,8 @@ impl Upward {
         hello
     }
 
-    /// Returns the hello of a probe. An older control node treats it as a subscription, so it must not count for
-    /// receipts.
+    /// Returns the hello message for a probe. It sets `held_back` so that its position does not count for receipts,
+    /// because a control node of an older release mistakes a probe for a subscription.
     pub(super) fn make_probe(&self, core: &FollowerCore) -> proto::Hello {
         proto::Hello { probe: true, held_back: true, ..self.make_hello(core) }
     }

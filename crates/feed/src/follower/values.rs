@@ -1,4 +1,4 @@
-//! The large values of an edge. They are in its table, and in memory only until they are written there.
+//! Stores an edge's large values in its on-disk table. A large value stays in memory only until it has been written.
 //!
 //! A value is stored under the hash of its record and never changes. So it can be written before the state that uses it
 //! is published, no matter if it came in a batch, a snapshot, a snapshot file or the log. Each state that uses a value
@@ -34,7 +34,7 @@ use types::Hash;
 /// this high, so a table can store large values separately.
 pub const LARGE_VALUE_KEY: u8 = 2;
 
-/// One batch has about this many bytes of values.
+/// The approximate total size of the values in one write batch.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// The large values of one table.
@@ -49,7 +49,7 @@ struct Inner {
     /// Values that are not queued for writing yet, in arrival order.
     fresh: BTreeMap<u64, Hash>,
     arrivals: u64,
-    /// Values that are queued but may not be written yet, each with the number of its batch.
+    /// Values in the table writer's queue, each with the number of its write batch.
     waiting: VecDeque<(u64, Hash)>,
     /// Values to remove from the table, unless they get a new handle before that.
     unreferenced: Vec<Hash>,
@@ -74,9 +74,9 @@ struct Entry {
 enum WriteProgress {
     /// Not queued yet. The number is the value's key in `fresh`.
     Fresh(u64),
-    /// Queued in the batch with this number, or already in the table at startup (0).
+    /// Queued in the write batch with this number. The number is 0 if the value was already in the table at startup.
     Queued(u64),
-    /// The only copy was in a table that is gone.
+    /// The value is unreadable, because the table that held it has been replaced.
     Lost,
 }
 
@@ -127,8 +127,8 @@ impl Values {
         (!batch.writes.is_empty()).then_some(batch)
     }
 
-    /// Returns a batch that removes the values without a handle, if any. Write it only after the records that
-    /// referenced them are gone.
+    /// Returns a batch that deletes the values that are no longer used, if there are any. Write the batch only after
+    /// the records that referenced these values have been deleted.
     pub(super) fn take_unreferenced(&self) -> Option<TableBatch> {
         let mut inner = self.lock();
         let unreferenced = std::mem::take(&mut inner.unreferenced);
@@ -139,7 +139,8 @@ impl Values {
         (!batch.writes.is_empty()).then_some(batch)
     }
 
-    /// Drops the values of all batches up to this number from memory, because the table has them now.
+    /// Frees the in-memory copies of values that the table writer has stored, which are those in write batches up to
+    /// `number`.
     pub(super) fn release_written(&self, number: u64) {
         let inner = &mut *self.lock();
         while let Some((batch, leaf)) = inner.waiting.pop_front_if(|(batch, _)| *batch <= number) {
@@ -273,7 +274,7 @@ impl LargeValues for Values {
 
     fn released(&self, leaf: &Hash) {
         let inner = &mut *self.lock();
-        // The value may have got a new handle since this one was dropped.
+        // Keep the value if another thread has created a new handle for it in the meantime.
         if inner.entries.get(leaf).is_none_or(|entry| entry.handle.strong_count() > 0) {
             return;
         }

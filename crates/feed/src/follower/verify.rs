@@ -68,8 +68,9 @@ pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, VerifyEr
     Ok(Arc::new(set))
 }
 
-/// Applies change sets to a copy of the held state and compares the result with the signed statement. It checks the
-/// chain, the signers, the signature, and then both hashes. Either everything passes or nothing changes.
+/// Applies change sets to a copy of `held`, and verifies the result against the signed statement. It checks the hash
+/// chain, the signer set and the signature, and then compares the chain hash and the state root. `held` is never
+/// modified.
 pub(super) fn verify_batch(
     held: &VerifiedState,
     sets: &[Arc<ChangeSet>],
@@ -161,8 +162,8 @@ pub(super) fn verify_checkpoint(
     Ok(signed)
 }
 
-/// Verifies a stored checkpoint whose signer may no longer sign. The signer's key may have leaked, so the checkpoint is
-/// accepted only if it is not later than the newest change.
+/// Verifies a checkpoint from disk whose signer has since lost its permission to sign. That signer's key may have
+/// leaked, so the checkpoint is accepted only if it is no newer than the replica's last change set.
 pub(super) fn verify_former_checkpoint(held: &VerifiedState, encoded: &Bytes) -> Option<Signed<CheckpointStatement>> {
     let state = &held.state;
     let signed = Signed::<CheckpointStatement>::decode(encoded).ok()?;

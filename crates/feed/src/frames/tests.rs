@@ -18,7 +18,7 @@ fn hello(software: &str) -> SubscribeUp {
 }
 
 #[tokio::test]
-async fn cancelled_send_and_receive_do_not_tear_frames() {
+async fn cancellation_does_not_corrupt_frames() {
     let (mut edge, server) = connect(&Arc::default());
     let mut link = server.link("edge".into());
 
@@ -33,7 +33,7 @@ async fn cancelled_send_and_receive_do_not_tear_frames() {
 }
 
 #[tokio::test]
-async fn server_closes_stream_when_subscriber_stops_sending_heartbeats() {
+async fn missing_heartbeats_close_the_stream() {
     let clock = Arc::<ManualClock>::default();
     let (mut edge, server) = connect(&clock);
     let mut link = server.link("edge".into());

@@ -35,7 +35,8 @@ const NODE_BYTES_MAX: usize = 128 << 10;
 /// How long a node's key envelopes stay cached after its last stream has closed.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
-/// The whole file is written each time, so the pause between two writes grows by this much with each node.
+/// The delay between two writes of the cache file, per cached node. The delay scales with the cache because each write
+/// replaces the whole file.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
 
 const FILE: &str = "below";
@@ -65,7 +66,7 @@ struct NodeList {
 
 #[derive(Default)]
 struct ListedNode {
-    /// `None` until the upstream has responded.
+    /// The node's key envelopes or signed revocation. `None` until the upstream has sent them.
     keys: Option<proto::NodeKeys>,
     /// How many streams need the keys.
     streams: usize,
@@ -95,7 +96,7 @@ impl KeysBelow {
         Self { disk, dir: dir.to_owned(), list: Mutex::new(list), changed: Notify::new(), writing: Mutex::new(()) }
     }
 
-    /// Returns a request for the keys of all listed nodes, to send to a new upstream.
+    /// Returns a request for the key envelopes of every node in the cache, to send to a new upstream.
     pub(super) fn list_all(&self) -> proto::KeysWanted {
         let mut list = self.list.lock();
         list.added.clear();
@@ -107,7 +108,7 @@ impl KeysBelow {
         }
     }
 
-    /// Waits until the list has changed, and returns the changes. Safe to cancel.
+    /// Waits until nodes are added to or removed from the cache, and returns a request that lists them. Safe to cancel.
     pub(super) async fn next_request(&self) -> proto::KeysWanted {
         loop {
             if let Some(request) = self.take_changes() {
@@ -140,7 +141,8 @@ impl KeysBelow {
 }
 
 impl Relay {
-    /// Subscribes to these nodes' keys at the upstream, until a day after [`Relay::release_keys`].
+    /// Requests these nodes' key envelopes from the upstream. They are kept up to date until a day after
+    /// [`Relay::release_keys`] is called.
     pub(crate) fn want_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let list = &mut *self.below.list.lock();
         for node in nodes {
@@ -202,7 +204,7 @@ impl Relay {
         }
     }
 
-    /// Evicts idle nodes and writes the file, each when it is due.
+    /// Periodically evicts the key envelopes of long-disconnected nodes, and saves the cache to disk.
     pub(super) fn maintain_keys(self: &Arc<Self>) {
         let now = self.fanout.clock.monotonic();
         let mut list = self.below.list.lock();

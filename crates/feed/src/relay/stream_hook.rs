@@ -41,9 +41,9 @@ impl RelayHook {
 impl StreamHook for RelayHook {
     fn begin(&mut self, hello: &mut proto::Hello) {
         hello.below = Some(self.relay.below.list_all());
-        // List the key epochs of all domains, because downstream nodes may be in any of them. If the relay has missed
-        // an epoch that is already destroyed, the upstream then sends a snapshot instead of changes that those nodes
-        // could not decrypt.
+        // List the known key epochs of every domain, because downstream nodes can be in any domain. The upstream then
+        // notices if an epoch was created and destroyed while this relay was offline. Changes from that epoch can no
+        // longer be decrypted, so it sends a snapshot instead.
         hello.holds = read_epochs(&self.relay.fanout.state()).iter().map(epoch_to_proto).collect();
     }
 

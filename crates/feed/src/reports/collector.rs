@@ -72,7 +72,8 @@ impl Collector {
         self.requested.change(|()| ());
     }
 
-    /// Drops the previous upstream's request and the responses to it, because no other upstream accepts its challenges.
+    /// Drops the previous upstream's request and the buffered responses. Each response contains that upstream's
+    /// challenge, so a new upstream would ignore it.
     pub(super) fn forget_upstream(&self) {
         let mut inner = self.inner.lock();
         *inner = Inner { counts: inner.counts, ..Inner::default() };

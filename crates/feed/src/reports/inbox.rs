@@ -1,4 +1,4 @@
-//! A stream's common interface to signed reports, on a control node and on a relay.
+//! Lets a stream request and receive signed reports in the same way on a control node and on a relay.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::Acks;
 
 /// The server's end of one stream: it requests and receives reports.
 pub(crate) enum Inbox {
-    /// The process has no [`ReportRole`].
+    /// This process accepts no signed reports, because it has no [`ReportRole`].
     Closed,
     Control(Box<Intake>),
     Relay(ChildStream),

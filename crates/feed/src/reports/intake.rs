@@ -36,8 +36,8 @@ use crate::{
 
 /// Requests within this time share a challenge, which keeps the list of challenges short.
 const CHALLENGE_REUSE_WINDOW: Duration = Duration::from_millis(250);
-/// The minimum time between two requests, per node behind this control node's relays. A verification takes about half
-/// as long.
+/// The minimum time between two requests for reports is this value times the number of nodes behind relays. Verifying
+/// one report takes about half this value, so verification uses at most half a CPU core.
 const PAUSE_PER_NODE: Duration = Duration::from_micros(200);
 /// The shortest pause between two requests that is enforced. A shorter one is not worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -67,7 +67,7 @@ struct Inner {
     requested: Position,
     /// The recently issued challenges, newest last.
     challenges: VecDeque<IssuedChallenge>,
-    /// The quota: how many reports each node may have sent by now.
+    /// The total number of reports that each node is allowed to send. It grows with each request.
     allowed: u64,
     /// The nodes whose reports arrived on this stream, and how much of `allowed` each has used.
     below: BTreeMap<NodeId, u64>,
@@ -124,8 +124,8 @@ impl Intake {
         })
     }
 
-    /// Marks nodes that have stopped responding to requests as disconnected, and forgets nodes that have long been
-    /// absent.
+    /// Marks nodes that have stopped responding to requests as disconnected, and stops tracking the report quota of
+    /// nodes that have long been absent.
     fn forget_silent(&self, inner: &mut Inner) {
         self.acks.end_unresponsive(self.carrier, inner.below.keys().copied(), CHALLENGE_TTL);
         let unused = inner.allowed.saturating_sub(REPORT_BURST_MAX);
@@ -226,7 +226,8 @@ impl Intake {
 
         let mut inner = self.inner.lock();
         inner.below.insert(node, used);
-        // Only registered nodes are remembered, so that the set cannot grow without bound.
+        // Add the reported upstream to `relays` only if it is a registered node, so that made-up ids cannot grow the
+        // set without bound.
         if !inner.relays.contains(&relay) && context.state.node(relay).is_ok_and(|record| record.is_some()) {
             inner.relays.insert(relay);
         }
@@ -273,7 +274,8 @@ impl Drop for Intake {
     }
 }
 
-/// Returns the position of a report if it counts for receipts: readers see it, and it belongs to this node's history.
+/// Returns the reported position if it counts for receipts. The reporting node must have published the position to its
+/// readers, and must not be on a fork.
 fn find_counted_position(report: &proto::NodeReport, context: &VerifyContext<'_>) -> Option<Position> {
     let position = Position::from(report.position?);
     let hash = hash_from_bytes(&report.chain_hash).ok()?;

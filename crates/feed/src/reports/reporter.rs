@@ -27,12 +27,12 @@ use crate::{
     messages::{ChainPoint, hash_from_bytes},
 };
 
-/// How many earlier streams a hello lists, so that an upstream does not mistake them for a second machine's. A follower
-/// tries far fewer upstreams before it returns to one.
+/// How many ids of this node's earlier streams a hello message lists. An upstream that still has one of them open can
+/// then distinguish a reconnect from a second machine with the same identity.
 pub(crate) const EARLIER_STREAMS_MAX: usize = 16;
 
-/// How long a node keeps reporting that another process with its identity evicted its stream. It exceeds the backoff
-/// that the relay requests.
+/// How long a node keeps reporting that another process with its identity evicted its stream. This must exceed the
+/// reconnect backoff after an eviction, or the eviction would never be reported.
 const EVICTION_MEMORY: Duration = Duration::from_secs(20);
 
 /// The ids of this process's most recent streams, newest first.
@@ -75,7 +75,7 @@ struct Stream {
     has_new_checkpoint: bool,
     acknowledged: Option<Position>,
     requested: Position,
-    /// Whether this relay still has to identify itself as one to the control node.
+    /// Whether this node has yet to inform the control node that it is a relay.
     is_announcement_due: bool,
     is_roll_call_due: bool,
     challenge: Option<ReceivedChallenge>,
@@ -97,7 +97,7 @@ struct ReceivedChallenge {
     stream_age: Duration,
 }
 
-/// The range of positions in the outstanding requests.
+/// The lowest and highest positions that the upstream has requested and this node has not yet reported.
 #[derive(Clone, Copy)]
 struct WantedRange {
     /// The node responds as soon as it reaches this position. If it waited for `highest`, a node that always lags
@@ -107,7 +107,7 @@ struct WantedRange {
 }
 
 impl WantedRange {
-    /// Returns what is still outstanding after a report of `reported`.
+    /// Returns the requested positions that are still unreported once the node has reported the position `reported`.
     fn remaining_after(self, reported: Option<Position>) -> Option<Self> {
         if reported >= Some(self.highest) {
             None
@@ -204,7 +204,7 @@ impl Reporter {
         self.streams.lock().front() != Some(&self.stream.id)
     }
 
-    /// Forgets the stream.
+    /// Resets the per-stream state after the stream has closed.
     pub fn end(&mut self) {
         self.stream = Stream::default();
         if let Some(collector) = &self.collector {
@@ -254,7 +254,7 @@ impl Reporter {
 
     fn handle_request(&mut self, request: &proto::AckWanted) {
         self.stream.requested = self.stream.requested.max(request.position.map(Position::from).unwrap_or_default());
-        // A request without a challenge is only for plain acknowledgements.
+        // A signed report needs a challenge, so a request without one can only trigger an unsigned acknowledgement.
         if request.challenge.is_empty() {
             return;
         }

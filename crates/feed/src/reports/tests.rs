@@ -332,7 +332,7 @@ fn edge_hidden_by_relay_counts_as_disconnected() {
 }
 
 #[test]
-fn reports_and_disconnects_propagate_through_two_relays() {
+fn reports_pass_through_two_relays() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let make_relay = |node| {
@@ -413,7 +413,7 @@ fn switching_upstream_raises_no_duplicate_alert() {
 }
 
 #[test]
-fn duplicate_identity_behind_relays_raises_alert_after_periodic_reports() {
+fn periodic_reports_reveal_duplicate_identity_behind_relays() {
     for is_one_control_node in [true, false] {
         let fixture = Fixture::new();
         let first = fixture.make_control();
@@ -439,7 +439,7 @@ fn duplicate_identity_behind_relays_raises_alert_after_periodic_reports() {
 }
 
 #[test]
-fn status_refresh_waits_briefly_for_responsive_edges_to_report() {
+fn status_refresh_waits_only_for_responsive_edges() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);

@@ -1,4 +1,5 @@
-//! A stream's handshake, and the checks that can close it later: who may subscribe, and with which history.
+//! Checks that a subscriber may replicate from this node and is not on a fork. The checks run during the handshake, and
+//! some run again when the node registry changes.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -24,7 +25,8 @@ use crate::{
     snapshot::PartialSnapshot,
 };
 
-/// A relay waits this long for the record of a node that has just joined.
+/// How long a relay waits for an unknown subscriber to appear in its replica of the node registry. The subscriber may
+/// have just joined.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a relay waits to catch up with a subscriber that is ahead. That is normal after a switch between relays, or
 /// after a relay has forwarded a batch and crashed before its own sync.
@@ -132,7 +134,7 @@ pub(super) async fn check_subscriber(
     let fanout = source.fanout();
     let node = session.node;
 
-    // Bring this node's view up to date before checking against it.
+    // Bring this node's state up to date before checking the subscriber against it.
     match source {
         Source::Control(publisher) => publisher.release_now(),
         Source::Relay(relay) => {
@@ -223,8 +225,8 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
     let fanout = source.fanout();
     let head = source.fanout().head();
 
-    // Include the old positions that the edge sends for fork detection, because it may keep them after losing its
-    // replica.
+    // Find the newest position that the edge has known. Include the positions of its old chain hashes, because an edge
+    // can still have those after losing its replica.
     let held = greeting.held.iter().chain(&greeting.chain_points).map(|(position, _)| *position).max();
     let newer = held.filter(|held| held.generation > head.generation);
     if let Some(held) = newer
@@ -301,7 +303,7 @@ pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, h
                 let begun = proto::GenerationBegun { signed_encoded: signed.encode() };
                 sender.send(Message::Generation(begun)).await?;
             }
-            // Only the newest statement is needed, so older ones may be missing.
+            // The edge needs only the statement for the newest generation, so skip an older one that is missing.
             Ok(None) if generation < newest => {}
             Ok(None) | Err(_) => {
                 metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);

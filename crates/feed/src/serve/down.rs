@@ -28,8 +28,8 @@ use crate::{
 
 /// How often a queued subscriber is sent its position in the queue.
 const QUEUE_UPDATE_INTERVAL: Duration = Duration::from_millis(800);
-/// How long one snapshot may hold up the queue. After this time it continues, but the next stream in the queue starts
-/// too.
+/// How long one snapshot transfer can occupy a slot in the snapshot queue. A slower transfer continues, but its slot
+/// goes to the next waiting stream.
 const TURN_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Downward<'a> {
@@ -225,14 +225,15 @@ impl<'a> Downward<'a> {
         let cut = fanout.plan_snapshot(resume, self.held).await;
         let cut = cut.ok_or_else(|| reject(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
 
-        // If the snapshot is newer than the keys that were sent, send the new keys first.
+        // Keys may have changed while this stream was waiting for its snapshot. Send them first, because the snapshot
+        // may need them.
         if self.counters.is_none_or(|counters| counters.keys != fanout.counters().keys) {
             let mut sending = std::pin::pin!(self.send_keys_and_path(fanout.counters()));
             let sent = timeout(&*fanout.clock, STALLED_AFTER, &mut sending).await;
             match sent {
                 Some(sent) => sent?,
                 None => {
-                    // A stalled subscriber loses its turn.
+                    // The subscriber is not reading, so release its slot in the snapshot queue.
                     turn = None;
                     sending.await?;
                 }
@@ -276,8 +277,8 @@ impl<'a> Downward<'a> {
         Ok(())
     }
 
-    /// Waits in the snapshot queue, and keeps the subscriber informed of its position. An older edge would mistake the
-    /// wait for silence, so it skips the queue.
+    /// Waits in the snapshot queue, and periodically sends the subscriber its position in the queue. An edge of an
+    /// older release skips the queue, because it does not support these updates and would time out.
     async fn wait_for_turn(&mut self) -> Result<Option<Ticket<'a>>, ServeEnd> {
         let source = self.source;
         let fanout = source.fanout();

@@ -32,8 +32,8 @@ use crate::{
     relay::NODES_BELOW_MAX,
 };
 
-/// A relay may request keys for this many nodes that are not in the local registry. Legitimate ones have just joined,
-/// or were revoked long ago.
+/// The maximum number of unregistered nodes for which a relay can request keys. Some must be allowed, because a node
+/// may have just joined, or may have been removed after its revocation.
 const UNKNOWN_NODES_MAX: usize = 1024;
 /// Like `UNKNOWN_NODES_MAX`, but for requests to a relay. It is lower, so that one subscriber cannot exhaust the
 /// relay's own limit at its upstream.
@@ -55,7 +55,7 @@ pub(super) struct WantedKeys<'a> {
 struct Below {
     /// Each node with the checksum of the keys that were last sent for it.
     nodes: BTreeMap<NodeId, Option<u32>>,
-    /// The nodes that were not looked up yet.
+    /// The newly requested nodes whose keys have not been looked up yet.
     added: BTreeSet<NodeId>,
     unknown: BTreeSet<NodeId>,
     /// The monotonic time until which past requests have used up the rate limit.
@@ -178,7 +178,7 @@ impl<'a> WantedKeys<'a> {
     fn take_due(&self, changed: Option<&[NodeId]>) -> BTreeSet<NodeId> {
         let mut below = self.below.lock();
         let mut due = std::mem::take(&mut below.added);
-        // A node with a record or with keys is no longer unknown.
+        // These nodes now have a registry record or keys, so they no longer count towards the limit on unknown nodes.
         for node in changed.unwrap_or_default() {
             below.unknown.remove(node);
         }
@@ -219,8 +219,8 @@ pub(super) struct KeySender<'a> {
     /// The epochs that the subscriber has received. For a relay, these are all epochs that it has seen in the chain.
     holds: Vec<proto::KeyEpoch>,
     has_missed_epoch: bool,
-    /// The nodes that lacked an envelope for one of their epochs. A new envelope does not change the chain and wakes no
-    /// stream, so these nodes are retried at each tick.
+    /// The nodes for which a key envelope did not exist yet. Their envelopes are looked up again at each tick, because
+    /// streams are not notified when an envelope is created.
     lacking: BTreeSet<NodeId>,
 }
 
@@ -241,8 +241,7 @@ impl<'a> KeySender<'a> {
     }
 
     /// Returns whether a key epoch was created and destroyed while the subscriber was behind, and clears that flag. The
-    /// epoch's envelopes are gone, so the subscriber and the nodes below it need a snapshot to skip the states that
-    /// used it.
+    /// subscriber can never get that epoch's KEK, so it needs a snapshot instead of the change sets from that time.
     pub(super) fn take_missed_epoch(&mut self) -> bool {
         std::mem::take(&mut self.has_missed_epoch)
     }

@@ -34,7 +34,7 @@ impl Sender {
         self.send_holding(frame.into(), &mut None).await
     }
 
-    /// Sends like [`Sender::send`], and gives `ticket` up if the subscriber stalls.
+    /// Like [`Sender::send`], but releases `ticket`, the stream's slot in the snapshot queue, if the subscriber stalls.
     pub(super) async fn send_holding(&mut self, frame: Frame, ticket: &mut Option<Ticket<'_>>) -> Result<(), ServeEnd> {
         let transfer = Duration::from_secs((frame.encoded().len() / BYTES_PER_SECOND_MIN) as u64);
         let mut sending = self.half.send(frame);

@@ -1,4 +1,4 @@
-//! The two kinds of node that serve streams, and the few things in which they differ.
+//! Hides the differences between a control node and a relay from the code that serves a stream.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -67,8 +67,8 @@ impl Source {
         matches!(self, Self::Relay(relay) if relay.path().contains(&node)) && !mutation::is_on(Mutation::LoopUnnoticed)
     }
 
-    /// Registers `node` as a subscriber until the result is dropped, so that a relay does not choose it as its
-    /// upstream. Returns `None` if `node` is already upstream of the relay.
+    /// Registers `node` as a subscriber until the returned guard is dropped. A relay never replicates from one of its
+    /// own subscribers, because that would form a loop. Returns `None` if `node` is already upstream of the relay.
     pub(super) fn admit_child(&self, node: NodeId) -> Option<Option<Child<'_>>> {
         match self {
             Self::Control(_) => Some(None),
@@ -108,7 +108,7 @@ impl Source {
         }
     }
 
-    /// Returns the keys of a node below a subscriber.
+    /// Returns the key envelopes or signed revocation of `node`, for a downstream relay to forward.
     pub(super) fn find_keys(&self, node: NodeId) -> Result<Option<proto::NodeKeys>, RecordError> {
         match self {
             Self::Control(publisher) => publisher.find_keys(node),
@@ -116,8 +116,8 @@ impl Source {
         }
     }
 
-    /// Returns a rejection that proves to `node` that it was revoked. A relay cannot sign one, so it forwards its
-    /// upstream's.
+    /// Returns a signed rejection that proves to `node` that it was revoked. A relay cannot sign, so it returns the
+    /// rejection that it received from its upstream.
     pub(super) async fn prove_revocation(&self, node: NodeId) -> Option<proto::Refused> {
         match self {
             Self::Control(publisher) => Some(publisher.prove_revocation(node)),

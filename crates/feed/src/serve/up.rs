@@ -19,8 +19,8 @@ use crate::{
     sign::level_in_force,
 };
 
-/// A request for acknowledgements covers this many revisions beyond the one that is needed. So a client that waits for
-/// each of its writes seldom causes a new request.
+/// When a receipt needs revision N, subscribers are requested to acknowledge every change up to N plus this number. A
+/// series of writes with receipts then needs few requests.
 const REQUEST_AHEAD_REVISIONS: u64 = 16;
 
 /// Records what one subscriber reports.

@@ -80,7 +80,7 @@ fn describe(after: &After) -> String {
 }
 
 #[test]
-fn window_classifies_subscriber_as_current_behind_ahead_or_forked() {
+fn subscriber_position_determines_what_is_sent_next() {
     let sets = chain(9, 10);
     let limits = WindowLimits { sets_max: 5, chain_point_every: 2, ..WindowLimits::default() };
     let window = window(limits, &sets, &[2, 2, 1, 2, 2]);
@@ -111,7 +111,7 @@ fn window_classifies_subscriber_as_current_behind_ahead_or_forked() {
 }
 
 #[test]
-fn batch_ends_at_last_signable_position_within_byte_limit() {
+fn batch_ends_where_it_can_be_signed() {
     let sets = chain(8, 1000);
     let window = window(WindowLimits::default(), &sets, &[1, 3, 1, 1, 2]);
     let from = |revision: u64, bytes| describe(&window.after(at(revision), sets[revision as usize - 1].hash, bytes));
@@ -130,7 +130,7 @@ fn batch_ends_at_last_signable_position_within_byte_limit() {
 }
 
 #[test]
-fn window_keeps_last_pushed_change_sets_even_above_byte_limit() {
+fn newest_change_sets_can_exceed_the_byte_limit() {
     let sets = chain(8, 1000);
     let one = sets[0].encoded().len();
     let limits = WindowLimits { bytes_max: 3 * one, ..WindowLimits::default() };
@@ -142,7 +142,7 @@ fn window_keeps_last_pushed_change_sets_even_above_byte_limit() {
 }
 
 #[test]
-fn expired_change_sets_are_dropped_until_window_reaches_minimum_size() {
+fn expiry_shrinks_window_to_its_minimum_size() {
     let sets = chain(8, 1000);
     let limits = WindowLimits {
         bytes_kept: 2 * sets[0].encoded().len(),
@@ -158,8 +158,9 @@ fn expired_change_sets_are_dropped_until_window_reaches_minimum_size() {
     assert_eq!(describe(&window.after(at(6), sets[5].hash, 0)), "7,8");
 }
 
+/// Also checks that replacing the whole state empties the window.
 #[test]
-fn window_skips_replayed_change_sets_and_empties_when_state_is_replaced() {
+fn window_skips_replayed_change_sets() {
     let sets = chain(6, 10);
     let mut window = window(WindowLimits::default(), &sets[..4], &[4]);
 
@@ -179,7 +180,7 @@ fn window_skips_replayed_change_sets_and_empties_when_state_is_replaced() {
 }
 
 #[test]
-fn chain_hashes_restored_after_restart_detect_old_fork() {
+fn old_fork_is_detected_after_restart() {
     let sets = chain(8, 10);
     let limits = WindowLimits { chain_point_every: 4, ..WindowLimits::default() };
     let chain_points: Vec<_> = window(limits, &sets, &[8]).chain_points().collect();

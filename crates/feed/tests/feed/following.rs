@@ -103,7 +103,7 @@ async fn advance_until(
 }
 
 #[tokio::test]
-async fn follower_acknowledges_on_request_without_waiting_for_checkpoint() {
+async fn follower_acknowledges_immediately_on_request() {
     let mut cluster = TestCluster::new();
     cluster.enable_on_demand_acks();
     let edge = Edge::new(&cluster.clock);
@@ -123,7 +123,7 @@ async fn follower_acknowledges_on_request_without_waiting_for_checkpoint() {
 }
 
 #[tokio::test]
-async fn follower_streams_new_writes_and_counts_for_receipts() {
+async fn follower_receives_and_acknowledges_new_writes() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
@@ -194,7 +194,7 @@ async fn follower_fails_over_to_another_node() {
 }
 
 #[tokio::test]
-async fn follower_drops_stream_without_progress() {
+async fn follower_closes_a_stalled_stream() {
     let cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
@@ -229,7 +229,7 @@ async fn follower_drops_stream_without_progress() {
 }
 
 #[tokio::test]
-async fn follower_drops_stream_on_forged_batch_and_recovers() {
+async fn follower_reconnects_after_a_forged_batch() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
@@ -264,7 +264,7 @@ impl Offload for DeferredOffload {
 }
 
 #[tokio::test]
-async fn failed_follower_exits_only_after_background_writes_finish() {
+async fn failed_follower_waits_for_background_writes() {
     let mut cluster = TestCluster::new();
     let mut edge = Edge::new(&cluster.clock);
     edge.snapshot_every_bytes = 1;
@@ -309,7 +309,7 @@ async fn follower_updates_high_water_mark_while_disconnected() {
     }
     settle().await;
 
-    // Power is lost, so nothing is closed.
+    // Simulate a power cut: abort the follower without letting it close its files.
     running.task.abort();
     assert!(running.task.await.is_err());
     edge.disk.crash(&SimEntropy::new(5));

@@ -196,14 +196,15 @@ fn truncated_batch(sets: &[Arc<ChangeSet>], signed: &Signed<BatchStatement>) -> 
 }
 
 #[test]
-fn unsigned_change_sets_are_buffered_until_signed_or_disconnected() {
+fn change_sets_are_buffered_until_their_signature_arrives() {
     let (cluster, edge, mut core) = fixture();
     let handled = deliver(&mut core, batch(&cluster.sets[3..4], None));
     assert!(handled.acknowledge.is_none() && !handled.fresh);
     assert_eq!(edge.observer.position(), Some(at(3)), "nothing is shown without a signature");
 
     core.forget_stream();
-    // If the unsigned sets were still held, this batch would be rejected as a repeat.
+    // This succeeds only if the disconnect discarded the buffered change sets. Otherwise they would be rejected as
+    // repeats.
     deliver(&mut core, batch(&cluster.sets[3..4], None));
     let handled = deliver(&mut core, batch(&cluster.sets[4..5], Some(&cluster.sign())));
     assert_eq!(
@@ -301,7 +302,7 @@ fn signed_fork_is_rejected() {
 }
 
 #[test]
-fn fork_rejection_returns_different_error_than_other_rejections() {
+fn fork_rejection_has_its_own_error() {
     let (_, _, mut core) = fixture();
     let rejected = |kind: wire::internal::RefusedKind| {
         crate::harness::down(Message::Refused(wire::internal::Refused {
@@ -347,7 +348,7 @@ fn new_signer_set_requires_signature_from_previous_set() {
         "untrusted_signer_set"
     );
 
-    // Once signed, it replaces the old set.
+    // The new signer set is accepted once a member of the old set has signed it.
     second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
     cluster.commit(set_changes(&second));
     let old = cluster.sign_with(&signing_key(), 1);
@@ -363,7 +364,7 @@ fn new_signer_set_requires_signature_from_previous_set() {
     core.close().unwrap();
     assert_eq!(edge.open().published(), Some(at(6)), "after a restart the set is reached from the pinned one again");
 
-    // An edge that begins with a snapshot finds both sets in it.
+    // A new edge can verify the new signer set from a snapshot, which also contains the old set.
     let fresh = Edge::new(&cluster.clock);
     let mut core = fresh.open();
     let cut = feed::Cut::new(cluster.propagated().clone(), cluster.sign_with(&other_key(), 2).encode(), None, 1 << 20);
@@ -376,7 +377,7 @@ fn new_signer_set_requires_signature_from_previous_set() {
 }
 
 #[test]
-fn edge_at_memory_limit_serves_last_state_until_delete_frees_space() {
+fn memory_limit_pauses_replication_until_space_is_freed() {
     let mut cluster = TestCluster::new();
     cluster.write(2);
     let mut edge = Edge::new(&cluster.clock);
@@ -399,7 +400,7 @@ fn edge_at_memory_limit_serves_last_state_until_delete_frees_space() {
 }
 
 #[test]
-fn revoked_signer_is_rejected_while_still_in_set() {
+fn signature_from_revoked_node_is_rejected() {
     let (cluster, edge, mut core) = fixture();
     deliver(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign())));
 
@@ -435,7 +436,7 @@ fn empty_change_sets_count_towards_buffer_limit() {
 }
 
 #[test]
-fn checkpoint_before_time_reset_is_ignored_even_after_restart() {
+fn time_reset_invalidates_earlier_checkpoints() {
     let (mut cluster, edge, mut core) = fixture();
     let from = UnixMillis::new(START_MS + 86_400_000);
     let to = UnixMillis::new(START_MS);
@@ -460,8 +461,9 @@ fn checkpoint_before_time_reset_is_ignored_even_after_restart() {
     }
 }
 
+/// At a restart, a stored checkpoint from a former signer is discarded if it is newer than the last change set.
 #[test]
-fn restart_discards_former_signers_checkpoint_dated_after_last_change() {
+fn former_signer_cannot_make_replica_look_fresh() {
     for (time, is_kept) in [(START_MS, true), (START_MS + 60_000, false)] {
         let (mut cluster, edge, mut core) = fixture();
         deliver(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));

@@ -105,7 +105,7 @@ fn previous_generation_is_never_accepted_again() {
 }
 
 #[test]
-fn generation_without_valid_recovery_key_statement_is_rejected() {
+fn new_generation_requires_recovery_key_signature() {
     let statement = |cluster: &mut TestCluster, key: &feed::SigningKey| cluster.recover(5, 40, NEW, key);
     let (mut cluster, edge, mut core) = fixture();
     let bad = statement(&mut cluster, &other_key());
@@ -127,7 +127,7 @@ fn generation_without_valid_recovery_key_statement_is_rejected() {
     deliver(&mut core, begun(&good));
     assert_eq!(error_name(core.handle(snapshot(&forged))), "untrusted_generation");
 
-    // When a stream is lost, the generation that it announced is forgotten too.
+    // The announcement of a generation is valid only until its stream closes.
     deliver(&mut core, begun(&good));
     core.forget_stream();
     assert_eq!(error_name(core.handle(snapshot(&cluster))), "wrong_generation");
@@ -142,7 +142,7 @@ fn generation_without_valid_recovery_key_statement_is_rejected() {
 }
 
 #[test]
-fn edge_keeps_trusting_first_recovery_key_it_verified() {
+fn pinned_recovery_key_cannot_be_replaced() {
     let (mut cluster, edge, mut core) = fixture();
     cluster.set_recovery_key(&other_key());
     deliver(&mut core, batch(&cluster.sets[8..], Some(&cluster.sign())));
@@ -160,7 +160,7 @@ fn edge_keeps_trusting_first_recovery_key_it_verified() {
 }
 
 #[test]
-fn new_edge_verifies_generation_with_pinned_signer_set_or_recovery_key() {
+fn new_edge_verifies_generation_against_its_trust_anchor() {
     let (mut cluster, ..) = fixture();
     let signed = cluster.recover(5, 40, NEW, &recovery_key());
     cluster.adopt(&[NEW, NodeId::new(3)], &[NEW]);

@@ -136,7 +136,7 @@ fn large_values_do_not_count_towards_memory_limit() {
 }
 
 #[test]
-fn edge_without_table_accepts_delete_of_large_value_above_memory_limit() {
+fn deleting_large_value_is_allowed_above_memory_limit() {
     let (mut cluster, edge, core) = fixture(3);
     core.close().unwrap();
     edge.table.lose();
@@ -208,7 +208,7 @@ fn large_values_are_restored_from_snapshot_file() {
 }
 
 #[test]
-fn deleted_large_value_is_kept_until_last_reader_drops() {
+fn existing_reader_can_read_deleted_large_value() {
     let (mut cluster, edge, mut core) = fixture(3);
     edge.observer.forget();
     let reader = edge.observer.served().unwrap();
@@ -231,7 +231,7 @@ fn deleted_large_value_is_kept_until_last_reader_drops() {
 }
 
 #[test]
-fn deleted_large_value_is_kept_until_pending_snapshot_is_written() {
+fn pending_snapshot_can_read_deleted_large_value() {
     let (mut cluster, mut edge, mut core) = fixture(3);
     let before = cluster.propagated().clone();
     let job = core.snapshot_job().unwrap();
@@ -272,7 +272,7 @@ fn orphaned_large_value_is_removed_after_restart() {
 }
 
 #[test]
-fn corrupt_large_value_is_never_served_and_is_restored_on_reopen() {
+fn reopening_follower_repairs_corrupt_large_value() {
     type Tamper = fn(&mut Vec<u8>);
     let cases: [(&str, Tamper); 3] = [
         ("a flipped bit", |value| value[1000] ^= 1),
@@ -300,7 +300,7 @@ fn corrupt_large_value_is_never_served_and_is_restored_on_reopen() {
 }
 
 #[test]
-fn missing_or_truncated_value_file_is_restored_on_restart() {
+fn restart_repairs_missing_or_truncated_value_file() {
     type Corruption = fn(&Edge);
     let cases: [(&str, Corruption); 3] = [
         ("missing", |edge| edge.disk.remove_file(&edge.files("edge/values")[1]).unwrap()),
@@ -506,7 +506,7 @@ fn large_values_stay_readable_with_background_writer() {
 }
 
 #[test]
-fn large_values_load_from_snapshot_when_table_predates_log() {
+fn outdated_table_is_rebuilt_from_snapshot_file() {
     let (mut cluster, edge, mut core) = fixture(3);
     let old = edge.table.records();
     for version in 1..4 {
@@ -517,8 +517,8 @@ fn large_values_load_from_snapshot_when_table_predates_log() {
     }
     core.close().unwrap();
 
-    // Put the old table back. It is intact but of no use, because the log does not reach back to it. The snapshot file
-    // also has two of the values that the table holds.
+    // Restore the old table. It is intact but unusable, because the log no longer has the change sets that follow it.
+    // Two of its large values are also in the snapshot file.
     edge.table.tamper(|records| *records = old);
     let core = edge.open();
     assert_eq!((core.published(), edge.table.resets()), (Some(cluster.position()), 1));

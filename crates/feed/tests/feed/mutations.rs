@@ -9,10 +9,7 @@ use super::{
     crashes::crashes_lose_no_acknowledged_change,
     forged::{invalid_batch_is_rejected_and_never_published, only_authentic_newer_checkpoint_is_accepted},
     recovery::restart_with_lost_log_publishes_nothing_until_caught_up,
-    serving::{
-        receipt_requires_acknowledgement,
-        subscribers_initial_position_must_be_verified_and_published_to_count_for_receipts,
-    },
+    serving::{receipt_requires_acknowledgement, receipts_ignore_unverified_or_unpublished_positions},
     snapshots::{full_snapshot_removes_deleted_records, invalid_snapshot_chunk_is_rejected},
 };
 
@@ -29,7 +26,7 @@ fn each_deliberate_replication_bug_fails_a_test() {
         (Mutation::PublishedBeforeDurable, crashes_lose_no_acknowledged_change),
         (Mutation::AcknowledgedBeforeDurable, crashes_lose_no_acknowledged_change),
         (Mutation::MarkForgotten, restart_with_lost_log_publishes_nothing_until_caught_up),
-        (Mutation::BackupUnnoticed, subscribers_initial_position_must_be_verified_and_published_to_count_for_receipts),
+        (Mutation::BackupUnnoticed, receipts_ignore_unverified_or_unpublished_positions),
         (Mutation::ReceiptEarly, receipt_requires_acknowledgement),
     ];
 

@@ -127,7 +127,7 @@ fn snapshot(cluster: &TestCluster) -> Vec<SubscribeDown> {
 }
 
 #[test]
-fn power_loss_during_snapshot_install_leaves_servable_state() {
+fn edge_survives_power_loss_during_snapshot_install() {
     let mut cluster = TestCluster::new();
     cluster.write(20);
     let before = cluster.sign();
@@ -161,7 +161,7 @@ fn power_loss_during_snapshot_install_leaves_servable_state() {
 }
 
 #[test]
-fn power_loss_during_generation_change_leaves_old_or_new_state() {
+fn generation_change_is_atomic_across_power_loss() {
     let mut cluster = TestCluster::new();
     cluster.set_recovery_key(&recovery_key());
     cluster.write(20);

@@ -174,7 +174,7 @@ impl Tree {
 }
 
 #[tokio::test]
-async fn edge_leaves_dead_relay_and_returns_when_it_recovers() {
+async fn edge_switches_back_to_recovered_relay() {
     let mut tree = Tree::start(0);
     tree.advance(5).await;
 
@@ -223,7 +223,7 @@ async fn edge_falls_back_to_control_node_when_all_relays_lag() {
 }
 
 #[tokio::test]
-async fn relay_that_passes_probes_but_stalls_is_retried_with_backoff() {
+async fn edge_backs_off_from_repeatedly_stalling_relay() {
     let mut tree = Tree::start(0);
     tree.advance(2).await;
     tree.change(0, |first| {

@@ -41,7 +41,7 @@ fn assert_serves_all(cluster: &TestCluster, edge: &Edge, core: &FollowerCore) {
 }
 
 #[test]
-fn offline_restart_serves_with_age_of_last_checkpoint() {
+fn offline_restart_preserves_the_replica_age() {
     let (cluster, edge) = fixture();
     let wall = cluster.clock.wall();
     cluster.clock.advance(Duration::from_secs(3600));
@@ -174,7 +174,7 @@ pub(crate) fn restart_with_lost_log_publishes_nothing_until_caught_up() {
         let mut core = edge.open();
         assert_eq!(core.published(), None, "{lost}: what readers have seen may be missing");
 
-        // The next startup remembers the loss.
+        // After another restart, the edge still knows that it lost data, and still publishes nothing.
         core.close().unwrap();
         core = edge.open();
         assert_eq!(core.published(), None, "{lost}, second start");
@@ -203,7 +203,7 @@ pub(crate) fn restart_with_lost_log_publishes_nothing_until_caught_up() {
 }
 
 #[test]
-fn edge_with_corrupt_high_water_mark_and_intact_log_serves_after_restart() {
+fn edge_restarts_despite_corrupt_high_water_mark() {
     let (cluster, edge) = fixture();
     for block in [0, 4096] {
         edge.disk.corrupt(std::path::Path::new("edge/mark"), block + 30, 1).unwrap();
@@ -225,7 +225,7 @@ fn edge_with_corrupt_high_water_mark_and_intact_log_serves_after_restart() {
 }
 
 #[test]
-fn truncated_log_supports_restart_from_either_snapshot() {
+fn edge_can_restart_from_either_snapshot_file() {
     let (mut cluster, mut edge) = fixture();
     edge.snapshot_every_bytes = 1;
     let mut core = edge.open();
@@ -266,7 +266,7 @@ fn truncated_log_supports_restart_from_either_snapshot() {
 }
 
 #[test]
-fn snapshot_in_newer_format_fails_startup_and_is_kept() {
+fn startup_fails_on_newer_snapshot_format() {
     let (mut cluster, edge) = fixture();
     let mut core = edge.open();
     for _ in 0..2 {
@@ -293,7 +293,7 @@ fn snapshot_in_newer_format_fails_startup_and_is_kept() {
 }
 
 #[test]
-fn follower_publishes_nothing_after_fsync_failure_until_reopened() {
+fn follower_stops_publishing_after_fsync_failure() {
     let (mut cluster, edge) = fixture();
     let mut core = edge.open();
     cluster.commit(vec![Change { key: crate::harness::value_key(1), value: None }]);
@@ -334,7 +334,7 @@ fn follower_with_writer_threads_recovers_after_restart() {
 }
 
 #[test]
-fn edge_with_lost_log_does_not_serve_older_state_from_lagging_upstream() {
+fn edge_serves_no_older_state_after_log_loss() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();

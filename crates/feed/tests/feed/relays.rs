@@ -229,7 +229,7 @@ async fn relay_forwards_new_signers_and_generation() {
 }
 
 #[tokio::test]
-async fn relay_sends_revoked_subscriber_its_signed_revocation_and_no_data() {
+async fn revoked_subscriber_receives_only_its_signed_revocation() {
     let mut cluster = cluster_with_relays();
     let upper = RunningRelay::below(&cluster, UPPER, cluster.publisher.clone()).await;
     let lower = RunningRelay::below(&cluster, LOWER, upper.relay.clone()).await;
@@ -257,7 +257,7 @@ async fn relay_sends_revoked_subscriber_its_signed_revocation_and_no_data() {
 }
 
 #[tokio::test]
-async fn relay_admits_new_subscriber_once_its_record_arrives() {
+async fn relay_waits_for_registration_of_new_subscriber() {
     let mut cluster = cluster_with_relays();
     let relay = RunningRelay::below(&cluster, UPPER, cluster.publisher.clone()).await;
     let newcomer = NodeId::new(30);
@@ -308,7 +308,7 @@ async fn relays_dialling_each_other_form_no_loop() {
 }
 
 #[tokio::test]
-async fn replication_loop_of_three_relays_carries_no_data_and_is_closed() {
+async fn three_relays_detect_their_replication_loop() {
     let mut cluster = cluster_with_relays();
     let third = NodeId::new(22);
     register(&mut cluster, third, NodeRole::Relay);
@@ -394,7 +394,7 @@ async fn stalled_subscriber_does_not_block_snapshot_queue() {
 }
 
 #[tokio::test]
-async fn changes_are_sent_immediately_when_idle_and_batched_under_load() {
+async fn changes_are_batched_only_under_load() {
     let mut cluster = TestCluster::with(PublisherOptions { pause_max: Duration::from_millis(5), ..options() });
     let mut link = subscribe(&cluster.publisher, EDGE, 64, at_head(&cluster)).await;
     let mut sizes = async || -> Vec<usize> {
@@ -435,7 +435,7 @@ async fn large_state_is_signed_on_first_subscription() {
 }
 
 #[test]
-fn merged_batches_verify_and_store_only_the_last_signature() {
+fn merged_batches_need_only_the_last_signature() {
     let mut cluster = TestCluster::new();
     let forged = cluster.sign_with(&crate::harness::other_key(), 1);
     cluster.write(1);
@@ -466,7 +466,7 @@ impl KeyReceiver for MissingKeys {
 }
 
 #[test]
-fn relay_withholding_keys_does_not_count_as_live() {
+fn relay_that_withholds_keys_is_treated_as_unresponsive() {
     let cluster = TestCluster::new();
     let mut edge = Edge::new(&cluster.clock);
     edge.keys = Arc::new(MissingKeys);

@@ -23,7 +23,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn slow_subscriber_blocks_nobody_and_falls_back_to_snapshot() {
+async fn slow_subscriber_does_not_block_other_subscribers() {
     let mut cluster = TestCluster::new();
     cluster.write(5);
     let quick_edge = Edge::new(&cluster.clock);
@@ -200,10 +200,10 @@ async fn invalid_subscription_is_rejected_with_specific_kind() {
     }
 }
 
-/// Until its first tick, a control node may only be lagging behind its cluster's generation. So it must not conclude
-/// that a restore has replaced it.
+/// An edge in a newer generation can mean that a restore has replaced this control plane. But a control node that has
+/// just started may simply not have caught up, so it reports that it is behind.
 #[tokio::test]
-async fn just_started_control_node_reports_itself_behind_edge_in_newer_generation() {
+async fn starting_node_treats_newer_generation_as_lag() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let newer = Some((Position::new(types::Generation::new(4), types::Revision::new(3)), Hash::ZERO));
@@ -366,7 +366,7 @@ async fn snapshot_resumes_on_new_stream_at_missing_chunk() {
 }
 
 #[tokio::test]
-async fn full_snapshot_resumes_even_if_delta_snapshot_of_same_state_is_cached() {
+async fn cached_delta_does_not_prevent_resuming_full_snapshot() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
     let before = Some((cluster.position(), cluster.propagated().chain_hash()));
@@ -408,7 +408,7 @@ async fn full_snapshot_resumes_even_if_delta_snapshot_of_same_state_is_cached() 
 }
 
 #[tokio::test]
-async fn no_checkpoint_is_signed_for_time_over_one_second_from_local_clock() {
+async fn node_with_skewed_clock_signs_no_checkpoint() {
     let mut cluster = TestCluster::new();
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
@@ -575,7 +575,7 @@ async fn revoked_publisher_rejects_subscribers() {
 }
 
 #[tokio::test]
-pub(crate) async fn subscribers_initial_position_must_be_verified_and_published_to_count_for_receipts() {
+pub(crate) async fn receipts_ignore_unverified_or_unpublished_positions() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let own = cluster.history[4].chain_hash();

@@ -252,7 +252,7 @@ fn snapshot_resumes_after_disconnect() {
 }
 
 #[test]
-fn snapshot_install_fails_on_full_disk_and_succeeds_after_reopen() {
+fn snapshot_can_be_retried_after_full_disk() {
     let (cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);
     deliver(&mut core, begin(cut.begin(0)));
@@ -342,7 +342,7 @@ fn snapshot_overtaken_by_batches_is_abandoned() {
 }
 
 #[test]
-fn batch_before_snapshot_end_leaves_log_intact() {
+fn batch_arriving_during_snapshot_does_not_corrupt_log() {
     let (cluster, edge, mut core) = fixture();
     let whole = cut(&cluster);
     let mut messages = vec![begin(whole.begin(0))];
@@ -408,7 +408,7 @@ fn oversized_snapshot_is_rejected_early() {
 }
 
 #[test]
-fn snapshot_with_bad_signature_is_rejected_before_its_chunks() {
+fn snapshot_signature_is_checked_before_chunks_arrive() {
     let (mut cluster, edge, mut core) = fixture();
     deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
     cluster.write(1);

@@ -131,7 +131,7 @@ fn tick(cluster: &mut TestCluster, publishers: &[&Arc<Publisher>]) {
 }
 
 #[tokio::test]
-async fn lagging_upstream_is_skipped_without_loss_or_repeats() {
+async fn edge_skips_a_lagging_upstream() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let ahead = cluster.publisher.clone();
@@ -232,7 +232,7 @@ async fn edge_leaves_upstream_partitioned_from_quorum() {
 }
 
 #[tokio::test]
-async fn edge_switches_from_forked_upstream_and_avoids_it_for_a_minute() {
+async fn edge_avoids_forked_upstream_for_a_minute() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let good = cluster.publisher.clone();

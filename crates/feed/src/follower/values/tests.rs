@@ -86,7 +86,7 @@ fn small_values_and_other_records_stay_inline() {
 }
 
 #[test]
-fn value_is_removed_with_its_last_handle() {
+fn dropping_last_handle_removes_the_value() {
     let mut fixture = Fixture::new();
     let one = fixture.hold(1, LONG);
     let other = fixture.hold(1, LONG);
@@ -110,7 +110,7 @@ fn value_dropped_before_queueing_is_never_written() {
 }
 
 #[test]
-fn value_referenced_again_before_removal_is_kept() {
+fn new_handle_cancels_removal_of_value() {
     let mut fixture = Fixture::new();
     let first = fixture.hold(1, LONG);
     fixture.write();
@@ -182,7 +182,7 @@ fn read_failure_after_close_is_not_corruption() {
 }
 
 #[test]
-fn table_reset_keeps_unwritten_values_and_reports_lost_ones() {
+fn table_reset_loses_only_already_written_values() {
     let mut fixture = Fixture::new();
     let written = fixture.hold(1, LONG);
     fixture.write();
@@ -268,7 +268,7 @@ proptest! {
         }
         prop_assert!(fixture.values.read_error().is_none());
 
-        // Only the last state still uses values, and nothing else may be left in the table.
+        // After the older states are dropped, the table must contain only the values of the newest state.
         let (_, last) = kept.pop().unwrap();
         drop(kept);
         fixture.write();

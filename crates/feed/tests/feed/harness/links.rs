@@ -61,7 +61,7 @@ pub fn served(
     (link, serving)
 }
 
-/// Returns the links that a test has added, and fails when there are none.
+/// A dialler that returns the links that the test has queued. Dialling fails when the queue is empty.
 #[derive(Clone, Default)]
 pub struct Dialer(Arc<Mutex<VecDeque<Link<SubscribeUp, SubscribeDown>>>>);
 

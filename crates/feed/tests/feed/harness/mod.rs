@@ -231,7 +231,7 @@ impl TestCluster {
         let begun = begin_generation(&restored, &plan, |bytes| recovery.sign_bytes(bytes)).unwrap();
         self.state = begun.state;
 
-        // Pad the skipped revisions. They exist in no history, and no test reads them.
+        // Add placeholders for the revisions that the restore skipped, so that the history stays indexed by revision.
         let last = self.propagated().position().revision.get() as usize;
         let padding = self.history[revision as usize].clone();
         let set = self.sets[0].clone();

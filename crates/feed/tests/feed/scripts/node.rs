@@ -130,7 +130,7 @@ impl Node {
             keys: Arc::new(NoKeys),
         };
         let mut options = FollowerOptions::new(CLUSTER, self.id);
-        // Dial again at once, because the script decides when there is a link.
+        // Disable the reconnect backoff, because the script decides when the edge gets a connection.
         options.backoff_min = Duration::ZERO;
         options.backoff_max = Duration::ZERO;
 
@@ -172,7 +172,7 @@ impl Node {
         Ok(())
     }
 
-    /// Another machine without any data subscribes under the same identity.
+    /// Simulates a second machine, without a replica, that subscribes with this edge's identity.
     pub(super) fn copy(&mut self, publisher: &Arc<Publisher>) {
         let (mut link, _) = served(publisher, self.id, 64);
         let cluster = CLUSTER.as_bytes().to_vec().into();
