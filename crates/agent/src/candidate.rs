@@ -39,8 +39,8 @@ impl Candidate {
         (self.wanted == *wanted).then(|| self.select_version(self.fallback_version))
     }
 
-    /// Reads the secret again to learn the candidate's status. The read also lets a restarted edge relearn that the
-    /// consumer holds the candidate.
+    /// Reads the secret again to learn the candidate's status. An edge loses its list of holders when it restarts, so
+    /// the read also registers the consumer as a holder again.
     pub(crate) async fn fetch_status(&self, edge: &EdgeReader) -> Result<CandidateStatus, Failure> {
         let outcome = edge.get_many(vec![self.wanted.clone()]).await?.pop().transpose();
         if outcome.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound)) {

@@ -22,7 +22,8 @@ pub(crate) enum Credential {
 }
 
 impl Credential {
-    /// Fetches the token. Only [`Self::Login`] sets the reply's other fields.
+    /// Fetches the token. For [`Self::Login`], returns the control plane's whole reply. For other sources, the reply
+    /// contains only the token.
     pub(crate) async fn fetch(
         &self,
         consumer: &v1::ConsumerRef,

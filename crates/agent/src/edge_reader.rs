@@ -23,9 +23,10 @@ use crate::{
     github_log::GitHubLog,
 };
 
-/// The timeout for calls to a local edge after [`EdgeReader::follow`].
+/// The timeout for each call to a local edge while a long-running command polls for changes.
 const FOLLOWING_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of passes to get a consistent view of secrets that do not fit in one call.
+/// How many times `get_many` may read the secrets to get a consistent result. It reads them repeatedly only if they do
+/// not fit in one call.
 const READS_MAX: usize = 5;
 
 type Outcome = Result<v1::Found, PublicError>;
@@ -141,8 +142,8 @@ impl EdgeReader {
         self.call(async |client| client.list_bound(request.clone()).await).await
     }
 
-    /// Reads any number of secrets from one consistent state. If that takes several calls, repeats them until two
-    /// passes agree.
+    /// Reads any number of secrets as they were at one moment. If that takes several calls, a secret may change between
+    /// the calls. All secrets are then read again until two consecutive results are equal.
     pub(crate) async fn get_many(&self, wanted: Vec<v1::Wanted>) -> Result<Vec<Outcome>, Failure> {
         let mut previous_tags = Vec::new();
         for _ in 0..READS_MAX {

@@ -1,9 +1,9 @@
 //! Masks values in the log of a GitHub Actions job.
 //!
-//! The runner takes `::add-mask::VALUE` lines from a step's output. Such a line contains the value, so it must not
-//! follow a redirection such as `2>&1 | tee test.log`. It is therefore written to the pipe that a step's first process
-//! shares with the runner. Masks apply to the whole job, so a reader in the background can use whichever step is
-//! running.
+//! The Actions runner hides a value once a step prints `::add-mask::VALUE`. That line contains the secret, so printing
+//! it normally could leak it through a redirection such as `2>&1 | tee test.log`. This module writes the line directly
+//! to the pipe between the step's first process and the Actions runner. Masks apply to the whole job, so a background
+//! process can use the pipe of whichever step is running.
 
 use std::{
     collections::BTreeSet,
@@ -52,7 +52,8 @@ impl GitHubLog {
             return Ok(());
         };
 
-        // Start a new line: in the middle of one, the runner would print the command instead of executing it.
+        // Start with a newline. The Actions runner would print an `::add-mask::` in the middle of a line instead of
+        // executing it.
         pipe.write_all(format!("\n{}", commands.concat()).as_bytes())
             .inspect_err(|_| self.masked_tags.lock().clear())?;
 
@@ -127,7 +128,8 @@ fn open_if_read_by_runner(step: u32, fd: u32, runner: u32, runner_files: &BTreeS
         return None;
     }
 
-    // Use this process's stderr if it is the same file, because a socket or another user's pipe cannot be reopened.
+    // If this process's stderr already is the Actions runner's pipe, duplicate stderr. Opening the pipe through `/proc`
+    // fails if it is a socket or belongs to another user.
     if fs::read_link("/proc/self/fd/2").ok()? == file {
         return io::stderr().as_fd().try_clone_to_owned().ok().map(File::from);
     }

@@ -31,7 +31,7 @@ impl InUse {
         });
     }
 
-    /// Marks all values as not known to work.
+    /// Marks every value in the report as pending, which means that the service is not yet known to work with it.
     pub(crate) fn mark_all_pending(&self) {
         self.0.send_modify(|current| {
             if let Some(report) = current {
@@ -75,13 +75,13 @@ impl InUse {
     }
 }
 
-/// Whether a failed report deserves a warning. Failed reads already warn about an edge that is down, and edges of older
-/// releases do not support reports.
+/// Whether a failed usage report deserves a warning. An edge that is down needs none, because reading the secrets
+/// already warns about it. Nor does an edge that is too old to support reports.
 fn is_rejection(failure: &cli_core::Failure) -> bool {
     !failure.is_transient() && failure.kind() != Some(wire::ErrorKind::Unsupported)
 }
 
-/// Sends this process's final report. Errors are ignored: edges of older releases reject it.
+/// Sends this process's final usage report. Errors are ignored, because older edges do not support usage reports.
 pub(crate) async fn report_once(edge: &EdgeReader, report: v1::ReportUseRequest) {
     let _ = timeout(SEND_TIMEOUT, Box::pin(edge.report_use(report))).await;
 }

@@ -1,8 +1,8 @@
 //! Builds the environment for the command of `exec`, and starts the command.
 //!
-//! Permission to add a secret to a bound store must not be enough to keep the command from starting. A secret that
-//! cannot be an environment variable, or that exceeds the environment size limit, is therefore skipped. This is an
-//! error only if the user named the secret, or the running command already has it.
+//! A secret is skipped if it cannot be an environment variable or exceeds the environment size limit. Otherwise, anyone
+//! who may add a secret to a bound store could keep the command from starting. Such a secret causes an error only if
+//! the user requested it by name, or if the running command already has it.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +42,7 @@ const PATHS_BYTES: usize = 2 * 4096;
 const NOT_FOUND: u8 = 127;
 const NOT_RUNNABLE: u8 = 126;
 
-/// The environment for one start of the command, and the reasons why other secrets were skipped.
+/// The secrets to pass to one start of the command, and the reason for each secret that was skipped.
 #[derive(Default)]
 pub(crate) struct Launch {
     values: Vec<Assignment>,
@@ -139,7 +139,8 @@ impl Launch {
         outcome
     }
 
-    /// Reads the values from one consistent state. Even on error, `values` holds every value that could be passed.
+    /// Reads the secrets into `self.values`, as they were at one moment. If a secret causes an error, the usable values
+    /// are still stored.
     async fn fill(
         &mut self,
         edge: &EdgeReader,

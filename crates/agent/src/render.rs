@@ -7,7 +7,7 @@
 //! **Invariants**
 //! 1. The files of a set change together or not at all. An error blocks only its own set.
 //! 2. A command runs only while its set is complete, and the set does not change until the command has exited.
-//! 3. A command stays due until it succeeds, even across restarts.
+//! 3. Once a file has changed, its command is *due*. It stays due until it succeeds, even if `render` restarts.
 //! 4. If a command fails or a file cannot be written, the rollout candidates in its files are reported to the edge.
 
 mod contents;
@@ -91,8 +91,9 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
         return sets.finish().await;
     }
 
-    // Run the commands before notifying systemd: services ordered after this unit have not started yet, so
-    // `try-restart` skips them. A command that starts such a service blocks on this unit, hence the timeout.
+    // Run the `on_change` commands before notifying systemd. Services ordered after this unit have not started yet, so
+    // `try-restart` does not restart them needlessly. A command that starts such a service would wait for this unit to
+    // be ready, so a timeout prevents a deadlock.
     if is_systemd_service() {
         sets.run_commands_until(Instant::now() + FIRST_COMMANDS_TIMEOUT).await;
     }

@@ -61,8 +61,9 @@ pub(crate) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
         Some(handover) => supervise(session, arguments, handover).await?,
     };
 
-    // Re-raise the signal, because systemd distinguishes death by SIGTERM from exit code 143. A container's PID 1
-    // cannot signal itself, and real-time signals cannot be raised this way: both fall back to the shell's convention.
+    // If a signal killed the command, raise the same signal here, because systemd distinguishes death by SIGTERM from
+    // exit code 143. That is impossible for a container's PID 1 and for real-time signals. In those cases, exit with
+    // 128 plus the signal number, as a shell does.
     if let Some(signal) = status.terminating_signal()
         && std::process::id() != 1
     {
@@ -160,7 +161,8 @@ async fn run_and_restart(
     }
 }
 
-/// Reports a failed command without waiting for its other processes to exit, which may outlast a rollout's soak time.
+/// Reports a failed command as soon as its main process exits. Waiting for its child processes could take longer than
+/// the soak time, and the rollout would advance in the meantime.
 async fn report_early(
     edge: &EdgeReader,
     in_use: &InUse,
@@ -204,8 +206,8 @@ impl Supervisor {
         })
     }
 
-    /// Whether a signal to stop has arrived. This includes signals that are not classified yet, because a signal to the
-    /// whole process group may kill the command first.
+    /// Whether a signal to stop has arrived. Signals still waiting in the `SignalClassifier` count too, because a
+    /// signal to the whole process group may kill the command before the classifier reports it.
     fn is_stop_requested(&self) -> bool {
         self.desired != DesiredState::Run
             || [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP]
@@ -263,8 +265,8 @@ impl Supervisor {
                 DesiredState::Interrupted { until } if !self.tree.is_stopping() => Some(until),
                 _ => None,
             };
-            // Send no SIGTERM while a received one is still unclassified, because that one may have reached the whole
-            // process group.
+            // A SIGTERM that has just arrived may turn out to have reached the whole process group. Send no SIGTERM
+            // until that is known, so that no process receives two.
             let may_sweep = !self.signals.is_pending(Signal::TERM);
 
             tokio::select! {

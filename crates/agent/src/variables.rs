@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use cli_core::Failure;
 use wire::v1;
 
-/// Variables that can make a program run other code, read other files or connect to other hosts. Only `--map` passes
-/// them. No list can be complete: this one only denies the well-known attacks to someone who can write to a bound
-/// store. `*` matches any suffix.
+/// Variables that can make a program run other code, read other files or connect to other hosts. A secret is passed
+/// under such a name only if the user requests that with `--map`. The list cannot be complete, but it blocks the
+/// well-known attacks by someone who can write to a bound store. `*` matches any suffix.
 const HARMFUL: [&str; 39] = [
     "PATH",
     "HOME",
@@ -49,8 +49,8 @@ const HARMFUL: [&str; 39] = [
     "ALL_PROXY",
     "CINNABAR*",
 ];
-/// Variables that can also change a program's behaviour, but whose names are common for ordinary settings. Both `--map`
-/// and `--only` pass them.
+/// Variables that can change a program's behaviour, but whose names are also common for ordinary settings. The user can
+/// allow such a name with `--map` or `--only`.
 const RISKY: &[&str] = &[
     "ENV",
     "ZDOTDIR",
@@ -112,7 +112,8 @@ pub(crate) struct Variable {
     pub(crate) secret: String,
     /// Changes whenever the value does.
     pub(crate) tag: u64,
-    /// Whether the command must not start without it, because the user named it or the running command has it.
+    /// Whether the command needs this variable to start. True if the user requested it by name, or if the running
+    /// command has it.
     pub(crate) is_required: bool,
 }
 
@@ -128,8 +129,8 @@ pub(crate) struct VariableChoice {
 /// Chooses the variables: all secrets that the consumer may read, or those in `only`, plus the mappings in `map`. Every
 /// variable of the running command (`held`) must still be available. The result is sorted by name.
 ///
-/// Permission to add a secret to a bound store must not be enough to keep the command from starting. A secret that
-/// cannot be passed is therefore skipped, unless the user named it.
+/// A secret that cannot be passed is skipped, unless the user requested it by name. Otherwise, anyone who may add a
+/// secret to a bound store could keep the command from starting.
 pub(crate) fn choose(
     bound: &[v1::Bound],
     only: &[String],
@@ -212,9 +213,12 @@ fn make_variable(name: String, entry: &v1::Bound, is_required: bool) -> Variable
 
 /// Chooses among secrets that map to the same name, or returns the reason why it cannot.
 ///
-/// A binding takes precedence over the secrets of bound stores: shadowing an existing secret requires permissions in
-/// its store. No store takes precedence over another, because a writer of one could then override a value of the other.
-/// However, a running command keeps the secret that it has, and the same value under two paths is not a conflict.
+/// A binding takes precedence over the secrets of bound stores. That is safe, because creating a binding that shadows a
+/// secret requires permissions in the secret's store.
+///
+/// Two stores that supply the same name are a conflict. If either took precedence, its writers could override the other
+/// store's value. There is no conflict if the values are the same, or if the running command already uses one of the
+/// secrets.
 fn choose_source<'a>(
     name: &str,
     candidates: &[&'a v1::Bound],

@@ -72,7 +72,8 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         arguments.data.display()
     ))?;
 
-    // Many edges take a while to join. Cancelling is safe: no user data is written yet, and the next start resumes.
+    // Starting a cluster with many edges is slow, so allow a signal to cancel it. That is safe: no user data is written
+    // yet, and the next start resumes.
     let Some(started) = signals.run_until_cancelled(Box::pin(Cluster::start(prepared, metrics))).await else {
         return Ok(());
     };
@@ -284,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn preparing_dev_cluster_again_keeps_identity_keys_and_ports() {
+    fn dev_cluster_keeps_its_identity_across_runs() {
         runtime::tls::install_provider();
         let dir = tempfile::tempdir().unwrap();
         let first = prepare::prepare(dir.path(), 2, Ports::Default, Admission::Registered).unwrap();

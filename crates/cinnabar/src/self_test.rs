@@ -163,7 +163,8 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             // The value must differ. Writing the same one again would create no new version, and test nothing.
             let value = format!("hello again from every edge, after revision {}", before.revision).into_bytes();
-            // An empty rollout plan overrides the store's default plan, so the value goes to all edges at once.
+            // An empty rollout plan overrides the store's default plan, so the value goes to all edges without a staged
+            // rollout.
             let plan = Some(v1::RolloutPlan::default());
             let reply = operator
                 .set_value(v1::SetValueRequest { secret: Some(secret(account)), value, plan, ..Default::default() })

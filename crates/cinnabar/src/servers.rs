@@ -209,8 +209,8 @@ fn inspect_config<C: Checks>(
         output.warn(problem);
     }
 
-    // The exit code stays 0: the systemd units run this before each start, and a server can wait for some files or do
-    // without them.
+    // Unusable files do not fail the check. The systemd units run `config check` before each start, and a server can
+    // wait for some files or run without them.
     if !files.problems.is_empty() {
         return output.line(&format!("{} is well-formed, but refers to files that {kind} cannot use", file.display()));
     }

@@ -168,7 +168,7 @@ fn config_check_reports_error_with_file_and_line() {
 }
 
 #[test]
-fn config_check_warns_of_each_unusable_file_and_exits_0() {
+fn config_check_only_warns_about_unusable_files() {
     let dir = tempfile::tempdir().unwrap();
     runtime::write_secret_file(&dir.path().join("junk"), b"junk").unwrap();
     for (role, key, lines) in [
@@ -204,7 +204,7 @@ fn config_check_warns_of_each_unusable_file_and_exits_0() {
 }
 
 #[test]
-fn config_check_warns_of_a_joined_node_without_its_keeper_or_certificate() {
+fn config_check_warns_about_missing_keeper_or_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     fs::create_dir_all(data.join("identity")).unwrap();

@@ -31,7 +31,7 @@ pub(crate) fn read(path: &Path, options: ReadOptions, timeout: Duration) -> Resu
 /// `notify` receives messages for the user.
 ///
 /// # Errors
-/// [`Failure`] with exit code 2. It repeats no text that may be a value.
+/// [`Failure`] with exit code 2. The message omits any text that could be a secret value.
 pub(crate) fn read_value_files(
     pairs: &[String],
     timeout: Duration,

@@ -72,7 +72,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::DeadlineExceeded if public.reason == reason::NO_MAJORITY && !error.is_change => {
             "Run `cinnabar doctor` to check for quorum loss, or increase `--timeout`."
         }
-        // Membership changes carry no request id, because they are safe to repeat.
+        // A membership change is safe to repeat, so the user can simply run the command again.
         ErrorKind::DeadlineExceeded
             if ["cluster.add", "cluster.promote", "cluster.remove", "cluster.transfer"].contains(&error.call) =>
         {
@@ -81,7 +81,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::DeadlineExceeded if !error.is_change => {
             "Try again, or increase `--timeout`. This command changes nothing."
         }
-        // The client has already retried with the same request id. Running the command again would be a new request.
+        // Running the command again would use a new request id, so the change could be applied twice.
         ErrorKind::DeadlineExceeded => {
             "The change may have been applied: check `cinnabar audit list` before retrying. Use `--timeout` to \
              wait longer."
@@ -90,7 +90,8 @@ fn choose_advice(error: &ClientError) -> &'static str {
             "The account comes from `-a`, CINNABAR_ACCOUNT or the context. If this edge belongs to another \
              cluster, select its account with `-a ID`."
         }
-        // The message already has advice for consumers. The default advice is about roles, which they do not have.
+        // Add no advice to a failed lookup, because its message already has some. The default advice is about roles,
+        // which consumers do not have.
         ErrorKind::Denied | ErrorKind::Absent | ErrorKind::Revoked | ErrorKind::Unauthenticated if is_lookup => "",
         ErrorKind::Unsupported if is_lookup => {
             "Lookups use a separate port: usually 7500 on an edge, or 7402 on a control node."
@@ -148,7 +149,8 @@ fn describe_error(error: &PublicError) -> String {
     }
 }
 
-/// Returns the option that fills a field, or a description where commands fill it in several ways.
+/// Returns the command-line option that sets the request field at `path`. If that differs between commands, returns a
+/// description of the field instead.
 fn name_argument(path: &str) -> Option<&'static str> {
     // Skip list indexes, which are written `[0]` or `.0`.
     let names: Vec<&str> = path.split(['.', '[']).filter(|part| part.starts_with(char::is_alphabetic)).collect();
@@ -197,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_field_is_named_by_its_cli_argument() {
+    fn invalid_field_error_names_the_cli_argument() {
         for (error, expected) in [
             (FieldError::new("grants.1.role", "must be admin"), "the role in --grant must be admin"),
             (FieldError::malformed("secrets[12].scopes[0]", "unknown scope"), "cannot use the scope: unknown scope"),
@@ -229,14 +231,14 @@ mod tests {
     }
 
     #[test]
-    fn message_without_reason_is_shown_unchanged() {
+    fn error_without_reason_code_keeps_its_message() {
         let error =
             PublicError::new(ErrorKind::Precondition, "field `name`: A is bound by B; unbind it first, or use force");
         assert_eq!(fail(error.clone()), format!("{error}\n  {} [precondition, node:1]", error.kind.advice()));
     }
 
     #[test]
-    fn invalid_name_is_usage_error_without_field_path() {
+    fn invalid_name_error_omits_protocol_field_path() {
         let rejection = parse::new_secret(v1::NewSecret { name: "no.dots".into(), ..Default::default() }).unwrap_err();
         let error = rejection.under("secrets[0]").into();
         let failure = Failure::from(ClientError {

@@ -18,8 +18,8 @@ const VALUE_ARGUMENT_ADVICE: &str = "secret values are read from stdin: `printf 
      If you passed one as an argument, it is in your shell history";
 /// Options that users try for passing a secret's value.
 const VALUE_OPTIONS: [&str; 6] = ["--value", "--secret", "--password", "--token", "--data", "--text"];
-/// Commands that people know from other tools: the parent command, the guesses, and the hint that replaces clap's
-/// suggestion.
+/// Hints for commands that do not exist, but that users of other tools are likely to try. Each row holds the parent
+/// command, the guessed subcommands, and the hint that replaces clap's suggestion.
 const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["run", "env"], "to run a program with its secrets: `cinnabar exec APP -- COMMAND`"),
     ("", &["setup", "bootstrap"], "`cinnabar init` creates a cluster; `cinnabar dev` starts a local one to try"),
@@ -64,7 +64,7 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
     ("put", &["set", "edit"]),
     ("update", &["set", "edit"]),
 ];
-/// These commands read a secret's value or a token, so people may have typed it as an argument.
+/// The commands that read a secret value or a token. An unexpected argument to one of them is likely to be that secret.
 const TAKES_VALUE: [&str; 5] = ["secret", "secret create", "secret set", "login", "context add"];
 /// Replaces text that may be a value in error messages.
 const HIDDEN: &str = "…";
@@ -146,7 +146,7 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
         option.is_none() || text.contains('=') || option.is_some_and(|name| VALUE_OPTIONS.contains(&name));
     let shown = if is_harmless { text.clone() } else { option.unwrap_or(HIDDEN).to_owned() };
 
-    // Remove clap's tip on passing the text as a value, because the tip repeats the text.
+    // Remove clap's tip "to pass 'X' as a value, use '-- X'", because X may be a secret.
     error.remove(ContextKind::Suggested);
     let mut advice = None;
     if !is_harmless && context != ContextKind::InvalidValue {
@@ -230,7 +230,7 @@ fn parse_option_name(text: &str) -> Option<&str> {
     is_name.then_some(name)
 }
 
-/// Parses a duration. Unlike the library's error, this one repeats no part of the text.
+/// Parses a duration. The error never quotes the input, which may be a misplaced secret.
 pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     humantime::parse_duration(text)
         .map_err(|_| "invalid duration: expected a number and a unit, such as 500ms, 30s, 2m or 90d")
@@ -249,8 +249,8 @@ pub(crate) fn reject_value(name: &str) -> Result<(), Failure> {
 const FILE_EXTENSIONS: [&str; 11] =
     ["cbsnap", "cer", "crt", "env", "json", "key", "pem", "toml", "token", "txt", "vars"];
 
-/// Reports that a file cannot be read. If neither the file nor its directory exists, the path may be a misplaced value,
-/// so the error omits it.
+/// Reports that a file cannot be read. If neither the file nor its directory exists, the user may have typed a secret
+/// instead of a path, so the error omits the path.
 pub fn explain_unreadable(what: &str, path: &Path, error: &io::Error) -> Failure {
     let has_dir = path.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && dir.is_dir());
     let is_file_name =
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn commonly_guessed_commands_lead_to_the_real_command() {
+    fn commonly_guessed_commands_get_a_hint() {
         for arguments in [&["cinnabar", "backup", "save", "a.cbsnap"][..], &["cinnabar", "ui"]] {
             assert!(Cli::try_parse_from(arguments).is_ok(), "{arguments:?}");
         }

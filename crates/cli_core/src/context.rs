@@ -17,13 +17,13 @@ use zeroize::Zeroizing;
 pub enum ContextError {
     #[error("cannot locate the context file: set HOME, XDG_CONFIG_HOME or CINNABAR_CONFIG")]
     NoLocation,
-    /// The file cannot be read, or others can read it.
+    /// The file is unreadable, or its permissions let other users read it.
     #[error(transparent)]
     File(#[from] SecretFileError),
     #[error("{} is not a context file: {reason}", path.display())]
     Invalid {
         path: PathBuf,
-        /// Omits the offending line, which could contain a token.
+        /// The parser's message. It omits the offending line, which could contain a token.
         reason: String,
     },
     #[error("cannot write {}", path.display())]
@@ -43,7 +43,7 @@ pub enum ContextError {
         /// The names of all contexts, separated by commas.
         known: String,
     },
-    /// There is no context, because a variable names a file that does not exist.
+    /// `CINNABAR_CONFIG` points to a file that does not exist.
     #[error(
         "context file {} (set by CINNABAR_CONFIG) does not exist: create it with `cinnabar dev` or `cinnabar \
          context add`",
@@ -242,7 +242,8 @@ fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
     for (key, _) in before.iter().filter(|(key, _)| !after.contains_key(key)) {
         let comment = table.key(key).and_then(|key| key.leaf_decor().prefix()?.as_str()).unwrap_or_default().to_owned();
         let removed = table.remove(key);
-        // A comment above a value may be about the whole section or file, so it moves to the top.
+        // Keep the comment above a removed TOML key, because it may describe the whole section or file. Move it to the
+        // top of the section.
         if removed.is_some_and(|item| item.is_value()) && !comment.trim().is_empty() {
             let above = table.decor().prefix().and_then(RawString::as_str).unwrap_or_default();
             let both = format!("{above}{comment}");
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_round_trip_in_owner_only_file() {
+    fn saved_contexts_are_readable_only_by_owner() {
         let (_dir, path) = temp_context_path();
         let mut contexts = Contexts { current: Some("dev".into()), ..Contexts::default() };
         contexts
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn save_does_not_follow_planted_temporary_symlink() {
+    fn save_does_not_follow_symlink_at_temporary_path() {
         let (dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         let trap = dir.path().join("readable by others");
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn save_preserves_symlink_comments_and_concurrent_changes() {
+    fn save_preserves_comments_and_concurrent_changes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("dots.toml");
         let link = dir.path().join("contexts.toml");
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn save_preserves_crlf_and_comments_of_removed_values() {
+    fn removing_a_value_preserves_comments_and_line_endings() {
         let (_dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         let text = "# mine\r\ncurrent = \"a\"\r\n\r\n# by cable\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\n\
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_context_file_error_does_not_quote_its_content() {
+    fn parse_error_does_not_quote_the_context_file() {
         let (_dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();

@@ -72,21 +72,23 @@ impl Destination {
         self.kind == DestinationKind::Stdout
     }
 
-    /// Returns the path from which a later command can read the output, or `FILE` if only the user knows it.
+    /// Returns the path to show in a suggested command. If the output is not a regular file, returns the placeholder
+    /// `FILE`.
     pub fn name_for_advice(&self) -> String {
         if self.kind == DestinationKind::File { self.path.display().to_string() } else { "FILE".to_owned() }
     }
 
-    /// Returns the output for the command's summary, which must not mix with the data.
+    /// Returns where to print the command's summary. If the data goes to stdout, the summary goes to stderr.
     pub fn choose_output(&self, out: Output) -> Output {
         if self.is_stdout() { out.divert_to_stderr() } else { out }
     }
 
-    /// For a named pipe, this blocks until there is a reader.
+    /// Opens the destination. Opening a named pipe blocks until the pipe has a reader.
     pub fn open(&self) -> Result<OpenDestination<'_>, Failure> {
         let sink = match self.kind {
             DestinationKind::Stdout => duplicate_stdout().map(Sink::Stream),
-            // Append to a file behind a descriptor: the shell has already truncated it if the user wanted that.
+            // If a descriptor such as `/dev/fd/3` refers to a regular file, append to that file. The shell has already
+            // truncated it if the user wrote `>` rather than `>>`.
             DestinationKind::Stream => {
                 OpenOptions::new().write(true).append(self.path.is_file()).open(&self.path).map(Sink::Stream)
             }

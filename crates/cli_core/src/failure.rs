@@ -112,7 +112,7 @@ impl Failure {
     }
 }
 
-/// Adds `-c` and `-a` to the commands between backticks.
+/// Adds the options `-c CONTEXT` and `-a ACCOUNT` to the commands that `message` quotes in backticks.
 fn add_options(message: &str, context: Option<&str>, account: Option<&str>) -> String {
     let mut parts = Vec::new();
     for (index, part) in message.split('`').enumerate() {

@@ -22,7 +22,8 @@ struct GitHubResponse {
     value: String,
 }
 
-/// Returns `None` outside a CI job. A job without a token fails immediately, because it cannot sign in with a browser.
+/// Fetches the CI job's OIDC token, or returns `None` outside CI. Fails in a CI job that has no token, because a job
+/// cannot fall back to signing in with a browser.
 pub async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
     if let Some(token) = text_variable(TOKEN_VARIABLE) {
         return check_signed_token(token.as_bytes())
@@ -84,8 +85,8 @@ impl GitHub {
     }
 }
 
-/// Accepts only a Cinnabar login audience. The server chooses the audience, and could otherwise obtain a token that a
-/// cloud provider would accept from this job.
+/// Rejects any audience other than that of a Cinnabar login. The server chooses the audience. Without this check, a
+/// malicious server could obtain a token that lets it impersonate the job at a cloud provider.
 fn check_audience(audience: &str) -> Result<(), Failure> {
     let cluster = audience.strip_prefix(types::prefixes::AUDIENCE).and_then(|rest| rest.strip_suffix(":login"));
     match cluster.map(str::parse::<types::ClusterId>) {

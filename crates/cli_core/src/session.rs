@@ -133,8 +133,8 @@ impl Session {
         self.control_as(Some(read_token(&self.context()?)?))
     }
 
-    /// Returns the address of a responsive control node, for programs that accept only one. Falls back to the context's
-    /// primary address.
+    /// Returns the address of a control node that responds, for programs that accept only one address. Falls back to
+    /// the context's primary address.
     pub async fn find_live_address(&self) -> Result<String, Failure> {
         let context = self.context()?;
         let addresses = context.addresses();
@@ -383,7 +383,7 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
     let known = reply.edges_known;
     let missing = known.saturating_sub(live) as usize;
 
-    // The reply names only the first edges, and only to callers who may see names.
+    // The reply names only the first few lagging edges. It names none if the caller lacks permission to see them.
     let shown = &reply.behind[..reply.behind.len().min(LAGGARDS_SHOWN)];
     let names = match missing.saturating_sub(shown.len()) {
         _ if shown.is_empty() => String::new(),

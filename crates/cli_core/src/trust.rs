@@ -7,15 +7,15 @@ use wire::v1;
 
 use crate::{Failure, session::Session};
 
-/// Unconditionally replaces the context's trusted CA list with the cluster's. The cluster's list was read from the
-/// latest state, over a connection verified with the context's list.
+/// Replaces the context's list of trusted CAs with the list in `reply`. The reply is trustworthy, because it reflects
+/// the cluster's latest state and arrived over a verified connection.
 ///
-/// If the context's list claims to be newer, it either predates a restore or was forged with a stolen CA. It is
-/// replaced too, or the context would trust that CA forever.
+/// The context's list is replaced even if its version is higher. Such a list either predates a restore or was forged
+/// with a stolen CA key. Keeping it would make the context trust the wrong CA forever.
 pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
     let context = session.context()?;
     let held = trust_version(&context.ca);
-    // Version 0 means that the CA was never rotated, so the context already has it.
+    // Version 0 means that the CA was never rotated, so the context is already up to date.
     if reply.authorities.is_empty() || (reply.version == 0 && held == 0) {
         return Ok(());
     }
@@ -36,8 +36,8 @@ pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> R
     session.change_context(|context| context.ca = pem)
 }
 
-/// Updates the context's list after a command, if a server reported a different version. The command itself has
-/// succeeded, so a failure is only printed.
+/// Updates the context's list of trusted CAs if a server reported a different version of the list during the command. A
+/// failure is only printed, because the command itself has succeeded.
 pub async fn refresh(session: &Session) {
     let seen = session.trust.load(Ordering::Relaxed);
     let held = session.context().map_or(seen, |context| trust_version(&context.ca));

@@ -104,7 +104,7 @@ pub fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> Result<Z
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage("the token is not text"))?;
     let text = Zeroizing::new(text.trim().to_owned());
 
-    // Other credentials must not be stored or sent to a server.
+    // Reject other kinds of credential, such as a recovery key, so that they are never saved or sent to a server.
     match OTHER_KEYS.iter().find(|(start, _)| text.starts_with(start)) {
         Some((_, what)) => Err(Failure::usage(format!(
             "this is {what}, but this command needs an operator token, which begins with {}",
@@ -252,7 +252,7 @@ fn check_length(value: Zeroizing<Vec<u8>>, empty: &str) -> Result<Zeroizing<Vec<
     Ok(value)
 }
 
-/// The size limit of an import file, equal to that of one command to the cluster.
+/// The size limit of an import file. It equals the size limit of one write to the cluster.
 const FILE_BYTES_MAX: usize = 8 << 20;
 
 /// Reads a whole file of secrets, or stdin for `-`.
@@ -288,7 +288,8 @@ fn read_at_most(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing
     Ok(buffer)
 }
 
-/// Returns whether the value is text. The last byte of a binary key may happen to be a line feed, which must stay.
+/// Whether the value is text. Only text has its trailing line break removed, because the last byte of a binary key may
+/// happen to be `\n`.
 fn is_text(value: &[u8]) -> bool {
     std::str::from_utf8(value)
         .is_ok_and(|text| !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\n')))

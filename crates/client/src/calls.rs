@@ -1,9 +1,9 @@
 //! One typed method for each unary call of the public API. Most are generated from the files in `proto`, and named
 //! after their request: `CreateStoreRequest` becomes `create_store`.
 //!
-//! A call that creates a token is retried like any write, but only the attempt that creates the token gets its text. If
-//! that response is lost, the call fails with the token's id. A caller who chose the request id gets the reply without
-//! the text instead.
+//! A call that creates a token is retried like any write, but the server returns the secret token only once. If that
+//! response is lost, the call fails with an error that contains the token's id. If the caller chose the request id, the
+//! call succeeds instead, and the reply lacks the secret token.
 
 use std::time::Duration;
 
@@ -139,8 +139,8 @@ impl Client {
         .inspect(|listed| self.require_position(listed.position))
     }
 
-    /// Reads several values from the same state. The outcomes are in the order of the request. A failed one does not
-    /// affect the others.
+    /// Reads several values as they were at one moment. Returns one result per value, in the order of the request. An
+    /// error for one value does not affect the others.
     ///
     /// # Errors
     /// Returns [`ClientError`] if there is no reply at all.

@@ -67,8 +67,8 @@ pub(crate) struct CallPolicy {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Failover {
     Never,
-    /// Fail over when no response arrives in time. Lookups use this, because they are cheap to repeat and even a
-    /// healthy edge may lack the position that they wait for.
+    /// Fail over when no response arrives in time. Lookups use this, because they are cheap to repeat. Health probes
+    /// would not help: a healthy edge also delays a lookup until it has replicated the requested position.
     WhenSilent,
     /// Fail over only if the server fails its health probes and another server does better.
     WhenUnhealthy,
@@ -77,11 +77,12 @@ enum Failover {
 /// Write requests above this size use the separate connection for uploads.
 const UPLOAD_BYTES_MIN: usize = 32 << 10;
 
-/// The first attempt of a call abandons a frozen or partitioned server after this time. Such a server still looks alive
-/// to the transport. The time doubles with each failover, so that a call finishes even if all servers are merely slow.
+/// How long the first attempt of a call waits for a frozen or partitioned server before failing over. The transport
+/// cannot detect such a server. The time doubles with each failover, so that a call finishes even if all servers are
+/// merely slow.
 ///
-/// Do not shorten it. While the leader hangs, a healthy server waits two seconds for it before trying the next node. A
-/// client that gave up sooner would abandon the server that is about to respond, and might switch to the hung one.
+/// Do not shorten this time. If the leader hangs, a healthy server waits two seconds for the leader before trying the
+/// next node. A client that gave up sooner would abandon the healthy server, and might switch to the hung leader.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The minimum time that must remain for a retry, capped at a tenth of the call's timeout. An attempt that runs into
@@ -93,12 +94,12 @@ impl CallPolicy {
         Self { id: retry::make_request_id(), repeatable: true, changes: false, failover: Failover::WhenUnhealthy }
     }
 
-    /// For a lookup. To stay cheap it has no request id; the edge assigns one if the lookup fails.
+    /// The policy for a lookup. It generates no request id, to save time. The edge assigns an id if the lookup fails.
     pub(crate) fn lookup() -> Self {
         Self { id: String::new(), repeatable: true, changes: false, failover: Failover::WhenSilent }
     }
 
-    /// For a slow call that is read-only or idempotent.
+    /// The policy for a slow call that is read-only or idempotent.
     pub(crate) fn slow() -> Self {
         Self { failover: Failover::Never, ..Self::read() }
     }
@@ -244,8 +245,8 @@ impl Client {
                 ),
             };
 
-            // After a slow attempt, give the next server longer. The threshold is half of the limit, because a server
-            // reports a timeout shortly before it is due.
+            // If this attempt was slow, double the time limit for the next one. An attempt counts as slow after half of
+            // the limit, because a server returns its own timeout error before the limit is reached.
             if started.elapsed() > silence_limit / 2 {
                 silence_limit = silence_limit.saturating_mul(2).min(self.timeout);
             }
@@ -286,8 +287,9 @@ impl Client {
         }
     }
 
-    /// Whether to retry at the same edge. A healthy edge closes old connections, which can interrupt a request. Failing
-    /// over for that would lose the reports on its rollout candidates.
+    /// Whether to retry at the same edge instead of failing over. A healthy edge closes old connections, which can
+    /// interrupt a request. The client then stays, because its reports about a rollout candidate must reach the edge
+    /// that served the candidate.
     fn should_retry_same_edge(&self, error: &PublicError, attempts: u32, unsent: bool) -> bool {
         self.remote().is_some() && attempts == 1 && !unsent && error.reason == wire::reason::CONNECTION_FAILED
     }
@@ -382,8 +384,8 @@ impl Client {
         let server = current.load(Ordering::Relaxed);
         trust.routes(|routes| {
             let connection = turn.fetch_add(1, Ordering::Relaxed) % (routes.len() / servers);
-            // `connect::make_routes` creates at least one connection per server. It lists the first connections of all
-            // servers, then the second ones.
+            // `routes` alternates between the servers. With servers A and B, the order is A0, B0, A1, B1, and so on.
+            // Every server has at least one connection.
             (server, routes[connection * servers + server % servers].clone())
         })
     }

@@ -82,7 +82,7 @@ pub(crate) enum Target {
     Tls { addresses: Vec<String>, tls: Tls },
 }
 
-/// The callback of [`Config::patience`].
+/// The callback that decides whether to keep retrying after the normal retries. See [`Config::patience`].
 #[derive(Clone)]
 pub(crate) struct Patience(pub(crate) Arc<dyn Fn(&ClientError) -> bool + Send + Sync>);
 
@@ -92,14 +92,14 @@ impl fmt::Debug for Patience {
     }
 }
 
-/// The arguments of [`Config::reader`].
+/// How the client describes itself to edges. Set by [`Config::reader`].
 #[derive(Clone, Debug)]
 pub(crate) struct ReaderLabel {
     pub(crate) kind: ReaderKind,
     pub(crate) instance: String,
 }
 
-/// The shared state of a client of [`Config::edges`].
+/// The shared state of a client that reads from remote edges. See [`Config::edges`].
 pub(crate) struct Remote {
     pub(crate) read_ca: Box<dyn Fn() -> io::Result<String> + Send + Sync>,
     pub(crate) newest: Mutex<Option<Position>>,
@@ -215,7 +215,8 @@ impl Config {
         self
     }
 
-    /// Stores the milliseconds until the token expires, once a control node reports that it is due for rotation.
+    /// Stores the token's remaining lifetime in `seen`, in milliseconds. This happens only once a control node reports
+    /// that the token expires soon.
     #[must_use]
     pub fn expiry_seen(mut self, seen: Arc<AtomicU64>) -> Self {
         self.expiry_seen = Some(seen);

@@ -32,8 +32,8 @@ use crate::{
 
 /// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The client pings a connection that has calls but has been idle for this long, to detect one that was dropped without
-/// a reset.
+/// If a connection with calls in progress receives nothing for this long, the client pings it. This detects a
+/// connection that was dropped without a TCP reset.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for the response to a keep-alive ping before closing the connection.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,8 +44,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of one connection. It allows four streams at full speed.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// The maximum number of redials to reach the same edge again behind a load balancer. Reconnecting is routine, because
-/// edges close connections after an hour.
+/// How many times the client redials a load balancer in the hope of reaching the edge that it used before. Reconnecting
+/// is routine, because edges close connections after an hour.
 const REDIALS_MAX: usize = 8;
 
 /// The connection could not be made, so the request was not sent.
@@ -63,7 +63,8 @@ pub(crate) fn find_connect_error(status: &Status) -> Option<&io::Error> {
     types::list_causes(status).find_map(|cause| cause.downcast_ref()).map(|ConnectError(error)| error)
 }
 
-/// Connects with a timeout. tonic has one too, but its error does not show that nothing was sent.
+/// Connects with a timeout. tonic's own connect timeout is unsuitable, because its error does not show that the request
+/// was never sent.
 async fn connect_with_timeout<T>(
     limit: Duration,
     connect: impl Future<Output = io::Result<T>>,
@@ -234,8 +235,8 @@ async fn dial_tls(
     tls.connect(name, stream).await
 }
 
-/// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must
-/// not start TLS a second time.
+/// Creates a tonic endpoint. Its URI only sets the `:authority` header, because our connector dials the server. The
+/// scheme is `http` because the connector also handles TLS, so tonic must not.
 fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
     let invalid_address = || ConfigError::Address { address: authority.to_owned() };
     let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| invalid_address())?;

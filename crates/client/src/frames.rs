@@ -27,7 +27,7 @@ const READ_BYTES: usize = 32 << 10;
 /// The client sends this many bytes of requests before it reads the replies. They must fit into a socket buffer, or
 /// each side could block waiting for the other to read.
 const BATCH_BYTES: usize = 8 << 10;
-/// The same requests are sent on at most this many new connections.
+/// How many times the client reconnects to resend one batch of requests.
 const RECONNECTS_MAX: u32 = 3;
 
 /// A lookup connection for one caller at a time. Open one per concurrent lookup. If the edge closes the connection, for
@@ -130,8 +130,8 @@ impl Frames {
         }
     }
 
-    /// Sends the requests in `out`, whose tags begin at `first_tag`, and reads their replies. Appends all outcomes or
-    /// none.
+    /// Sends the requests buffered in `self.out`, which are numbered from `first_tag`, and appends their results to
+    /// `outcomes`. On error, appends nothing.
     async fn send_and_read(
         &mut self,
         first_tag: u64,

@@ -35,7 +35,7 @@ impl Client {
     /// cannot be checked now.
     ///
     /// # Errors
-    /// Returns [`ClientError`] if no edge responds to or accepts the proxy's own request.
+    /// Returns [`ClientError`] if no edge responds, or if the edge rejects the proxy itself.
     pub async fn identify(
         &self,
         request: v1::IdentifyRequest,

@@ -78,7 +78,7 @@ mod tests {
     const LEFT: Duration = Duration::from_secs(60);
 
     #[test]
-    fn request_ids_begin_with_the_time_and_are_unique() {
+    fn unique_request_ids_begin_with_a_timestamp() {
         let format_now = || format!("{:012x}", UNIX_EPOCH.elapsed().unwrap().as_millis());
         let before = format_now();
         let ids: std::collections::BTreeSet<_> = (0..1000).map(|_| make_request_id()).collect();
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_up_to_limit_with_bounded_jitter() {
+    fn backoff_doubles_up_to_its_limit() {
         let retries = Retries { attempts_max: 40, ..Retries::default() };
         let error = PublicError::new(ErrorKind::Unavailable, "down");
         for (attempts, max) in [(1, 50), (2, 100), (3, 200), (6, 1600), (7, 2000), (39, 2000)] {

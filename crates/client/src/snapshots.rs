@@ -18,8 +18,8 @@ impl Client {
         self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: false }).await
     }
 
-    /// Like [`Client::save_snapshot`], but the file is recorded as the cluster's latest backup only after
-    /// [`Client::confirm_snapshot`], so a backup that could not be stored raises an alert.
+    /// Like [`Client::save_snapshot`], but the cluster counts the backup only after [`Client::confirm_snapshot`]. If
+    /// the caller fails to store the file, the cluster can then still alert about the missing backup.
     pub async fn save_snapshot_to_confirm(&self) -> Result<SavedParts, ClientError> {
         self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: true }).await
     }

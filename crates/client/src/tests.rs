@@ -96,7 +96,7 @@ async fn token_creation_is_retried_with_same_request_id() {
 }
 
 #[tokio::test]
-async fn lost_token_creation_response_fails_with_the_token_id() {
+async fn error_names_the_token_whose_response_was_lost() {
     let mut script = Script::failing([unavailable()]);
     script.has_shown_token = true;
     let server = Server::unix(script).await;
@@ -191,7 +191,7 @@ async fn connection_lost_during_call_returns_unavailable() {
 }
 
 #[tokio::test]
-async fn maximum_size_get_many_returns_values_in_request_order() {
+async fn largest_batch_lookup_preserves_request_order() {
     let server = Server::unix(Script::default()).await;
     let wanted = |index: usize| v1::Wanted {
         binding: if index == 7 { "UNBOUND".into() } else { "LARGE".into() },
@@ -327,8 +327,7 @@ async fn client_follows_ca_rotations_and_saves_bundle() {
         wait_for_bundle(&client, version + 1).await;
     }
 
-    // A new client with the file starts with the newest bundle. Without the file it starts with the first bundle, and
-    // fails.
+    // A new client that reads the saved bundle file can connect. A client that knows only the original CA cannot.
     Client::new(config()).unwrap().create_store(create("")).await.unwrap();
     std::fs::remove_file(&file).unwrap();
     let error = Client::new(config()).unwrap().create_store(create("")).await.unwrap_err();
@@ -450,7 +449,7 @@ async fn stream_fails_over_to_next_server() {
 }
 
 #[tokio::test]
-async fn client_leaves_remote_edge_after_second_closed_connection() {
+async fn client_fails_over_after_edge_disconnects_twice() {
     let authority = Authority::new();
     let closed =
         || PublicError::new(ErrorKind::Unavailable, "closed").with_reason(wire::reason::CONNECTION_FAILED).into();
@@ -477,7 +476,7 @@ async fn client_leaves_remote_edge_after_second_closed_connection() {
 }
 
 #[tokio::test]
-async fn client_stays_on_new_server_after_leaving_hung_one() {
+async fn client_does_not_return_to_hung_server() {
     let authority = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     // This listener accepts connections and never responds, like a hung process.
@@ -554,7 +553,7 @@ async fn count_attempts<T>(
 }
 
 #[tokio::test]
-async fn slow_control_call_does_not_fail_over_to_equally_healthy_server() {
+async fn slow_response_alone_does_not_cause_failover() {
     let slow = || [(); 3].map(|()| Script::slow(Duration::from_secs(5)));
     let upload = v1::CreateStoreRequest { name: "x".repeat(1 << 20), ..Default::default() };
 
@@ -570,7 +569,7 @@ async fn slow_control_call_does_not_fail_over_to_equally_healthy_server() {
 }
 
 #[tokio::test]
-async fn one_stalled_connection_to_healthy_server_does_not_cause_failover() {
+async fn one_stalled_connection_does_not_cause_failover() {
     use tokio::{
         io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
         net::{TcpListener, TcpStream},
@@ -613,7 +612,7 @@ async fn one_stalled_connection_to_healthy_server_does_not_cause_failover() {
 }
 
 #[tokio::test]
-async fn call_to_unresponsive_server_fails_over_to_healthiest_server() {
+async fn failover_chooses_the_healthiest_server() {
     let call = async |client: Client| client.timeout(Duration::from_secs(6)).create_store(create("")).await;
     let attempts = tokio::join!(
         count_attempts([Script::silent(), Script::silent(), Script::default()], call),

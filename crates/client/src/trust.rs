@@ -212,7 +212,7 @@ impl Client {
             return Ok(());
         }
 
-        // Fetch the bundle again, this time trusting only the new one.
+        // Check that the new bundle works, by fetching it again over a connection that trusts only the new bundle.
         let mut config = trust.config();
         let Target::Tls { tls, .. } = &mut config.target else { return Ok(()) };
         tls.ca_pem = trust_pem(&offered);

@@ -65,7 +65,7 @@ impl Cluster {
         let mut options = ControlOptions::new(config::load(&prepared.control)?, metrics.clone());
         options.disk = watchers.disk.clone().unwrap_or(options.disk);
         options.observer.clone_from(&watchers.control);
-        // The future that starts a node is large and would be part of many others, so it is boxed.
+        // Box this large future, so that it does not inflate the future of every caller.
         let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
 
         let mut cluster =
@@ -101,8 +101,8 @@ impl Cluster {
         }
     }
 
-    /// Creates a join token as an operator would, and joins the edge with it. The token is kept in a file, because the
-    /// control node recognises an interrupted join only by its token.
+    /// Creates a join token as an operator would, and joins the edge with it. The token is saved to a file, because
+    /// resuming an interrupted join requires the same token.
     async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
         let file = config.keys.signers.with_extension("join.token");
         if let Ok(earlier) = enrol::read_token(&file)

@@ -35,7 +35,8 @@ use types::{AccountId, ClusterId, NodeId, ParseIdError};
 const PORTS_PER_EDGE: u16 = 10;
 /// The offset of a relay's ports within each port range. Relays use the second half, to avoid the edges' ports.
 const RELAY_PORT_SHIFT: u16 = 5;
-/// The first id for registered edges. An edge that joins gets its id from the control node.
+/// The node id of the first edge that is registered in advance. An edge that joins with a token gets its id from the
+/// control node.
 const FIRST_EDGE: u64 = 101;
 /// The first id for registered relays.
 pub const FIRST_RELAY: u64 = 11;
@@ -172,8 +173,8 @@ impl Dir<'_> {
         Ok(control)
     }
 
-    /// Bootstraps the cluster, and saves to files what `cluster init` would give to the operator. The token is written
-    /// last, so if there is neither a token nor a log, an earlier attempt was interrupted and this starts over.
+    /// Bootstraps the cluster, and saves to files what `cluster init` would give to the operator. Does nothing if the
+    /// operator token or a Raft log already exists. The token is written last, so an interrupted bootstrap starts over.
     fn bootstrap_once(&self, control: &ControlConfig) -> Result<()> {
         if self.path.join(OPERATOR_TOKEN).exists() || control.node.data_dir.join("raft").exists() {
             return Ok(());
@@ -191,8 +192,8 @@ impl Dir<'_> {
         Ok(write_line(OPERATOR_TOKEN, new.operator.text().expose())?)
     }
 
-    /// Older versions issued the CA certificate for 90 days, after which curl and Node reject it. This reissues it with
-    /// the same key. Only those versions wrote the file without a checksum in its first line.
+    /// Reissues the CA certificate with the same key, if an older release created it. Those certificates expired after
+    /// 90 days, and curl and Node.js then rejected them. Their files are recognised by the missing checksum line.
     fn extend_legacy_ca(&self) -> Result<()> {
         let file = self.path.join(CA);
         if std::fs::read(&file).is_ok_and(|text| text.starts_with(b"-----BEGIN")) {
@@ -389,8 +390,7 @@ impl PortChooser {
     /// OS assigns.
     fn choose_fixed_port(&self, preferred: SocketAddr) -> Result<SocketAddr> {
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-        // Tests set `CINNABAR_ANY_PORT`, because they prepare several clusters at once that would compete for the
-        // default ports.
+        // Tests set `CINNABAR_ANY_PORT`, because their concurrent clusters would compete for the default ports.
         let any = self.ports == Ports::EachStart || runtime::variable("CINNABAR_ANY_PORT").is_some();
         let port = if any { 0 } else { preferred.port() };
 
@@ -417,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_chosen_together_are_distinct() {
+    fn port_chooser_never_returns_a_port_twice() {
         let chooser = PortChooser { ports: Ports::EachStart, held: RefCell::default() };
         let preferred = (Ipv4Addr::LOCALHOST, 0).into();
         let chosen: BTreeSet<SocketAddr> = (0..500).map(|_| chooser.choose_fixed_port(preferred).unwrap()).collect();

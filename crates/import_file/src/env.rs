@@ -6,7 +6,8 @@
 //! - `#` in a bare value without a blank before it, or within a quote or bracket. Some programs read a comment, others
 //!   a part of the value.
 //! - `$NAME` and `${NAME}` outside single quotes and backticks. Some programs replace them, others keep them.
-//! - `\` in double quotes before anything but `n` and `r`, and `\` before the closing quote in the other quotes.
+//! - In double quotes, any escape other than `\n` and `\r`. In single quotes or backticks, `\` before the closing
+//!   quote.
 //!
 //! **Exported files.** Shells and secret managers write each value as a word that a shell reads back, such as
 //! `A='it'\''s'` or `A="va\"l"`.
@@ -207,7 +208,7 @@ fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut Pa
     let is_valid = bad_name.is_none();
     parsed.errors.extend(bad_name);
 
-    // A line of a value may look like a name, so messages show the name only if it certainly is one.
+    // What looks like a name may be one line of a multi-line secret. If in doubt, messages show the placeholder `NAME`.
     let shown = if is_valid || is_surely_name(name) { name } else { "NAME" };
     let value = match form {
         FileForm::Docker => read_to_line_end(rest),
@@ -290,7 +291,7 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
 
     let inner = &rest.text[..end];
     if inner.ends_with('\\') {
-        // Skip the line, because most parsers end the value at a later quote.
+        // A backslash precedes this quote, so most parsers would not end the value here. Skip the rest of the line.
         let line_end = rest.text[end..].find('\n').map_or(rest.text.len(), |at| end + at);
         let line = &rest.text[..line_end];
         rest.advance(line_end);
@@ -417,8 +418,8 @@ fn read_to_line_end(rest: &mut Cursor<'_>) -> Result<String, String> {
     }
 }
 
-/// Reads a word as a shell does. It may consist of several parts in different quotes. In double quotes, secret managers
-/// write line breaks as `\n`, which shells never write there.
+/// Reads one word as a shell does, such as `'it'\''s'`. Unlike a shell, decodes `\n` in double quotes, because secret
+/// managers export line breaks that way.
 fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     let mut value = Zeroizing::new(Vec::new());
     let mut quote = None;
@@ -492,8 +493,8 @@ fn push(value: &mut Vec<u8>, character: char) {
     value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
 }
 
-/// Reads the rest of a part that began with `$'`. Without a UTF-8 locale, bash writes each byte of a letter as `\` with
-/// three octal digits.
+/// Reads the rest of a bash `$'…'` string. Without a UTF-8 locale, bash writes non-ASCII characters as octal bytes,
+/// such as `\303\251` for `é`.
 fn read_dollar_quoted(rest: &mut Cursor<'_>, value: &mut Vec<u8>) -> Result<(), String> {
     loop {
         let character = match rest.take() {

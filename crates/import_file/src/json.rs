@@ -1,5 +1,7 @@
-//! Parses secrets from JSON. The file is an object of names and values, an object of names and objects, or an array of
-//! objects as the REST API takes it to create secrets.
+//! Parses secrets from JSON, in one of three forms:
+//! - `{"NAME": "…"}`
+//! - `{"NAME": {"value": "…"}}`
+//! - `[{"name": "NAME", "value": "…"}]`, as in the REST API
 //!
 //! The text is first parsed into a tree that records line numbers and keeps duplicate keys, so that one run reports
 //! every error with its line.
@@ -146,7 +148,7 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
 /// Explains why a text is not JSON. The library's own message is not shown, because it may hold a part of a value.
 fn explain_syntax_error(text: &str, error: &serde_json::Error) -> ParseError {
     let start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
-    // The library counts a line break as column 0 of the next line.
+    // `serde_json` reports the position of a line break as column 0 of the next line.
     let at = (start + error.column()).saturating_sub(1).min(text.len());
     let (before, rest) = text.as_bytes().split_at(at);
 
@@ -322,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn json_errors_give_line_and_cause_without_values() {
+    fn json_errors_are_explained_without_revealing_values() {
         for (text, line, words) in [
             (r#"{"A": 5273}"#, 1, "A: the value is a number: put it in quotes"),
             ("{\n\"A\": null}", 2, "A: its value is null"),

@@ -38,7 +38,7 @@ pub struct Entry {
     /// The secret's scopes, if the file specifies them. An empty list lets no service use the secret.
     pub scopes: Option<Vec<String>>,
     pub comment: Option<String>,
-    /// The entry begins at this line, counted from 1. It is 0 for a value that has a file of its own.
+    /// The line on which the entry begins, counted from 1. It is 0 if the value is the content of a whole file.
     pub line: usize,
 }
 
@@ -216,8 +216,9 @@ mod tests {
         assert!(parse_as(b"{\"A\": \"1\"}", Some(FileForm::Env)).is_err());
     }
 
+    /// The errors must not reveal any secret value either.
     #[test]
-    fn errors_are_in_line_order_and_omit_values() {
+    fn errors_are_sorted_by_line_number() {
         for (text, wanted) in [
             ("A=s3cret\nA=s3cret2", &[(2, "A is already defined in line 1")][..]),
             ("A=s3cret\n\nB=", &[(3, "B has no value")]),
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn skip_empty_omits_names_without_values() {
+    fn skip_empty_option_omits_entries_without_values() {
         let text = b"API_KEY=abc\nSENTRY_DSN=\nDEBUG_TOKEN= # only on staging\nPROXY=\"\"\n";
         assert_eq!(shown(&parse(text, ReadOptions { form: None, skip_empty: true }).unwrap()), ["API_KEY=abc"]);
         assert!(

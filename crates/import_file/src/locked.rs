@@ -101,8 +101,8 @@ pub fn explain_locked_values(entries: &[Entry]) -> Option<String> {
     Some(format!("the value of {} is still {}. {}", join_first(&names, NAMES_SHOWN), tool.state, tool.advice()))
 }
 
-/// Explains a file that cannot be parsed because it is encrypted as a whole, or has a tool's prefixes in an unsupported
-/// syntax.
+/// Returns an explanation if a file that failed to parse appears to be encrypted, or to contain encrypted values or
+/// references.
 pub fn explain_locked_file(bytes: &[u8]) -> Option<String> {
     let values = bytes.split(|byte| *byte == b'\n').flat_map(|line| {
         let separators = line.iter().enumerate().filter(|(_, byte)| b"=:".contains(byte));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn only_masked_values_get_mask_warning() {
+    fn value_masked_with_bullets_or_asterisks_is_detected() {
         for value in ["••", "••••••\n••••", "postgres://app:•••••••@db/shop", "●●●●1234", "sk-****abcd\n", "***"]
         {
             assert!(describe_mask(value.as_bytes()).is_some(), "{value}");

@@ -29,8 +29,8 @@ pub fn read_errors(response: &str) -> Option<Vec<String>> {
     read_field(response, &["errors"])
 }
 
-/// Returns the secret's JSON object as Vault wrote it, and its version. Parsing it would round large numbers. Vault
-/// sorts the fields, so equal secrets have equal text.
+/// Returns the secret's JSON text exactly as Vault sent it, and the secret's version. The JSON is not parsed, because
+/// that would round large numbers. Vault sorts the fields, so equal secrets have equal text.
 pub fn read_secret(response: &str, is_versioned: bool) -> Option<(&str, Option<u64>)> {
     let data = find_field(response, "data")?;
     let (fields, version) = if is_versioned {

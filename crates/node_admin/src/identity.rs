@@ -64,7 +64,8 @@ pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
         recovery: RecoveryKeys {
             signing: public.signing,
             envelope: public.opening.encode(),
-            // With this signature, a backup proves to the owner of the recovery key that it belongs to this cluster.
+            // Sign the first signer set with the recovery key. The key's owner can then verify that a backup came from
+            // this cluster.
             first_set: recovery.sign(&first_set.signing_bytes(cluster)).to_vec(),
         },
     };
@@ -109,8 +110,8 @@ pub async fn require_working_keepers(store: &KeyStore) -> Result<()> {
     }
 }
 
-/// Opens the root key that the operator supplied, or creates one. A node with a keeper gets none, because anyone who
-/// stole the disk could decrypt every value with that file.
+/// Opens the root key file that the operator supplied, or creates one. No file is created for a node with a keeper,
+/// because anyone who stole the disk could use the file to decrypt every value.
 pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<FileRoot>> {
     let path: &Path = &config.keys.root;
     if path.exists() {

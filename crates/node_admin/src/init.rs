@@ -99,7 +99,7 @@ impl Plan<'_> {
 
         let store = store.with_new_keys(new.keys.clone()).with_recovery_slot(new.recovery.public().opening);
         if let Err(error) = store.open().await {
-            // Remove the context again. It belongs to no cluster, and would block the next attempt.
+            // Bootstrapping failed, so remove the context that was just saved. It would block the next `cluster init`.
             let _ = self.remove_context();
             return Err(error.into());
         }

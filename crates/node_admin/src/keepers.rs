@@ -135,8 +135,8 @@ pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, K
         .map_err(failed)
 }
 
-/// Returns the key store and data directory of a control node or an edge. A minimal configuration is valid for both
-/// roles; an edge's keys are then a subset of a control node's, at the same paths.
+/// Returns the key store and data directory of a control node or an edge. A minimal configuration file parses as either
+/// role. Treating it as a control node's is safe, because an edge keeps a subset of the same keys at the same paths.
 fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
     if !path.is_file() {
         return Err(Failure::usage(format!(
@@ -151,7 +151,8 @@ fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
     };
     match config::load::<EdgeConfig>(path) {
         Ok(config) => Ok((KeyStore::edge(&config), config.node.data_dir)),
-        // Parsing for the wrong role adds spurious errors, so report the role with fewer.
+        // The file is valid for neither a control node nor an edge. The role with fewer errors is probably the intended
+        // one, so report those errors.
         Err(as_edge) => Err(misused(std::cmp::min_by_key(as_control, as_edge, count_config_errors))),
     }
 }

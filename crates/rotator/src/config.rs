@@ -74,8 +74,8 @@ impl Checks for RotatorConfig {
     fn check(&self) -> Result<(), InvalidSetting> {
         let require = |holds: bool, key, rule: &str| if holds { Ok(()) } else { Err((key, rule.to_owned())) };
         require(self.check_every >= Duration::from_millis(100), "check_every", "must be at least 100ms")?;
-        // Allow at most three minutes each, because `create`, `test` and `list` must all fit in a rotation attempt's
-        // ten minutes.
+        // A rotation attempt has ten minutes to run the recipe's `create`, `test` and `list`, so allow each at most
+        // three minutes.
         require((1..=180).contains(&self.recipe_timeout.as_secs()), "recipe_timeout", "must be between 1s and 3m")?;
 
         let mut secrets = BTreeSet::new();

@@ -16,8 +16,9 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The maximum number of passes per round, so that a busy database cannot keep a round going. It is enough to report
-/// the database's users, rotate, report again, and then retire and revoke the old user.
+/// The maximum number of loop iterations in one round of rotation work, so that a busy database cannot prolong the
+/// round forever. A full rotation fits: report the database's users, rotate, report again, then retire and revoke the
+/// old user.
 const PASSES_MAX: usize = 6;
 
 #[derive(PartialEq, Eq)]
@@ -61,7 +62,7 @@ impl<'a> Rotator<'a> {
         format!("{}/{}: {message}", self.secret.store, self.secret.secret)
     }
 
-    /// Runs one round, and fails if the group still has a problem afterwards.
+    /// Takes all rotation steps that are due. Fails if the group still has a problem afterwards.
     pub(crate) async fn run_once(&self) -> Result<(), RotatorError> {
         let record = self.fetch_record().await?;
         self.run_round(record).await?;
@@ -76,7 +77,8 @@ impl<'a> Rotator<'a> {
         Ok(())
     }
 
-    /// Polls the record, and runs a round when a step is due or `check_interval` has passed.
+    /// Polls the group's record in the cluster. Checks the database and takes the next rotation steps whenever a step
+    /// is due or `check_interval` has passed.
     pub(crate) async fn run_forever(&self, check_interval: Duration) {
         let poll_interval = POLL_INTERVAL.min(check_interval);
         let mut since_last_round = check_interval;
@@ -135,8 +137,8 @@ impl<'a> Rotator<'a> {
         let listed = match recipe.list().await {
             Ok(listed) => listed,
             Err(error) => {
-                // Revoke even though the listing failed, so that a database replica that is down cannot keep a leaked
-                // password valid on the primary.
+                // Listing the users failed, perhaps because a database replica is down. Revoke the retired users
+                // anyway, so that a leaked password does not stay valid on the primary.
                 revoke_retired_unverified(&recipe, record).await;
                 return Err(error);
             }
@@ -149,7 +151,8 @@ impl<'a> Rotator<'a> {
             self.send(Step::Survey(survey.clone())).await?;
         }
 
-        // Retire no idle users during an urgent rotation, because the listing may then omit sessions.
+        // During an urgent rotation the recipe may skip database replicas, so a connected user could look idle. Do not
+        // retire idle users then.
         if !record.urgent {
             self.retire_idle(record, &survey).await?;
         }
@@ -175,8 +178,8 @@ impl<'a> Rotator<'a> {
         Ok(())
     }
 
-    /// Fails if the database unexpectedly lacks a user whose credentials the cluster serves, because it may be the
-    /// wrong database.
+    /// Fails if the cluster serves the credentials of a user that unexpectedly does not exist in the database. The
+    /// rotator may then be connected to the wrong database.
     fn check_database(&self, record: &v1::Rotator, survey: &v1::UserSurvey) -> Result<(), RotatorError> {
         if self.may_repair || record.restored {
             return Ok(());
@@ -246,8 +249,8 @@ impl<'a> Rotator<'a> {
     }
 
     async fn create_and_publish(&self, user: &str) -> Result<StepOutcome, RotatorError> {
-        // Fetch the record again, because a leak may have been reported during this pass. A leak reported later causes
-        // the new user to be replaced too.
+        // Fetch the record again, because the rotation becomes urgent if a leak was reported in the meantime. If a leak
+        // is reported after this point, another rotation replaces the new user.
         let is_urgent = self.fetch_record().await?.urgent;
         let recipe = Recipe { is_urgent, ..self.recipe };
         let password = recipe.create(user).await?;
@@ -277,7 +280,8 @@ impl<'a> Rotator<'a> {
     }
 }
 
-/// Revokes retired users without a listing, and ignores errors. They stay in the record, so a later pass retries.
+/// Revokes the retired users when the database's users cannot be listed. Errors are ignored, because the users stay in
+/// the cluster's record and are revoked again later.
 async fn revoke_retired_unverified(recipe: &Recipe<'_>, record: &v1::Rotator) {
     for user in &record.users {
         if is_retired(user) && recipe.is_own_name(&user.name) {

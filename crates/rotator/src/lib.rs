@@ -6,10 +6,11 @@
 //!
 //! **Invariants**
 //! 1. A user is recorded before it is created, and tested before it is published.
-//! 2. Only a user that the cluster calls retired is revoked. A `Publish` without a response may have succeeded.
+//! 2. A user is revoked only if the cluster's record marks it as retired. The rotator cannot decide that itself,
+//!    because a `Publish` request that got no response may have succeeded.
 //! 3. The record is read before the database is listed, so a user that was just issued is never taken for missing.
-//! 4. A database that lacks a served user may be the wrong one. Only `--repair`, or a restore of the cluster, lets a
-//!    rotator act on it.
+//! 4. If the cluster serves the credentials of a user that the database lacks, it may be the wrong database. The
+//!    rotator then proceeds only with `--repair`, or after a restore of the cluster.
 
 mod config;
 mod error;
@@ -38,7 +39,8 @@ async fn run_groups(out: Output, arguments: RotatorRunArgs) -> Result<(), Failur
     let rotators: Vec<_> =
         config.rotate.iter().map(|group| Rotator::new(out, &client, &config, group, arguments.repair)).collect();
 
-    // Dropping the work kills running recipes, which is as safe as a crash.
+    // A signal cancels the rotations and kills running recipes. That is safe, because a rotation tolerates a crash at
+    // any step.
     let stop = process::cancelled_by_signals(process::Hangup::Ends).map_err(failed)?;
     if arguments.once {
         let result = stop.run_until_cancelled(run_each_once(&rotators)).await;
@@ -78,7 +80,8 @@ fn connect(config: &RotatorConfig, arguments: &RotatorRunArgs) -> Result<Client,
         None => config.control.iter().map(ToString::to_string).collect(),
     };
 
-    // Retry until the timeout: giving up on a `Publish` during an election would waste the attempt.
+    // Retry requests until the timeout. Otherwise a brief leader election could make publishing a new password fail,
+    // and the rotation would have to start over.
     let client_config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() })
         .token(token)
         .control_only()

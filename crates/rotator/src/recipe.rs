@@ -140,7 +140,8 @@ impl Recipe<'_> {
         Err(RotatorError::RecipeExit { verb, status, stderr: summarize_stderr(&stderr) })
     }
 
-    /// The group's `env` can override every variable except `ROTATOR_PREFIX`.
+    /// Sets the recipe's environment variables. The group's `env` setting can override all of them except
+    /// `ROTATOR_PREFIX`.
     fn set_environment(&self, command: &mut Command) {
         let url = self.group.values.values().find_map(|template| split_url(template)).unwrap_or_default();
         command
@@ -151,7 +152,8 @@ impl Recipe<'_> {
     }
 }
 
-/// A password that the recipe prints, such as a provider's API key, replaces the offered one.
+/// Returns the password that the recipe printed, such as a provider's API key. If the recipe printed nothing, returns
+/// the password that the rotator generated.
 fn choose_password(offered: Zeroizing<String>, printed: Zeroizing<String>) -> Zeroizing<String> {
     if printed.is_empty() { offered } else { printed }
 }

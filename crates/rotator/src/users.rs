@@ -37,7 +37,8 @@ fn find_unknown(record: &v1::Rotator, listed: &Users) -> Vec<String> {
 
 /// Returns the old users that still have sessions.
 fn find_connected(record: &v1::Rotator, listed: &Users, unknown: &[String]) -> Vec<String> {
-    // The cluster does not know the original user's real name, so it could be any of the unknown users.
+    // The "original user" is the one in use before rotation was enabled. The cluster does not know its name, so it
+    // could be any of the unknown users.
     let original_may_be_connected = unknown.iter().any(|name| has_sessions(listed, name));
 
     select_names(record, |user| {

@@ -47,7 +47,7 @@ fn format_header(body: &str) -> String {
 
 pub(crate) struct ConfigFile {
     pub(crate) path: String,
-    /// The text from an earlier run.
+    /// The content of the configuration file, if an earlier run wrote one.
     pub(crate) existing: Option<String>,
     new: Option<String>,
 }

@@ -28,8 +28,8 @@ use crate::{
     settings,
 };
 
-/// The quota that `init` gives the first account. The default quota is Cloudflare's, which three applications can
-/// exhaust.
+/// The quota that `init` gives the first account. The default quota matches Cloudflare's, and is so small that three
+/// applications can exhaust it.
 const SECRETS_MAX: u64 = 10_000;
 const STORES_MAX: u64 = 1000;
 
@@ -173,7 +173,8 @@ impl<'a> Init<'a> {
             )));
         }
 
-        // Reject an existing recovery key file only on the first run, because an interrupted run may have left its own.
+        // On the first run, fail if the recovery key file exists. When resuming, the file may have been written by the
+        // interrupted run.
         if self.stage == InitStage::Fresh {
             Destination::choose(&self.recovery_file, None)?;
         }
@@ -224,7 +225,8 @@ impl<'a> Init<'a> {
         let marker = dir.join(BOOTSTRAP_MARKER);
         settings::install_certificate(self.machine)?;
 
-        // Write the marker first: configurations without a marker look like a complete cluster.
+        // Write the marker file first. After a crash, the next `init` would take configuration files without a marker
+        // for a finished setup.
         runtime::write_secret_file(&marker, &[]).map_err(failed)?;
         files.control.write()?;
         files.edge.write()?;
@@ -363,7 +365,8 @@ impl<'a> Init<'a> {
         Ok(())
     }
 
-    /// Tries the saved token first, because the control node recognises an interrupted join only by its token.
+    /// Joins the local edge to the cluster. Tries a saved join token first, because resuming an interrupted join
+    /// requires the same token.
     async fn join_edge(&self, client: &Client, token_file: &Path, metrics: &Metrics) -> Result<(), Failure> {
         if Layout::edge(&self.edge).is_enrolled() || self.join_with_token(token_file, metrics).await.is_ok() {
             return Ok(());

@@ -233,8 +233,9 @@ impl<'a> Join<'a> {
             }
 
             let data = self.machine.locate_data(self.role);
-            // Reject a control node from before a restore, because such nodes would form a second cluster. A restore
-            // keeps the cluster id, so compare the first signer set.
+            // Reject a control node that joined before the cluster was restored, because such nodes could form a second
+            // cluster. The cluster id stays the same across a restore, so detect this by comparing the hashes of the
+            // first signer set.
             let pinned = runtime::read_checked_file(&layout.signers).map_err(failed)?;
             let signers = self.token.signers();
             let is_same = pinned.trim_ascii() == signers.to_string().as_bytes()

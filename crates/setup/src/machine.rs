@@ -115,7 +115,8 @@ impl<'a> Machine<'a> {
         run_tool("systemctl", &["is-enabled", &unit]).map_err(disabled)?;
         run_tool("systemctl", &["start", "--no-block", &unit])?;
 
-        // Allow three times the timeout, because the keeper and the first sync can each take a whole one.
+        // Allow three times `--timeout`, because waiting for the keeper and for the initial replication can each take
+        // that long.
         let deadline = clock.monotonic().saturating_add(self.timeout.saturating_mul(3));
         let client = runtime::http::pooled_client(None).map_err(failed)?;
         let url = format!("http://{health}/readyz");
@@ -178,7 +179,8 @@ fn write_file(path: &str, content: &[u8], access: FileAccess) -> Result<(), Fail
     disk::replace_file(path.as_ref(), content, Some(access)).map_err(failed)
 }
 
-/// Sets the mode explicitly, because this process's umask would deny access to the nodes and their clients.
+/// Creates a directory that every user can enter. The mode is set explicitly, because this process's umask would deny
+/// access to the nodes and their clients.
 fn create_public_directory(path: &Path) -> Result<(), Failure> {
     let missing: Vec<_> = path.ancestors().take_while(|part| !part.exists()).collect();
     let created = fs::create_dir_all(path)

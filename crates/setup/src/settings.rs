@@ -19,7 +19,7 @@ use crate::{config_file::Draft, keepers, machine::Machine};
 
 const CONTROL_PORT: u16 = 7400;
 
-/// Returns the port at `offset` from the one in `--port` or `--advertise`, or else `default`.
+/// Returns the port from `--port` or `--advertise`, plus `offset`. Returns `default` if neither option gives a port.
 fn choose_port(machine: &Machine<'_>, offset: u16, default: u16) -> u16 {
     let advertised = machine
         .arguments
@@ -73,7 +73,7 @@ fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<D
     Ok(draft)
 }
 
-/// `shared` holds the settings that all control nodes have in common.
+/// Drafts a control node's configuration. `shared` holds the settings that all control nodes have in common.
 pub(crate) fn draft_control(
     machine: &Machine<'_>,
     name: Option<&str>,
@@ -91,8 +91,8 @@ pub(crate) fn draft_control(
     draft.set("listen", "advertise", advertise.to_string());
     draft.set("listen", "grpc", SocketAddr::new(listen, port).to_string());
     draft.set("listen", "health", format_loopback(machine, 1, 7401));
-    // Let the control node serve remote lookups. An edge on this machine cannot, because its certificate must not have
-    // a control node's name.
+    // Let the control node serve remote lookups. The local edge cannot serve them: it would need a certificate for this
+    // host name, which is reserved for the control node.
     draft.set("lookups", "grpc", SocketAddr::new(listen, choose_port(machine, 2, 7402)).to_string());
 
     if arguments.advertise.is_some() {
@@ -137,8 +137,9 @@ pub(crate) fn expose_edge(machine: &Machine<'_>, draft: &mut Draft, advertise: &
     Ok(advertise)
 }
 
-/// An IP address is bound exactly, so that a private one is not exposed on a public interface. A DNS name binds the
-/// wildcard, because it may later resolve to any address.
+/// Chooses the address to listen on. If `advertise` is an IP address, listens only there, so that a private node is not
+/// exposed on a public interface. If it is a DNS name, listens on all interfaces, because the name may later resolve to
+/// any of them.
 fn choose_listen_address(advertise: &HostPort) -> Result<IpAddr, Failure> {
     let host = advertise.host();
     let resolved = (host, 0)
@@ -175,7 +176,8 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
     }
 
     let inherit = |key: &str| shared.as_ref().and_then(|shared| shared.get(key)?.as_str());
-    // A shared URL means that a proxy or load balancer expects the same port on every node.
+    // If the control nodes share one dashboard URL, they are behind a proxy or load balancer, which expects the same
+    // port on every node.
     let shared_listen = inherit("url").and(inherit("listen")).and_then(|text| text.parse::<SocketAddr>().ok());
     let port = choose_port(machine, 5, shared_listen.map_or(7443, |address| address.port()));
     let mut url = arguments.dashboard_url.clone().or_else(|| inherit("url").map(str::to_owned));

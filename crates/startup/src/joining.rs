@@ -149,8 +149,8 @@ pub async fn edge_with_proof(
     Ok(keys)
 }
 
-/// Fails if it cannot be determined whether the certificate exists. The node may be a member that another user set up,
-/// and must not join again.
+/// Fails if the certificate's path is inaccessible, for example because another user set up the node. Treating the
+/// certificate as missing would make the node join a second time.
 fn check_accessible(certificate: &Path) -> Result<(), Failure> {
     certificate.try_exists().map(drop).map_err(|error| {
         Failure::failed(format!(
@@ -160,8 +160,8 @@ fn check_accessible(certificate: &Path) -> Result<(), Failure> {
     })
 }
 
-/// Returns the pod token file and the pin file, unless the edge must use a join token. This lets the same manifest work
-/// for a cluster that has no edge rule yet.
+/// Returns the files for joining with a Kubernetes pod's token, or `None` if the edge must use a join token instead.
+/// The fallback lets the same manifest work before the cluster has an issuer rule that admits edges.
 fn choose_pod_files(config: &EdgeConfig) -> Option<(&Path, &Path)> {
     let join = &config.join;
     let (token_file, pin_file) = join.pod_token_file.as_deref().zip(join.pin_file.as_deref())?;

@@ -149,8 +149,8 @@ impl Preflight {
         }
     }
 
-    /// Checks a socket that the server listens on. An existing one may belong to systemd, in a directory that the
-    /// server cannot write to.
+    /// Checks a socket that the server listens on. Its directory must be writable only if the socket does not exist
+    /// yet, because systemd may have created the socket.
     pub fn check_socket(&mut self, key: &str, socket: Option<&Path>) {
         self.check(key, socket.filter(|socket| socket.exists()), require_socket);
         let directory = socket.filter(|socket| !socket.exists()).and_then(Path::parent);
@@ -219,7 +219,7 @@ fn require_secret(path: &Path, bytes_min: usize) -> Outcome {
     }
 }
 
-/// A name without a slash is looked up in `search`, or else in `PATH`.
+/// Checks that `program` can be run. A name without a slash is looked up in `search`, or else in `PATH`.
 pub fn find_program(program: &Path, search: Option<OsString>) -> Outcome {
     let is_bare_name = program.components().count() == 1;
     let search =

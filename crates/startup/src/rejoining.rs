@@ -8,8 +8,9 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. An edge that has joined by a join token never does this. Its machine is unknown, so it would undo its own
-//!    revocation. For the same reason, an edge that has used its pod's token does not fall back to a join token.
+//! 1. An edge that joined with a join token never rejoins automatically. The control plane cannot recognise its
+//!    machine, so a revoked edge would get back in. For the same reason, an edge that has used its pod's token does
+//!    not fall back to a join token.
 //! 2. `starting-over` is deleted last, so a partly deleted identity is never used after a crash.
 
 use std::{

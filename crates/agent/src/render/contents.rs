@@ -31,8 +31,9 @@ pub(super) type Content = Result<Zeroizing<Vec<u8>>, ContentError>;
 /// The edge state from which the contents were rendered.
 pub(super) struct Basis {
     listed: v1::ListBoundReply,
-    /// Whether to render again whenever the edge's position advances. Set if `listed` cannot reveal every change,
-    /// because the listing has no tags for previous values and may be older than the values that were read.
+    /// Whether to render again whenever the edge's position advances. Normally, changes are detected by comparing the
+    /// tags in `listed`. That does not work if a template reads a previous value, or if `listed` is older than the
+    /// values that were read.
     follows_position: bool,
     /// The values that each file uses, in the order of the configuration.
     pub(super) files: Vec<FileValues>,
@@ -47,8 +48,8 @@ pub(super) struct FileValues {
 }
 
 impl Basis {
-    /// Reads the candidates again, and returns whether the rollout of any has finished. The reads also remind a
-    /// restarted edge who holds the candidates. Without that, the rollout would wait forever.
+    /// Reads the candidates again, and returns whether any of their rollouts has finished. If the edge has restarted,
+    /// the reads also register this process as a holder again. Otherwise the rollout would wait forever.
     pub(super) async fn has_rollout_finished(&self, edge: &EdgeReader) -> Result<bool, Failure> {
         for candidate in self.files.iter().flat_map(|file| &file.candidates) {
             if candidate.fetch_status(edge).await? != CandidateStatus::RollingOut {
@@ -135,7 +136,8 @@ fn build_wanted(secret: &TemplateSecret) -> v1::Wanted {
     v1::Wanted { which, ..parse_path(&secret.name) }
 }
 
-/// Adds the secrets that the file uses to `wanted`. The result is meaningless until all of them are in `values`.
+/// Renders one file, and adds the secrets that it uses to `wanted`. If any of those secrets is missing from `values`,
+/// the caller must read it and render again.
 fn render_file(target: &Target, values: &Arc<Values>, wanted: &mut BTreeSet<TemplateSecret>) -> Content {
     let content = match &target.template {
         Some(path) => {

@@ -154,7 +154,8 @@ impl Replaced<'_> {
     }
 }
 
-/// Returns the path of the empty file that exists while the command of `target` is due.
+/// Returns the path of the marker file. This empty file exists while the `on_change` command of `target` still has to
+/// run.
 pub(super) fn marker_path(target: &Target) -> PathBuf {
     hidden_sibling_path(&target.path, "due")
 }
@@ -165,7 +166,7 @@ pub(super) fn lock_marker(target: &Target) -> Option<File> {
     open_marker(target).filter(|marker| marker.try_lock_shared().is_ok())
 }
 
-/// Whether the command of `target` is due and no process is running it.
+/// Whether the `on_change` command of `target` still has to run, and no process is running it now.
 pub(super) fn is_marker_left_over(target: &Target) -> bool {
     marker_path(target).exists()
         && !open_marker(target).is_some_and(|marker| matches!(marker.try_lock(), Err(TryLockError::WouldBlock)))
@@ -217,8 +218,8 @@ fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
 }
 
 fn choose_access(target: &Target, owner: Option<u32>, group: Option<u32>, old: Option<Access>) -> FileAccess {
-    // Do not inherit permissions for other users, because files installed by packages are often world-readable. Only an
-    // explicit `mode` may allow that for a secret.
+    // Do not inherit world permissions, because files installed by packages are often world-readable. A secret becomes
+    // world-readable only through an explicit `mode`.
     let mode = target.mode.map(|mode| mode.bits()).or(old.map(|old| old.mode & 0o770)).unwrap_or(DEFAULT_MODE);
     FileAccess { mode, owner: owner.or(old.map(|old| old.owner)), group: group.or(old.map(|old| old.group)) }
 }
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_another_user_may_have_planted_is_untrusted() {
+    fn file_of_another_user_in_shared_directory_is_untrusted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let other_user = rustix::process::geteuid().as_raw() + 1;
@@ -428,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn symlink_is_rejected_and_errors_name_target_path() {
+    fn symlink_is_rejected_as_output_path() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         std::os::unix::fs::symlink("real", dir.join("link")).unwrap();

@@ -72,7 +72,8 @@ pub(super) enum Encoding {
 }
 
 impl Target {
-    /// Returns the timeout of the command that these files share: the longest that any of them sets.
+    /// Returns the timeout of the `on_change` command that `files` share. If their timeouts differ, the longest
+    /// applies.
     pub(super) fn command_timeout(files: &[&Self]) -> Duration {
         let named = files.iter().filter_map(|target| target.on_change_timeout);
         named.map(|limit| limit.duration().unwrap_or(Duration::MAX)).max().unwrap_or(DEFAULT_COMMAND_TIMEOUT)
@@ -107,7 +108,8 @@ impl Plan {
         self.folder.as_deref().unwrap_or(Path::new(DEFAULT_DIR))
     }
 
-    /// Groups the files that belong together, directly or transitively. Each file comes with its index in the plan.
+    /// Groups the files that share a `set` name or an `on_change` command, directly or through another file. Each file
+    /// comes with its index in the plan.
     pub(super) fn group_files(&self) -> Vec<Vec<(usize, &Target)>> {
         let mut sets: Vec<Vec<(usize, &Target)>> = Vec::new();
         for (index, target) in self.file.iter().enumerate() {

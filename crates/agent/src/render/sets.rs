@@ -1,7 +1,8 @@
 //! Decides when each set of files is written, and when its commands run.
 //!
-//! Commands that become due in one pass run one after the other, in the order of the plan. Commands of other passes do
-//! not wait for them, and neither do the files of other sets.
+//! A *pass* renders all files once. The `on_change` commands that one pass triggers run sequentially, in the order of
+//! the configuration. A slow command does not delay commands that another pass triggered, or the writing of other file
+//! sets.
 
 use std::{
     fs,
@@ -44,7 +45,8 @@ pub(super) struct Sets<'a> {
     /// Each future yields the command's index in `reloads`, and its result.
     running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
     reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
-    /// The contents from the last rendering pass, kept until the file sets that it skipped have been written.
+    /// Rendered contents that are still to be written. A file set cannot be written while one of its commands is
+    /// running.
     deferred: Option<DeferredPass>,
     passes: u64,
     out: Output,
@@ -59,14 +61,14 @@ struct DeferredPass {
 struct FileSet<'a> {
     /// Each file with its index in the plan.
     files: Vec<(usize, &'a Target)>,
-    /// The owners and mode of each file after the last pass or command.
+    /// The owners and mode of each file, as seen after the last rendering or `on_change` command.
     last_access: Vec<Option<Access>>,
     /// Whether the last pass skipped this set because one of its commands was running.
     was_skipped: bool,
     /// The last failure to write this set. The set is blocked until the failure is cleared.
     retry: RetryState,
     written: FileValues,
-    /// The tags that the files had when all their commands last succeeded.
+    /// The tags of the values that the files contained when all their `on_change` commands last succeeded.
     working: Option<Vec<u64>>,
 }
 
@@ -119,7 +121,8 @@ impl<'a> Sets<'a> {
         }
     }
 
-    /// Runs a pass: prepares the changed files of all sets, then renames those of each complete set.
+    /// Writes every changed file to a temporary file. Then, for each file set that had no error, renames the temporary
+    /// files into place.
     pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
         self.passes += 1;
         let prepared: Vec<_> =
@@ -208,7 +211,7 @@ impl<'a> Sets<'a> {
         }));
     }
 
-    /// Whether a pass is needed even if no value or template has changed.
+    /// Whether the files must be rendered again even if no value or template has changed.
     pub(super) fn need_writing(&self) -> bool {
         let is_needed = |set: &FileSet<'_>| {
             set.was_skipped
@@ -222,7 +225,7 @@ impl<'a> Sets<'a> {
         self.sets.iter().all(|set| set.retry.failure.is_some())
     }
 
-    /// Runs each due command once. Combines all failures into one.
+    /// Runs each outstanding `on_change` command once. Returns all failures as one error.
     pub(super) async fn finish(mut self) -> Result<(), Failure> {
         self.start_due_commands();
         while let Some((number, result)) = self.running.next().await {
@@ -320,7 +323,8 @@ impl<'a> Sets<'a> {
             self.out.warn(&format!("resumed updating {names}"));
         }
 
-        // A command becomes due if one of its files changed, or if an earlier run left its marker behind.
+        // A command has to run if one of its files changed, or if a marker file shows that an earlier `render` did not
+        // complete it.
         for reload in self.reloads.iter_mut().filter(|reload| reload.set == number) {
             let is_changed = replaced.iter().any(|file| file.is_new_content && file.target.on_change == reload.words);
             let is_left_over =

@@ -68,7 +68,7 @@ impl Suspects {
         self.all.borrow().iter().find_map(|suspect| suspect.candidate.avoid(&wanted)).unwrap_or(wanted)
     }
 
-    /// Reports all suspected candidates to the edge, and forgets those whose rollout is over.
+    /// Reports all suspected candidates to the edge, and removes from the list each candidate whose rollout is over.
     pub(super) async fn report(&self, edge: &EdgeReader) -> Result<(), Failure> {
         let all = self.all.borrow().clone();
         for Suspect { candidate, reason, does_old_value_work, .. } in all {

@@ -27,7 +27,8 @@ pub(super) struct TemplateSecret {
     pub(super) previous: bool,
 }
 
-/// The secrets that were read. A previous value that does not exist is empty.
+/// The secrets that were read. If a template requests a secret's previous value and there is none, the entry holds an
+/// empty value.
 pub(super) type Values = BTreeMap<TemplateSecret, Result<Zeroizing<Vec<u8>>, Failure>>;
 
 /// The reason why a file has no content.
@@ -79,8 +80,9 @@ pub(super) fn fill(
     }
 }
 
-/// `failure` contains the secret's name, so it is shown only if the name is a literal in the template. A computed name
-/// may be a value, as in `secret(secret("DB"))`.
+/// Builds the error for a secret that cannot be read. `failure` contains the secret's name, so it is shown only if that
+/// name is written literally in the template. A computed name could reveal a secret value, as in
+/// `secret(secret("DB"))`.
 fn explain_unreadable(path: &Path, source: &str, secret: &TemplateSecret, failure: &Failure) -> Failure {
     let is_literal = ['"', '\''].iter().any(|quote| source.contains(&format!("{quote}{}{quote}", secret.name)));
     if is_literal {

@@ -26,8 +26,8 @@ pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
     tree.watch_child(supervisor);
 
     loop {
-        // Only a killed supervisor leaves processes to clean up. Inherited children, such as the calling script's
-        // logger, keep running.
+        // A supervisor that exited normally has already stopped the command's processes. Clean up only if it was
+        // killed. Do not wait for children that this process inherited, such as the calling script's logger.
         if let Some(status) = tree.child_status()
             && (status.exited() || list_children().is_subset(&inherited))
         {

@@ -1,7 +1,8 @@
 //! Re-executes this program in another role, and passes it its input through a pipe.
 //!
-//! The supervisor receives its arguments this way and has its own process name, so `pkill` matches only the front, the
-//! process that the user started. If `pkill` signalled both, they would assume that the whole group had the signal.
+//! The supervisor receives its arguments through the pipe and has its own process name. `pkill` therefore matches only
+//! the *front*, the process that the user started. A signal that reached both processes would look like a signal to the
+//! whole process group, and would not be forwarded to the command.
 //!
 //! The process that becomes the command receives the command line and the values. It exists because signals must be
 //! unblocked between `fork` and `exec`, where safe Rust cannot run.
@@ -124,7 +125,8 @@ impl Handover {
 
     /// Returns only if the command cannot be started.
     fn become_command(self) -> io::Result<Failure> {
-        // If the front and the supervisor are both killed, nothing else would stop the command.
+        // Have the kernel kill the command when the supervisor dies. If the supervisor's parent is killed too, nothing
+        // else would stop the command.
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
 
         let mut pipe = self.into_relay()?;

@@ -22,7 +22,7 @@ pub(super) async fn prepare_next(
 ) -> Launch {
     let mut contested = Vec::new();
     loop {
-        // Poll until a value changes. Candidates that have already failed do not count.
+        // Poll until a value changes. Ignore a change to a candidate that has already made the command fail.
         let poll = async || {
             health.sync_with_edge(edge).await?;
             choose_variables(edge, arguments, held).await
@@ -67,8 +67,9 @@ pub(super) async fn prepare_next(
     }
 }
 
-/// Reports the candidates with which the command failed, and prepares a start without them. The service is down, so
-/// there is no delay. Fails if retrying would not help, for example when a secret is no longer bound.
+/// Reports the candidates that made the command fail, and prepares a restart with the old values. The restart is not
+/// delayed, because the service is down. Fails if retrying would not help, for example when a secret is no longer
+/// bound.
 pub(super) async fn prepare_fallback(
     out: Output,
     edge: &EdgeReader,

@@ -18,8 +18,8 @@ use crate::{
     edge_reader::EdgeReader,
 };
 
-/// Bounds on how long the command must run with the old values before a candidate is blamed. Within them, the time is
-/// twice as long as the command ran with the candidates.
+/// A candidate is blamed once the command has run twice as long with the old values as it did with the candidate. These
+/// constants are the minimum and maximum of that time.
 const COMPARISON_MIN: Duration = Duration::from_millis(1500);
 const COMPARISON_MAX: Duration = Duration::from_secs(120);
 
@@ -31,7 +31,7 @@ pub(super) struct RolloutHealth {
     reason: String,
     /// When the running command was started, or `None` while no command runs.
     started: Option<Instant>,
-    /// How long the command must run with the old values before the failure counts.
+    /// How long the command must run with the old values before its earlier failure is blamed on the candidates.
     comparison: Duration,
 }
 
@@ -75,8 +75,8 @@ impl RolloutHealth {
         Some(&self.reason)
     }
 
-    /// Reports the failed candidates, and forgets those whose rollout is over. Reports are repeated, because an edge
-    /// loses them when it restarts. This is safe to cancel.
+    /// Reports the failed candidates, and stops tracking each candidate whose rollout is over. Reports are repeated,
+    /// because an edge loses them when it restarts. This is safe to cancel.
     pub(super) async fn sync_with_edge(&mut self, edge: &EdgeReader) -> Result<(), Failure> {
         let do_old_values_work = self.started.is_some_and(|at| at.elapsed() >= self.comparison);
         for candidate in self.failed.clone() {

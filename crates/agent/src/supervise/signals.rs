@@ -24,11 +24,11 @@ use tokio::{io::AsyncReadExt, net::unix::pipe, time::Instant};
 
 use super::tree;
 
-/// How long a relayed signal waits for the supervisor's matching signal. The kernel signals a group at once, but
-/// systemd signals processes one by one.
+/// After the front process relays a signal, how long the supervisor waits to receive the same signal directly. The
+/// kernel signals all processes of a group simultaneously, but systemd signals them one by one.
 const WAIT_FOR_OWN: Duration = Duration::from_millis(100);
-/// How long a signal that the supervisor received waits for the front process to relay the same signal. This is the
-/// longer wait, because a busy machine may be slow to schedule the front.
+/// After the supervisor receives a signal directly, how long it waits for the front process to relay the same signal.
+/// This is longer than `WAIT_FOR_OWN`, because a busy machine may be slow to schedule the front process.
 const WAIT_FOR_RELAYED: Duration = Duration::from_millis(500);
 
 /// Signals whose default action does not terminate a process.
@@ -107,7 +107,8 @@ pub(super) enum SignalEvent {
     FrontDied,
 }
 
-/// Classifies the signals of the front and the supervisor by whether they reached the whole group.
+/// Decides whether each signal was sent to the whole process group. It was if both the supervisor and its parent, the
+/// front process, received it.
 pub(super) struct SignalClassifier {
     own: SignalInbox,
     /// The front writes the number of each signal into this pipe. It is `None` once the front has died.
@@ -175,7 +176,7 @@ impl SignalClassifier {
 #[derive(Default)]
 struct Unpaired {
     signals: Vec<PendingSignal>,
-    /// When both processes last received each signal, by signal number.
+    /// When each signal number last reached both the front process and the supervisor.
     paired: BTreeMap<i32, Instant>,
 }
 
@@ -190,11 +191,12 @@ struct PendingSignal {
 }
 
 impl Unpaired {
-    /// Returns an event if the other process has already received the same signal. Otherwise queues the signal.
+    /// Returns an event if both the front process and the supervisor have now received `signal`. Otherwise queues the
+    /// signal.
     fn pair(&mut self, signal: Signal, is_relayed: bool) -> Option<SignalEvent> {
         if signal == Signal::CONT {
-            // Discard a pending SIGTSTP, as the kernel does. Otherwise the command would stop after the others have
-            // continued.
+            // SIGCONT cancels a pending SIGTSTP, as it does in the kernel. Otherwise the command would be suspended
+            // after the rest of the job has resumed.
             self.signals.retain(|pending| pending.signal != Signal::TSTP);
         }
 
@@ -223,8 +225,9 @@ impl Unpaired {
         self.signals.iter().map(|pending| pending.due).min()
     }
 
-    /// Removes the signal that is due first, and returns it if it must be passed on. A stopped front relays nothing, so
-    /// the supervisor's own signals wait until it continues.
+    /// Removes the queued signal with the earliest deadline, and returns it if it must be forwarded to the command. A
+    /// suspended front process cannot relay signals, so a signal that only the supervisor received stays queued until
+    /// the front process resumes.
     fn take_due(&mut self, is_front_stopped: bool) -> Option<Signal> {
         let (index, first) = self.signals.iter_mut().enumerate().min_by_key(|(_, pending)| pending.due)?;
         if is_front_stopped && !first.is_relayed {

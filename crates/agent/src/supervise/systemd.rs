@@ -1,8 +1,8 @@
 //! Makes a supervised command look like the unit's main process.
 //!
-//! systemd accepts notifications only from the process that it started, which is the front, and addresses sockets and
-//! the watchdog to that pid. So the front forwards the command's notifications, and each process readdresses the
-//! variables to its child.
+//! systemd accepts notifications only from the process that it started (the *front*), so that process forwards the
+//! command's notifications. systemd also sets `LISTEN_PID` and `WATCHDOG_PID` to the front's PID, so each process
+//! between the front and the command rewrites these variables.
 
 use std::{
     convert::Infallible,

@@ -26,8 +26,8 @@ use tokio::{
 
 /// How long the tree may take to exit after the first SIGTERM.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long parents have to stop their own children. A script with a trap never does: the shell waits for the running
-/// program before it runs the trap.
+/// How long a process has to stop its own children before they receive SIGTERM directly. A shell script with a `trap`
+/// never stops its child, because the shell runs the trap only after the child has exited.
 const PARENTS_GRACE: Duration = Duration::from_secs(20);
 /// How often to scan for new orphans while stopping. The kernel sends no notification for them.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
@@ -89,8 +89,8 @@ impl ProcessTree {
     /// child may take.
     pub(super) fn spread_termination(&mut self, reached_group: bool) {
         if reached_group {
-            // This process group already has the signal. systemd signals the other process groups too, so send SIGTERM
-            // to their processes only once they are orphaned.
+            // The members of this process group have already received SIGTERM. If systemd sent it, processes in other
+            // groups have received it too. Those are therefore signalled only once their parent has exited.
             let members = list_descendants().into_iter().map(|entry| entry.id).filter(|id| is_in_own_group(*id));
             self.run.terminated.extend(members);
         } else {
@@ -172,7 +172,8 @@ impl ProcessTree {
         true
     }
 
-    /// Sends SIGTERM to the processes that are due for it, and SIGCONT to suspended ones.
+    /// Sends SIGTERM to the direct children, and to all descendants when the grace period ends. Sends SIGCONT to
+    /// suspended processes.
     fn terminate(&mut self) {
         // Signal all descendants only once, when the grace period ends. A process that starts later may be cleaning up
         // for its parent.

@@ -23,8 +23,8 @@ fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFil
         None => (filters.store.unwrap_or_default(), String::new()),
     };
 
-    // Store and secret names are unique only within an account. If the filter has no such name, search the whole log,
-    // unless `--account` is given.
+    // Store and secret names are unique only within an account, so filtering by them needs an account. Otherwise search
+    // all accounts, unless `--account` is given.
     let names_store = !store.is_empty();
     let account = match &session.global.account {
         Some(account) => account.clone(),

@@ -20,7 +20,7 @@ struct AuthorityRow {
     drop_by: Option<String>,
 }
 
-/// The JSON output of all three commands.
+/// The JSON output of `cluster ca show`, `rotate` and `finish`.
 #[derive(Serialize)]
 struct AuthorityReport {
     version: u32,

@@ -92,7 +92,8 @@ pub(super) async fn bind(
     let reply = client.bind(request).await?;
     let binding = reply.binding.unwrap_or_default();
 
-    // A replaced binding may have pointed into another key domain, so wait for all edges in that case.
+    // Normally, wait only for the edges of the store's key domain. When replacing a binding, wait for all edges,
+    // because the old target may be in another key domain.
     let store = if replace || binding.store_id.is_empty() {
         None
     } else {
@@ -129,8 +130,8 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
     session.wait_if(wait, &client, reply.receipt).await
 }
 
-/// Returns the last day on which the consumer read the secret behind this binding, if the cluster knows it, and another
-/// binding through which it reads the same secret.
+/// Returns two optional facts about the secret that this binding points to: the day on which the consumer last read it,
+/// and the name of another of the consumer's bindings that points to it.
 async fn find_read_and_other_binding(
     client: &Client,
     consumer: &v1::ConsumerRef,

@@ -264,7 +264,7 @@ async fn report_progress(session: &Session, client: &Client, node: &str, error: 
     }
 }
 
-/// Returns the node's matched index and the last index of the log.
+/// Returns the last Raft log index that `node` has replicated, and the last index of the whole log.
 fn find_progress(status: v1::ClusterStatusReply, node: &str) -> Option<(u64, u64)> {
     let is_node = |member: &v1::Member| member.name == node || member.node_id.to_string() == node;
     let row = status.members.into_iter().find(|row| row.member.as_ref().is_some_and(is_node))?;

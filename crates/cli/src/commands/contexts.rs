@@ -131,7 +131,7 @@ async fn add(
     Ok(())
 }
 
-/// Carries settings over to `context` from the context of the same `name` that it replaces.
+/// Copies settings from `replaced`, the old context called `name`, to the new `context`.
 fn inherit_settings(context: &mut Context, replaced: Context, name: &str, keep_token: bool) -> Result<(), Failure> {
     // Keep the old token, because it may be the only copy. Fail if it would then be sent to another cluster.
     if keep_token && !replaced.token.is_empty() {
@@ -145,7 +145,7 @@ fn inherit_settings(context: &mut Context, replaced: Context, name: &str, keep_t
         context.oidc = replaced.oidc;
     }
 
-    // Users add edges to the file by hand, so keep them. The account is valid only in the same cluster.
+    // Keep the list of edges, because users edit it by hand. Keep the account only if the cluster is the same.
     context.edges = replaced.edges;
     if context.account.is_none() && replaced.ca == context.ca {
         context.account = replaced.account;

@@ -7,7 +7,7 @@ use display::format_time;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-/// The timeout for each control node after the first.
+/// If the first control node serves no dashboard, the others are tried. This is the timeout for each of those calls.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]

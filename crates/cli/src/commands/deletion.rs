@@ -89,8 +89,8 @@ fn count_secrets(secrets: u64) -> String {
 pub(super) fn describe_excess(quota: &v1::Quota) -> Option<String> {
     let exceeds_quota =
         quota.deleted_secrets > quota.undelete_secrets_max || quota.deleted_bytes > quota.undelete_bytes_max;
-    // If the new quota retains no deleted secrets, later deletions cannot evict the old ones, which stay until they
-    // expire.
+    // Old deleted secrets are evicted only to make room for newly deleted ones. A quota that disables undeletion
+    // therefore evicts nothing, and needs no warning.
     if !exceeds_quota || quota.undelete_secrets_max == 0 || quota.undelete_window_ms == 0 {
         return None;
     }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn lowering_quota_below_retained_deleted_secrets_warns() {
+    fn exceeding_the_undelete_quota_produces_a_warning() {
         let quota = v1::Quota {
             deleted_secrets: 9,
             undelete_secrets_max: 9,

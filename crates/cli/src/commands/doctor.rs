@@ -1,8 +1,8 @@
 //! Runs `doctor`. A control node produces the findings, and this module adds the commands that fix them.
 //!
 //! All control nodes of the context are queried concurrently, because any one of them may be partitioned. If none
-//! returns a diagnosis, their errors and timeouts become the findings. That happens once the lease has expired, when a
-//! node without a quorum rejects all tokens.
+//! returns a diagnosis, their errors and timeouts become the findings. For example, a node that has been without a
+//! quorum for too long rejects all tokens.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -117,7 +117,8 @@ pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
     if diagnosis.safe { Ok(()) } else { Err(Failure::failed("")) }
 }
 
-/// Prefers the diagnosis of a node that has a leader, and then that of a node that is still a member.
+/// Requests a diagnosis from every control node, and returns one of them. A node that has a leader is the first choice.
+/// A node that is still a cluster member is the second.
 async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
     let diagnose =
         async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
@@ -304,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_on_thousand_silent_edges_fits_one_screen() {
+    fn report_for_large_fleet_fits_one_screen() {
         let make_finding = |kind: v1::FindingKind, fault| v1::Finding {
             kind: kind.into(),
             name: "some_kind".into(),

@@ -90,7 +90,8 @@ pub(super) async fn list_losing_edges(client: &Client, from: &String, to: &Strin
     });
     let nodes = nodes.await?;
 
-    // Control nodes hold every domain. If no node holds `to`, it does not exist, and the move will report that.
+    // Control nodes hold every domain, so if no node holds `to`, that domain does not exist. List no edges then,
+    // because moving the store will fail.
     let exists = nodes.iter().any(|node| node.domains.contains(to));
     let loses =
         |node: &v1::Node| exists && node.revoked_ms == 0 && node.domains.contains(from) && !node.domains.contains(to);

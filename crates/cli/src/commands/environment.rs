@@ -99,7 +99,8 @@ async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)
     let mut variables = vec![
         ("CLOUDFLARE_API_BASE_URL", base.clone()),
         ("CLOUDFLARE_BASE_URL", base.clone()),
-        // Older SDKs and Terraform providers read only these, and would otherwise send the token to Cloudflare.
+        // Older SDKs and Terraform providers take the API's address only from the following variables. Without them,
+        // those clients would send the token to Cloudflare.
         ("CLOUDFLARE_API_URL", base),
         ("CLOUDFLARE_API_HOSTNAME", control.clone()),
         ("CLOUDFLARE_API_BASE_PATH", API_PATH.to_owned()),
@@ -137,8 +138,7 @@ fn read_path_variable(variable: &str) -> Option<PathBuf> {
     runtime::variable(variable).map(PathBuf::from)
 }
 
-/// Finds the currently trusted CA bundles: those named by the user's variables, or else the system's. The cluster's CA
-/// is then the only one that the command newly trusts.
+/// Finds the CA bundles that the user already trusts: the files named in `CA_VARIABLES`, or else the system's bundle.
 fn find_authority_files() -> Vec<PathBuf> {
     let named: Vec<_> = CA_VARIABLES.into_iter().filter_map(read_path_variable).collect();
     if named.is_empty() {

@@ -1,4 +1,4 @@
-//! Runs `secret import`, which writes many secrets at once.
+//! Runs `secret import`, which writes many secrets with one command.
 
 mod vault;
 mod write;
@@ -197,9 +197,8 @@ fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Resul
     Ok(Zeroizing::new(text.trim().to_owned()))
 }
 
-/// Whether the token from the environment must not be sent to this API. `context env` exports a cluster's token in the
-/// variable that normally holds a Cloudflare token, so an operator token is sent only to the cluster of its own
-/// context.
+/// Whether `token` is an operator token of a cluster other than the one at `url`. Such a token must not be sent. It can
+/// end up in `CLOUDFLARE_API_TOKEN` because `context env` exports it there.
 fn is_for_another_server(token: &str, contexts: &Contexts, url: &str) -> bool {
     let server = api::host_and_port(url);
     let matches_server = |context: &Context| {
@@ -388,8 +387,8 @@ async fn warn_of_lost_scopes(
     }
 }
 
-/// Checks the number of secrets and the value size against the account's quota before anything is written. A caller
-/// that may not read the quota gets the error from the import itself.
+/// Checks the number of secrets and the value size against the account's quota before anything is written. Skips the
+/// check if the caller lacks permission to read the quota. The server enforces the quota either way.
 pub(super) async fn check_quota(
     client: &Client,
     account: &str,
@@ -443,7 +442,7 @@ fn new_value(entry: &Entry, current: &v1::Secret) -> v1::NewValue {
 }
 
 fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
-    // During a rollout, this is the candidate: either just written, or the version that a write would replace.
+    // During a rollout, show the candidate's version number.
     let version = Some(secret.version_to_replace()).filter(|version| *version != 0);
     ImportRow {
         name: secret.name,

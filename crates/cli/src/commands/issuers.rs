@@ -169,8 +169,8 @@ async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCrea
         text.ok_or_else(|| Failure::usage(format!("the {what} is empty")))
     };
 
-    // An issuer named like a preset uses that preset. SSO issuers do not, because GitLab's user tokens have none of the
-    // claims of its CI jobs.
+    // An issuer whose name is a preset, such as `gitlab`, uses that preset. An SSO issuer does not, because the presets
+    // expect the claims of a CI job, which a user's token lacks.
     let named_preset = if client_id.is_none() && PRESETS.contains(&name.as_str()) { Some(name.clone()) } else { None };
     let request = v1::CreateIssuerRequest {
         name,

@@ -44,7 +44,7 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
     status::print_caller(session, reply)
 }
 
-/// If the cluster cannot revoke the token, the context keeps it, so that the logout can be retried.
+/// Runs `logout`. If the cluster cannot revoke the token, the token stays in the context, so that the user can retry.
 pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(), Failure> {
     if let Some(user) = user {
         let count =
@@ -114,8 +114,8 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     };
     let request = v1::LoginRequest { rule: arguments.rule.clone().unwrap_or_default(), ..request };
 
-    // Each attempt with an authorization code counts as a failed login from this address, so do not retry until the
-    // timeout.
+    // Disable the client's automatic retries when sending an authorization code. The server would count each attempt as
+    // a failed login from this address.
     let client = if request.code.is_empty() { client } else { client.impatient() };
     let log_in = async || client.login(request.clone()).await;
     let announce = || session.out.say("the rule's login rate limit was reached; waiting for the next minute");
@@ -137,7 +137,8 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     Ok(login.token)
 }
 
-/// Retries a login while its rule's rate limit rejects it. One workflow can start hundreds of jobs at once.
+/// Retries a login for as long as the issuer rule's rate limit rejects it. A CI workflow can reach that limit by
+/// starting hundreds of jobs simultaneously.
 async fn retry_while_rate_limited<T>(
     interval: Duration,
     announce: impl Fn(),
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn rate_limited_login_is_retried_a_limited_number_of_times() {
+    async fn retries_of_rate_limited_login_are_bounded() {
         let count_calls = async |reason: &str, rejections: u32| {
             let calls = Cell::new(0);
             let log_in = async || {

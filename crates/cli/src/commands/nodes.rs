@@ -201,7 +201,8 @@ async fn create_token(
     let file = destination.as_ref().map(Destination::open).transpose()?;
     let reply = client.create_join_token(request).await?;
 
-    // Save the control nodes listed in the token, so that the context survives the loss of the first one.
+    // The join token lists the control nodes. Save their addresses in the context, so that the CLI can fail over to
+    // them.
     if reply.token.contains('@') {
         session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
     }
@@ -306,7 +307,8 @@ async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failur
         row.node, row.node_id
     ));
 
-    // Autoscalers remove edges constantly, so pay for listing the fleet only when a relay is removed.
+    // This warning needs a listing of the whole fleet, which is expensive. Skip it for ordinary edges, which
+    // autoscalers remove constantly.
     if is_relay {
         warn_of_followers(session, &client, &row).await;
     }

@@ -4,7 +4,7 @@ use client::Client;
 use display::{format_consumer, format_time};
 use wire::v1;
 
-/// Fetches a secret's readers for use in a warning. The reply is empty if the caller may not see them.
+/// Fetches a secret's readers for use in a warning. The reply is empty if the caller lacks permission to list them.
 pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {
     client.list_readers(v1::ListReadersRequest { secret: Some(secret.clone()) }).await.unwrap_or_default()
 }

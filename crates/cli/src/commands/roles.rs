@@ -63,8 +63,8 @@ pub(super) fn describe_grant(out: Output, grant: &v1::TokenGrant) -> String {
     }
 }
 
-/// The member belongs to the account given with `--account`, or else to the cluster. The context's account is ignored,
-/// because it is only the user's working default.
+/// Builds a reference to the member called `name`. With `--account`, it is a member of that account. Otherwise it is a
+/// cluster-wide member, even if the context has a default account.
 pub(super) fn make_member_ref(session: &Session, name: String) -> v1::MemberRef {
     v1::MemberRef { account: session.global.account.clone().unwrap_or_default(), name }
 }
@@ -130,8 +130,8 @@ async fn grant_role(
     let request = v1::GrantRoleRequest { member: Some(member.clone()), role: Some(role.clone()), ..Default::default() };
     let reply = match client.grant_role(request).await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            // Assume that the member is missing. If the role's account or store was missing instead, creating the
-            // member fails with the same error.
+            // "Not found" probably means that the member does not exist, so create it. If the role's account or store
+            // is what is missing, this call fails with the same error.
             let request = v1::CreateMemberRequest { member: Some(member), roles: vec![role], ..Default::default() };
             let reply = client.create_member(request).await?;
             session.out.say("created a new member: issue it a token with `cinnabar token create --member`");

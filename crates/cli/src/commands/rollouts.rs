@@ -21,7 +21,8 @@ use wire::{
 
 use super::fetch;
 
-/// How long to wait for a warning that a new rollout may not finish. Edges report their readers within this time.
+/// How long to poll a new rollout for a warning that it could get stuck. The warning depends on the edges' reports of
+/// their readers, which arrive within this time.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for checking which rollouts a write cancels.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -229,7 +230,7 @@ async fn steer(session: &Session, client: &Client, action: RolloutAction, argume
     let reply =
         client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
 
-    // The response to a repeated request has only the receipt.
+    // If the request was a retry of one that had succeeded, the response contains a receipt but no rollout.
     let Some(rollout) = reply.rollout else { return session.wait_if(arguments.wait, client, reply.receipt).await };
     let store = Some(session.store(&rollout.store_id)?);
     print_rollout(session, rollout)?;
@@ -274,7 +275,7 @@ fn build_plan(arguments: &PlanArgs) -> v1::RolloutPlan {
     }
 }
 
-/// Returns the plan that a write sends. Without one, the store's default applies.
+/// Returns the rollout plan from the command line, or `None` to use the store's default plan.
 pub(super) fn choose_plan(arguments: &StagingArgs) -> Option<v1::RolloutPlan> {
     if arguments.now || !arguments.plan.stages.is_empty() { Some(build_plan(&arguments.plan)) } else { None }
 }
@@ -332,8 +333,9 @@ pub(super) async fn warn_of_siblings(session: &Session, client: &Client, secret:
     warn_of_cancellations(session, client, &secret.store, Some(&[&secret.secret])).await;
 }
 
-/// Warns if modifying the `changed` secrets would cancel the rollouts of other secrets. `changed` holds names or ids,
-/// and `None` means the whole store. A failed check does not block the write, because a cancellation loses no value.
+/// Warns if modifying the `changed` secrets would cancel a rollout that also includes other secrets. `changed` holds
+/// names or ids, and `None` means the whole store. If the check fails, the write still proceeds, because cancelling a
+/// rollout destroys no value.
 pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, store: &str, changed: Option<&[&str]>) {
     let preview = Box::pin(preview_cancellations(session, client, store, changed));
     let failed_transiently = match tokio::time::timeout(PREVIEW_TIMEOUT, preview).await {

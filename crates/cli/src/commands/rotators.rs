@@ -15,7 +15,8 @@ use wire::{
 use super::fetch::explain_old_node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The minimum timeout once a rotator has started to create a user. Testing that user alone may take two minutes.
+/// The minimum time to wait once a rotator has started to create a database user. Testing the new user's login can take
+/// two minutes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Serialize)]
@@ -172,7 +173,7 @@ pub(super) async fn rotate(
 
     let store = Some(v1::StoreRef { account: secret.account, store: before.store_name });
     match session.wait_for_store_if(true, client, store, receipt).await {
-        // A timeout is only a warning, because an unreachable edge keeps serving the old user's credentials.
+        // A timeout is only a warning. An unreachable edge keeps serving the old credentials, which are still valid.
         Err(failure) if !leaked && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());
             Ok(())
@@ -220,8 +221,8 @@ async fn wait_for_rotation(
     ))
 }
 
-/// Fetches the rotation group of `secret`. If rotation is not enabled, returns an empty group and leaves the error to
-/// the write that follows.
+/// Fetches the group of secrets that rotate together with `secret`. Returns an empty group if rotation is not enabled,
+/// because the caller's next request reports that error.
 async fn fetch_group(client: &Client, secret: &v1::SecretRef) -> Result<(v1::Rotator, Option<v1::Receipt>), Failure> {
     let listed =
         client.list_rotators(v1::ListRotatorsRequest { secret: Some(secret.clone()), ..Default::default() }).await;

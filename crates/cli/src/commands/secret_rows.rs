@@ -108,7 +108,7 @@ impl SecretRow {
         session.out.record(self, &fields)
     }
 
-    /// Formats the time of the next reminder.
+    /// Formats the time at which the secret's next reminder is due.
     fn due(&self) -> String {
         match &self.due {
             Some(due) if self.overdue => format!("{due} (overdue)"),

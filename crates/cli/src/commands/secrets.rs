@@ -258,7 +258,8 @@ async fn copy_secret(
     }
 
     if target.store != source.store {
-        // The source may be given by id alone, and a store by name or id, so check whether the stores really differ.
+        // Fetch the source secret to learn whether the target is in another store. Comparing the arguments is not
+        // enough, because each may be a name or an id.
         let found = fetch::secret(client, source.clone()).await?;
         if target.store != found.store_id && target.store != found.store_name {
             let request = v1::CopySecretsRequest {
@@ -343,7 +344,7 @@ async fn edit_secret(
     }
 
     if scope_edits.is_empty() {
-        // Control nodes of every release support this RPC.
+        // Prefer `edit_secret`, because older control nodes support it too.
         return Ok(client.edit_secret(request).await?);
     }
     client

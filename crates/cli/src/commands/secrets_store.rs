@@ -162,7 +162,7 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let reference = make_secret_ref(&session, &store, &which)?;
             let client = session.control()?;
 
-            // Look the secret up first. Then the deletion can name it by its id, and the last line can show that id.
+            // Look up the secret's id first, for the delete request and for the final message.
             let found = fetch::secret(&client, reference).await?;
             let store = Some(session.store(&found.store_id)?);
             let id = found.id;
@@ -184,7 +184,8 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
     }
 }
 
-/// wrangler's commands have no `--force`, so this suggests the native command, for the same cluster and account.
+/// Explains a rejected deletion. `secrets-store` has no `--force`, so the message suggests the equivalent native
+/// command, which has.
 fn explain_rejected_delete(session: &Session, error: ClientError, command: &str) -> Failure {
     if error.kind() != ErrorKind::Precondition {
         return error.into();
@@ -331,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duplicate_command_accepts_source_by_id_or_name() {
+    fn secret_to_duplicate_is_selected_by_id_or_name() {
         let some = |text: &str| Some(text.to_owned());
 
         let (which, name) = parse_copy_names(some("id"), some("NEW"), None).unwrap();

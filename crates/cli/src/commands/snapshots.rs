@@ -12,7 +12,8 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     let destination = choose_backup_destination(path, force)?;
     let client = session.control()?;
 
-    // Open the destination first: a named pipe may block on its reader for longer than the server's timeout.
+    // Open the destination before calling the server. Opening a named pipe blocks until it has a reader, and the call
+    // could time out in the meantime.
     let mut file = destination.open()?;
     let mut parts = client.save_snapshot_to_confirm().await?;
     let bar = session.out.show_progress(|| {
@@ -50,7 +51,8 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     }
     file.finish()?;
 
-    // An older server expects no confirmation. The file is valid either way, so a failure is only a warning.
+    // Confirm to the server that the backup was saved. An older server sends index 0 and expects no confirmation. A
+    // failed confirmation is only a warning, because the file is still valid.
     if end.index != 0
         && let Err(error) = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: end.index }).await
     {

@@ -81,7 +81,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     }
 
     if report.edges.is_empty() {
-        // An empty list may only mean that the token cannot see nodes, which requires access to the whole cluster.
+        // The list of edges is also empty if the token lacks cluster-wide access. Find out whether that is the cause.
         let may_see = client.list_fleet(v1::ListFleetRequest::default()).await.is_ok();
         session.out.say(if may_see {
             "no edge has joined: create a join token with `cinnabar node token create edge`"
@@ -104,7 +104,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// Shown for a node that no control node has seen since it started.
+/// The "last seen" text for a node that has not been seen since the control nodes started.
 pub(super) const NEVER: &str = "never";
 
 #[derive(Serialize)]

@@ -26,14 +26,14 @@ const NO_PREVIEW: &str = "warning: the control node is too old to report which c
 struct UsageRow {
     consumer: String,
     binding: String,
-    /// The secret's name, which a lookup also needs if the binding is to a whole store.
+    /// The secret's name. A lookup through a store binding needs it in addition to the binding's name.
     secret: Option<String>,
     via: &'static str,
     allowed: bool,
     missing_scope: Option<String>,
     /// The last day on which the consumer read the secret, in UTC.
     last_read: Option<String>,
-    /// The edges where it read the secret, at most three.
+    /// Up to three of the edges at which the consumer read the secret.
     edges: Vec<String>,
 }
 

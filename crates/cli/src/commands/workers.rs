@@ -53,7 +53,7 @@ struct ShareRow {
     run: RunRow,
 }
 
-/// The state of a version at the runners.
+/// The state of one Worker version, as reported by the runners.
 #[derive(Serialize)]
 struct RunRow {
     /// `None` for a version that has no traffic share and is not serving as a fallback.

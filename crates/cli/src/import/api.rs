@@ -1,6 +1,6 @@
 //! Reads the names, scopes and comments of secrets from a Cloudflare-compatible API. Such APIs never return values.
 //!
-//! A page past the end is an empty list, and clients of that API rely on this.
+//! The API returns an empty list for a page after the last one, which ends the pagination.
 //!
 //! **Invariants**
 //! 1. The token is sent only to the given host, over TLS, and never appears in an error. Redirects are not followed.
@@ -18,7 +18,7 @@ use serde::Deserialize;
 use wire::ErrorKind;
 use zeroize::Zeroizing;
 
-/// Secrets per page. The API is not known to return more.
+/// The number of secrets to request per page. This is the largest page size that the API is known to support.
 const PAGE_SIZE: usize = 100;
 const PAGES_MAX: usize = 1000;
 const PAGE_BYTES_MAX: usize = 4 << 20;

@@ -22,8 +22,8 @@ enum Health {
 }
 
 impl Client {
-    /// Waits until another server is healthier than `server`, and returns it. If `server` is frozen, that takes
-    /// `silence`.
+    /// Waits until another server is healthier than `server`, and returns that server's index. `silence` is how long it
+    /// takes to give up on a frozen `server`.
     pub(super) async fn wait_for_healthier_server(&self, server: usize, route: &Route, silence: Duration) -> usize {
         let step = silence / 3;
         loop {
@@ -64,7 +64,8 @@ impl Client {
         request.set_timeout(timeout);
         match tokio::time::timeout(timeout, v1::status_client::StatusClient::new(channel).who_am_i(request)).await {
             Ok(Ok(_)) => Health::Serving,
-            // Count a permanent error as healthy, because a caller without a token can never get a better response.
+            // A permanent error counts as healthy. For example, a healthy server rejects every probe from a client that
+            // has no token.
             Ok(Err(status)) if !to_public_error(&status).kind.retryable() => Health::Serving,
             Ok(Err(status)) if status.metadata().get_bin(ERROR_METADATA).is_some() => Health::Degraded,
             _ => Health::Unreachable,

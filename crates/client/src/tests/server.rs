@@ -477,7 +477,7 @@ impl v1::receipts_server::Receipts for Script {
     }
 }
 
-/// `A` has a value, `LARGE` has one of the greatest length, and nothing else is bound.
+/// Serves a fake lookup. Only two bindings exist: `A`, and `LARGE`, whose value has the maximum length.
 fn look_up(wanted: Option<v1::Wanted>) -> Result<v1::Found, PublicError> {
     let value = match wanted.unwrap_or_default().binding.as_str() {
         "A" => b"value".to_vec(),

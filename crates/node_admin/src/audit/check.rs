@@ -10,12 +10,13 @@ use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
 use state::AuditEntry;
 use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
-/// The maximum number of gaps in the sequence numbers to track. An entry that fills a gap later in the file was moved,
-/// not removed.
+/// The maximum number of gaps in the sequence numbers to track. Gaps are tracked because a missing entry may appear
+/// later in the file. It is then reported as moved instead of removed.
 const GAPS_MAX: usize = 10_000;
 /// How many faults are described. The rest are only counted.
 const FAULTS_SHOWN: usize = 100;
-/// How many reported entries are remembered. Beyond this limit, an entry may be reported twice.
+/// The maximum size of the set that prevents duplicate fault reports. Once the set is full, an entry may be reported
+/// twice.
 const REPORTED_MAX: usize = 10_000;
 
 /// The entry at which an audit log ends, or once ended.
@@ -74,8 +75,8 @@ pub struct Checker {
     first: Option<Link>,
     /// The entry with the highest number so far.
     last: Option<Link>,
-    /// An entry whose `previous` hash does not match its predecessor. The following entry reveals which of the two was
-    /// changed.
+    /// An entry whose `previous` field does not match its predecessor's hash. Either this entry or the predecessor was
+    /// altered, so the report waits until the next entry shows which.
     broken: Option<Link>,
     /// The stored bytes of the last entry could not be decoded. Its hash is unknown, so the next entry cannot be
     /// checked against it.
@@ -89,7 +90,7 @@ pub struct Checker {
     faults: Findings,
     /// The sequence numbers of rejections whose message differs from this build's wording.
     reworded: Findings,
-    /// The last line's entry, until `take_entry` is called.
+    /// The entry decoded from the most recent line. `take_entry` removes it.
     entry: Option<AuditEntry>,
 }
 
@@ -258,8 +259,8 @@ impl Checker {
         } else if last_is_undecodable || previous == last.hash {
             self.report_broken_entry(Some(true));
         } else {
-            // If the previous entry's link is broken too, that entry was changed. Otherwise wait for the next entry to
-            // reveal which one was.
+            // This entry does not link to its predecessor. If the predecessor's own link was broken too, the
+            // predecessor was altered. Otherwise, the next entry will show which of the two was altered.
             let previous_was_broken = self.report_broken_entry(Some(false));
             if !previous_was_broken {
                 self.broken = Some(link);
@@ -269,8 +270,8 @@ impl Checker {
         self.last = Some(link);
     }
 
-    /// Reports the pending broken entry, and returns whether there was one. `next_links` is whether the following entry
-    /// links to it, or `None` if that is unknown.
+    /// Reports the broken link in `self.broken`, and returns whether there was one. `next_links` is whether the entry
+    /// after the broken one links correctly, or `None` if that is unknown.
     fn report_broken_entry(&mut self, next_links: Option<bool>) -> bool {
         let Some(Link { sequence, .. }) = self.broken.take() else { return false };
 
@@ -292,7 +293,7 @@ impl Checker {
         true
     }
 
-    /// Removes an entry that appeared late from the gaps. Returns whether it was missing.
+    /// Removes `sequence` from the ranges of missing entries. Returns whether it was in one of them.
     fn take_gap(&mut self, sequence: u64) -> bool {
         let Some((&from, &to)) = self.gaps.range(..=sequence).next_back().filter(|(_, to)| **to >= sequence) else {
             return false;

@@ -83,8 +83,8 @@ fn find_last_run(
     let mut run = 0..0;
     let mut held = 0..0;
     visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
-        // Track contiguous entries regardless of their time. After a reset of cluster time, the result may therefore
-        // include entries outside `times`.
+        // A range is broken only by a missing sequence number. If cluster time was reset, the range may therefore
+        // include entries whose time is outside `times`.
         let held_from = if entry.sequence == held.end { held.start } else { entry.sequence };
         held = held_from..entry.sequence + 1;
         if !times.contains(&entry.time.get()) {

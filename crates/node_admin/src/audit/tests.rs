@@ -148,7 +148,7 @@ fn unmodified_export_passes_all_checks() {
 }
 
 #[test]
-fn removed_changed_moved_and_duplicated_entries_are_reported() {
+fn tampering_with_audit_entries_is_reported() {
     let tampered = |change: fn(&mut Vec<AuditEntryLine>)| {
         let mut export = export();
         change(&mut export.entries);
@@ -265,7 +265,7 @@ fn partial_or_unrecognised_export_is_a_usage_error() {
 }
 
 #[test]
-fn faults_beyond_the_limit_are_only_counted() {
+fn list_of_reported_faults_is_bounded() {
     let mut export = export();
     let duplicate = export.entries[0].clone();
     export.entries.extend(std::iter::repeat_n(duplicate, 250));

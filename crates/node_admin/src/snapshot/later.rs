@@ -1,10 +1,10 @@
 //! Reads from exports of the audit log what happened after a backup was saved.
 //!
-//! An export is accepted only if it has no faults, is signed by one of the backup's control nodes, and is consistent
-//! with the backup's audit head. Otherwise an attacker could omit or forge a revocation.
+//! An export is accepted only if it passes verification, is signed by one of the backup's control nodes, and is
+//! consistent with the backup's last audit entry. Otherwise an attacker could omit or forge a revocation.
 //!
-//! Two exports may continue the backup in different ways, for example from before and after an earlier restore. Both
-//! histories then apply.
+//! Two exports may record different events after the backup, for example if the same backup was restored once before.
+//! The events of both exports are then used.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
@@ -28,7 +28,8 @@ pub(super) struct LaterHistory {
 }
 
 impl LaterHistory {
-    /// `hashes` holds the first hash seen for each sequence number, to detect a fork.
+    /// Adds one audit entry to the history. `hashes` holds the first hash seen for each sequence number, to detect
+    /// exports that disagree.
     fn add_entry(&mut self, entry: AuditEntry, hashes: &mut BTreeMap<u64, Hash>) {
         self.until = self.until.max(Some(entry.time));
 

@@ -6,9 +6,9 @@
 //! node is the only voter and the only signer. The former control nodes are marked as revoked: whatever happens to
 //! their machines, they must neither vote nor sign.
 //!
-//! The recovery key unwraps the KEKs, which are then wrapped for the new node. So is the CA key, unless this is a new
-//! cluster. All later writes use new key epochs, which no former control node can open. If a node cannot hold any more
-//! open epochs, the operator is told to rotate them later.
+//! The KEKs are unwrapped with the recovery key, and wrapped again for the new node. The same happens to the CA key,
+//! unless this is a new cluster. All later writes use new KEKs, which no former control node has. If the limit on key
+//! epochs leaves no room for a new KEK, the operator is told to rotate the old one later.
 //!
 //! [Revoked](super::withdrawals) edges get none of the new epochs. Their revocations and the other withdrawals of
 //! access are applied last, as the first commands of the new generation.
@@ -346,8 +346,8 @@ fn gather_withdrawals(
 /// The inputs of a restore.
 struct Plan<'a> {
     config: &'a ControlConfig,
-    /// The newest known state of the control plane that edges follow. Without `--supersede`, this is the restored
-    /// state.
+    /// The state from the `--supersede` backup, or else from the backup being restored. It is the newest known state of
+    /// the cluster that the edges currently follow.
     followed: &'a State,
     recovery: &'a RecoveryKey,
     new_cluster: bool,
@@ -360,9 +360,9 @@ struct Plan<'a> {
 /// Everything that the restore writes to disk for the new node.
 struct RestoredNode {
     node: NodeId,
-    /// The new generation, with the withdrawals applied to its state.
+    /// The new generation. Its state includes the revocations and other withdrawals of access made after the backup.
     generation: NewGeneration,
-    /// The audit entries of the withdrawals.
+    /// The audit entries of the revocations and other withdrawals of access that the restore applied.
     withdrawal_entries: Vec<AuditEntry>,
     keys: OwnKeys,
     /// The CA certificate, as PEM.
@@ -379,8 +379,8 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     let shown = data.display();
     let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
 
-    // A restore writes the token early and the certificate last, so a token without a certificate means that it was
-    // interrupted.
+    // A restore writes the operator token early and the certificate last. A token without a certificate therefore means
+    // that a restore was interrupted.
     if data.join(enrol::OPERATOR_TOKEN_FILE).exists() && !layout.tls.cert.exists() {
         return Err(Failure::usage(format!(
             "{shown} is not empty: it contains an interrupted restore. Move it elsewhere and restore again"
@@ -610,8 +610,9 @@ fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, new_nod
     Ok(write_checked_file(&layout.tls.cert, new_node.certificate.as_bytes())?)
 }
 
-/// Starts the restored node's audit log with the new generation's entry, followed by the withdrawals. The entries must
-/// be durable before the state that refers to them. Older entries are in other nodes' logs and in exports.
+/// Starts the restored node's audit log. The first entry records the new generation, and the rest record the access
+/// that the restore withdrew. These entries must be durable before the state that refers to them. Entries from before
+/// the restore exist only in other nodes' logs and in exports.
 fn begin_audit_log(config: &ControlConfig, new_node: &RestoredNode) -> Result<()> {
     let options = AuditOptions {
         dir: config.node.data_dir.join("audit"),

@@ -80,7 +80,7 @@ impl Review {
     }
 }
 
-/// Counts each kind, and names the edges.
+/// Summarises `all` as a count per kind of access, such as tokens or bindings. Edges are also listed by name.
 fn count_kinds(all: &[Access]) -> String {
     let count = |kind: &str| {
         let names: Vec<_> = all.iter().filter(|access| access.kind == kind).map(|access| access.name.clone()).collect();

@@ -1,8 +1,9 @@
 //! Keeps revoked access revoked across a restore.
 //!
-//! A backup does not know what was revoked after it was saved. The operator lists those edges and tokens, or supplies
-//! the audit log since then. Each withdrawal of access becomes an ordinary command, applied to the restored state
-//! before it is written. The node therefore never serves a state without them, and its audit log shows them.
+//! A backup has no record of what was revoked after it was saved. The operator lists those edges and tokens, or
+//! supplies the audit log since then. Each *withdrawal* of access becomes an ordinary command, which is applied before
+//! the restored state is written to disk. The revoked access therefore never works again, even briefly, and the audit
+//! log shows each withdrawal.
 //!
 //! An audit entry records a command's target, but not always its effect: it has no scopes or values. Such changes are
 //! listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
@@ -25,9 +26,10 @@ pub(super) struct Withdrawals {
     pub(super) nodes: BTreeSet<NodeId>,
     /// The nodes that were revoked, as opposed to those that left or were removed.
     revoked: BTreeSet<NodeId>,
-    /// The newest keys of the nodes that have replaced theirs.
+    /// The current public keys of each node that rotated its keys after the backup.
     pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
-    /// The commands that withdraw access other than a node's, such as token revocations, in order.
+    /// The commands that withdraw access, such as token revocations, in order. Node revocations are kept in `nodes`
+    /// instead.
     commands: Vec<CommandBody>,
     /// The changes that the operator has to repeat or check, one sentence each.
     pub(super) to_check: BTreeSet<String>,
@@ -44,7 +46,7 @@ pub(super) struct Withdrawals {
 }
 
 impl Withdrawals {
-    /// Adds the nodes given with `--revoke`. Nodes that the restore revokes anyway are accepted too.
+    /// Adds the nodes given with `--revoke`. It is not an error to name a node that the restore would revoke anyway.
     pub(super) fn add_nodes(&mut self, state: &State, names: &[String]) -> Result<()> {
         let registry: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
         for name in names {
@@ -276,16 +278,16 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Drops a withdrawal because the same access was granted again later. After a fork, one history must not cancel
-    /// another's withdrawal.
+    /// Drops a queued withdrawal, because the audit log shows that the access was granted again. Does nothing once the
+    /// audit exports have diverged, because the grant and the withdrawal may come from different histories.
     fn cancel(&mut self, withdrawal: Option<&CommandBody>) {
         if !self.is_forked {
             self.commands.retain(|body| Some(body) != withdrawal);
         }
     }
 
-    /// Below feature level 8, the audit entry for rolling a token records only the new token. The old one can be
-    /// inferred only if the consumer had no other.
+    /// Returns the command that revokes a consumer token that was rolled. Below feature level 8, the audit entry
+    /// records only the new token. The old token can then be identified only if it was the consumer's only one.
     fn find_replaced_token(&mut self, state: &State, consumer: ConsumerRef) -> Result<Option<CommandBody>> {
         let revoke = |token| CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token };
         let mut held: Vec<_> = state.consumer_tokens(&consumer)?.iter().map(|token| revoke(token.token_id)).collect();

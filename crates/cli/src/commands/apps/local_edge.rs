@@ -236,8 +236,8 @@ impl<'a> LocalEdge<'a> {
         Ok(())
     }
 
-    /// Polls the edge until its view satisfies `condition` or `max_wait` has elapsed, and returns the last view. Waits
-    /// up to `--timeout` for an edge that is still starting.
+    /// Polls the edge until its response satisfies `condition` or `max_wait` has elapsed, and returns the last
+    /// response. Waits up to `--timeout` for an edge that is still starting.
     async fn poll(
         &self,
         consumer: &ConsumerPattern,

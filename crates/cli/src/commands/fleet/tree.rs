@@ -16,7 +16,7 @@ const NO_UPSTREAM: &str = "(no upstream)";
 
 type Line = [String; 5];
 
-/// One line of the tree, with the indices of the branches that it stands for.
+/// One line of the tree: a single node or a group of edges. The numbers are indices into the list of nodes.
 enum Item {
     One(usize),
     Group(Vec<usize>),
@@ -135,7 +135,7 @@ impl Drawing<'_> {
         let is_cut_off = parent.is_some_and(|parent| SyncStatus::of(self.tree[parent].node) == SyncStatus::Silent);
         match SyncStatus::of(node) {
             _ if node.role() == NodeRole::Control => None,
-            // The node may be healthy, and may even follow another relay that cannot reach a control node.
+            // This node's relay is cut off from the control nodes, so the node may be healthy but unable to report.
             SyncStatus::Silent if is_cut_off => Some("unknown: last seen through this relay".to_owned()),
             SyncStatus::Silent => Some(describe_silence(node)),
             SyncStatus::Behind => Some("behind".to_owned()),

@@ -84,7 +84,7 @@ pub(super) async fn import_mount(
     }
 
     suggest_next_steps(session, &mount, &rows);
-    // A wait covers only the edges of the store's key domain, so wait once per domain.
+    // Waiting for a write covers only the edges of that store's key domain, so wait for the last write in each domain.
     for (store, receipt) in last_writes.into_values() {
         session.wait_for_store_if(arguments.wait, client, Some(store), receipt).await?;
     }

@@ -15,7 +15,7 @@ use crate::commands::rollouts;
 const CALL_SECRETS_MAX: usize = 1000;
 const CALL_BYTES_MAX: usize = 4 << 20;
 
-/// Divides secrets among as few calls as their order allows. The new secrets come first.
+/// Splits the secrets into as few calls as possible without reordering them. New secrets come before updates.
 pub(super) fn split_into_calls(
     store: &v1::StoreRef,
     new_secrets: Vec<v1::NewSecret>,
@@ -158,8 +158,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     async fn send_all(&mut self, calls: Vec<v1::SetValuesRequest>, plain: &[String]) -> Result<(), ClientError> {
         for call in calls {
-            // Where they are enough, use the RPCs that every release supports: creating several secrets, and setting
-            // one value.
+            // Prefer the older RPCs, which every release supports, if they can do the job. One creates several secrets,
+            // and the other sets a single value.
             if plain.is_empty() && (call.values.is_empty() || count_secrets(&call) == 1 || self.is_one_by_one) {
                 self.send_separately(call).await?;
                 continue;
@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn import_is_split_into_calls_by_secret_count_and_size() {
+    fn large_import_is_split_into_several_calls() {
         let sizes = |new_secrets: usize, existing: usize, bytes: usize| {
             let new_secrets = vec![v1::NewSecret { value: vec![0; bytes], ..Default::default() }; new_secrets];
             let values = vec![v1::NewValue { value: vec![0; bytes], ..Default::default() }; existing];

@@ -1,4 +1,4 @@
-//! Runs `key rotate root`, and shows the root's part of `key status`.
+//! Runs `key rotate root`, and prints the section of `key status` about the root key.
 
 use cli_core::{Failure, RotateRoot, Session};
 use display::{format_time, time_or_none};
@@ -99,8 +99,8 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         out.warn(&line);
     }
 
-    // The rotation is incomplete while a keeper fails. That keeper is listed under its configured name, but its node
-    // may still need a different root key.
+    // The rotation is incomplete while any keeper is failing, because that keeper's node may still depend on an old
+    // root key.
     let complete = is_finished && keepers.failing == 0;
     if out.is_json() {
         out.json(&RotationReport { rotation, complete, keepers: Some(keepers) })?;
@@ -131,7 +131,7 @@ async fn read_progress(client: &client::Client, began_ms: u64) -> Result<(Progre
     let reply = client.key_status(v1::KeyStatusRequest::default()).await?;
     let keepers = KeepersReport::from(reply.keepers.unwrap_or_default());
 
-    // The responding node may not have applied the command yet, and would then report the previous rotation.
+    // If the responding node has not applied the new rotation yet, its counts describe the previous rotation.
     let is_applied = reply.root.is_some_and(|root| root.rotation_ms >= began_ms);
     let done = if is_applied { keepers.total.saturating_sub(keepers.lagging) } else { 0 };
     let is_finished = is_applied && keepers.lagging == 0;

@@ -167,7 +167,7 @@ async fn finish_reseal(session: &Session) -> Result<RotationReport, Failure> {
     Ok(report)
 }
 
-/// Waits until the values of a store that has moved are sealed for its new domain.
+/// After a store has moved to another key domain, waits until its values are re-encrypted with that domain's keys.
 pub(crate) async fn wait_for_store(session: &Session, store_id: &str) -> Result<(), Failure> {
     follow_reseal(session, Some(store_id)).await.map(drop)
 }
@@ -205,7 +205,8 @@ async fn follow(
         let (epochs, report) = read_status(session).await?;
         let progress = measure_progress(&report);
 
-        // All jobs share the leader, so progress in any of them resets the stall timer.
+        // The leader runs all key jobs, so this job may be waiting for another. Progress in any job therefore resets
+        // the stall timer.
         let counters: Vec<_> = report
             .reseals
             .iter()
@@ -268,8 +269,8 @@ pub(super) async fn change_settings(session: &Session, settings: KeySettings) ->
     session.out.record(&report, &fields)
 }
 
-/// Parses an interval into milliseconds, with 0 for `never`. A zero duration is probably a mistake, so it becomes 1 ms,
-/// which the server then checks against its limits.
+/// Parses an interval into milliseconds. `never` becomes 0. A duration such as `0s` becomes 1 ms, so that the server
+/// checks it against its limits instead of treating it as `never`.
 fn parse_interval(text: &str) -> Result<u64, Failure> {
     match text {
         "never" => Ok(0),

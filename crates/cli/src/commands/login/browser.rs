@@ -26,8 +26,8 @@ use tokio::{
 use wire::{ErrorKind, v1};
 
 const DEFAULT_REDIRECT_URI: &str = "http://127.0.0.1/callback";
-/// The maximum number of connections served at once, each with a timeout. One is not enough, because browsers open
-/// speculative connections that they may never use.
+/// The maximum number of concurrent connections to the loopback port. Serving only one would not be enough, because
+/// browsers open speculative connections that they may never use.
 const CONNECTIONS_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 

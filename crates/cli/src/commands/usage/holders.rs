@@ -35,8 +35,8 @@ struct UnreportedRow {
     reason: String,
 }
 
-/// With `follows_bindings`, the bindings table has already been printed, so an older control node causes only a
-/// warning.
+/// Prints the secret's holders or denied lookups. `follows_bindings` means that the bindings table was printed just
+/// before. In that case, a control node that is too old for this query causes a warning instead of an error.
 pub(super) async fn print(
     session: &Session,
     client: &Client,
