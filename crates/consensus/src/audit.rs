@@ -67,8 +67,8 @@ pub struct AuditOptions {
     pub dir: PathBuf,
     /// The maximum size on disk. When the log exceeds it, about the oldest sixteenth of the log is removed.
     pub bytes_max: u64,
-    /// The maximum age of an entry in log time, or `None` to limit only the size. An expired entry is removed within a
-    /// sixteenth of this time.
+    /// The maximum age of an entry in log time, or `None` to limit only the size. Entries are removed in batches, so an
+    /// entry can outlive the limit by a sixteenth: about 6 days for a limit of 90 days.
     pub age_max: Option<Duration>,
 }
 
@@ -114,8 +114,8 @@ struct Pending {
     weight: usize,
     /// The next expected sequence number. 0 means that nothing is stored, so any entry may come first.
     next: u64,
-    /// The highest value that log time reached before an operator set it back. Entries up to this time may not be
-    /// sorted by time.
+    /// The highest value that log time reached before an operator set it back. Entries up to this time might be out of
+    /// time order.
     unsorted_until: Option<UnixMillis>,
     /// The newest log time.
     now: UnixMillis,
@@ -136,7 +136,7 @@ fn weight(entry: &AuditEntry) -> usize {
 }
 
 impl AuditLog {
-    /// Opens the log in its directory, or creates it. Reads the newest part, and therefore blocks.
+    /// Opens the audit log in its directory, or creates it. Blocks while it reads the newest files from disk.
     ///
     /// # Errors
     /// [`LogError`] on a disk error or corruption.
@@ -305,7 +305,8 @@ impl AuditSink for AuditLog {
 
         let due = pending.now >= pending.due;
         if due {
-            // Postpone the deadline, so that later batches do not request the same sync again.
+            // The caller is about to sync. Move the deadline forward, so that the next batch does not request another
+            // sync.
             pending.due = now.plus(SYNC_DELAY);
         }
         Ok(due || pending.weight >= PENDING_WEIGHT_MAX)

@@ -140,7 +140,8 @@ impl<R: Runtime> Voter<R> {
     }
 
     fn is_change_committed(&self, change: &Change) -> bool {
-        // Read the members first. If the newest membership is committed afterwards, so is the one that was read.
+        // Read the members before checking that the membership is committed. In the opposite order, an uncommitted
+        // membership could arrive between the check and the read.
         let members = self.members();
         if !self.is_membership_committed() {
             return false;
@@ -279,7 +280,8 @@ impl<R: Runtime> Voter<R> {
         let members = self.members();
         let id = NodeId::new(node);
         if !members.is_member(id) {
-            // The interrupted change may have been this removal.
+            // The node is not a member. If an interrupted membership change was just completed, that change may have
+            // removed the node, so report success.
             return if interrupted {
                 Ok(node)
             } else {
@@ -472,7 +474,7 @@ impl<R: Runtime> Voter<R> {
                     error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
                 ) => LeaderResponse::NotDone(error.to_string()),
                 ClientWriteError::ChangeMembershipError(error) => LeaderResponse::Rejected(error.to_string()),
-                // The second step was rejected. The joint membership is in force, and the next attempt finishes the
+                // Raft accepted the joint (old plus new) membership but rejected the final one. A retry completes the
                 // change.
                 ClientWriteError::PreconditionFailed(error) => LeaderResponse::Unknown(error.to_string()),
             }),

@@ -54,8 +54,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for reading a peer's clock. A slower response would be too imprecise to use.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the local clock must be wrong before the node logs it and transfers leadership. This allows two readings of
-/// each clock.
+/// How long the local clock must be wrong before the node logs it and transfers leadership. The delay is long enough to
+/// read each peer's clock twice.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long after startup a leader may delay a command to wait for its first readings of the other voters' clocks,
@@ -69,7 +69,7 @@ pub enum ClockStatus {
     Agrees,
     /// The clocks of a quorum agree with each other, but not with this one.
     Differs {
-        /// How many milliseconds this clock is ahead of them. The number is negative when it is behind.
+        /// How many milliseconds the local clock is ahead of the quorum's clocks. Negative if it is behind.
         ahead_ms: i64,
     },
     /// No quorum of clocks agrees.
@@ -164,8 +164,8 @@ impl<R: Runtime> Voter<R> {
             return verdict;
         }
 
-        // The first membership, or new voters, may have arrived since the last reading. A node that is no longer alone
-        // must not count as its own quorum.
+        // Voters may have joined since the clocks were last read. Check the membership again, so that a node that used
+        // to be the only voter stops trusting its own clock alone.
         let members = self.members();
         let mut readings = self.clocks.lock();
         if readings.nodes.is_empty() {

@@ -20,7 +20,7 @@ use crate::{
     voter::{Voter, back_off},
 };
 
-/// A leader steps down after this many rounds of clock readings (a second or two each) without an inbound call.
+/// A leader steps down if no peer has called it for this many rounds of clock polling. A round takes a second or two.
 const ROUNDS_WITHOUT_INBOUND_MAX: u32 = 5;
 
 impl<R: Runtime> Voter<R> {
@@ -40,7 +40,8 @@ impl<R: Runtime> Voter<R> {
         }
 
         let voter = self.clone();
-        // Detached: the task exits within an election timeout, and the tick task reports a Raft failure.
+        // The task needs no supervision. It exits within an election timeout, and if Raft fails, the tick task reports
+        // the error.
         drop(R::spawn(async move { drop(voter.campaign_at_startup(initial_vote_time).await) }));
         Ok(())
     }
@@ -125,8 +126,8 @@ impl<R: Runtime> Voter<R> {
             readings.rounds_without_inbound
         };
 
-        // Confirm that this node still leads. After an earlier transfer it may wrongly believe so, because its
-        // successor cannot call it.
+        // Confirm that this node is still the leader. If it has already transferred leadership, it might not know,
+        // because the new leader cannot connect to it.
         if rounds < ROUNDS_WITHOUT_INBOUND_MAX || self.confirm_leader().await != Some(self.node) {
             return;
         }
@@ -207,8 +208,9 @@ impl<R: Runtime> Voter<R> {
         self.request_pre_votes(last_contact).await
     }
 
-    /// Returns how long to wait before campaigning to replace the leader of `vote`, or `None` if this node cannot. All
-    /// followers detect a failure at the same moment, so they take turns to avoid a split vote.
+    /// Returns how long to wait before campaigning to replace the leader of `vote`, or `None` if this node cannot
+    /// campaign. All followers detect a failed leader at the same moment, so each waits a different time to avoid a
+    /// split vote.
     fn campaign_delay(&self, vote: Vote) -> Option<Duration> {
         if !vote.committed {
             return None;
@@ -238,14 +240,15 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Returns the time until the next check.
+    /// Starts a campaign if the leader's lease has expired. Returns the time until the next check.
     async fn campaign_if_lease_expired(&self) -> Result<Duration, Fatal<R>> {
         let Timing { heartbeat, election_min, election_max: lease, .. } = self.timing;
         let (vote, last_contact) =
             self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
         let Some((last_contact, delay)) = last_contact.zip(self.campaign_delay(vote)) else { return Ok(lease) };
 
-        // Allow for the other followers' leases, which expire slightly later.
+        // Wait a little longer than the lease. Other followers reject votes until their own leases expire, which can be
+        // slightly later.
         let turn = last_contact + lease + heartbeat / 32 + delay;
         let now = R::Instant::now();
         if now < turn {
@@ -262,9 +265,9 @@ impl<R: Runtime> Voter<R> {
         Ok(heartbeat / 3)
     }
 
-    /// Whether a leader is in contact again after this node dropped the leader's lease. Without this check, openraft
-    /// would grant pre-votes for the rest of the term. Two followers that wrongly suspect the leader days apart could
-    /// then cause an election.
+    /// Whether a leader has contacted this node since this node dropped the leader's lease. If so, pre-votes must be
+    /// rejected again. openraft alone would keep granting them for the rest of the term, which would let one mistaken
+    /// follower depose a healthy leader days later.
     pub(crate) async fn has_regained_lease(&self) -> bool {
         let Some(dropped) = *self.lease_dropped.lock() else { return false };
         // Ignore contact just after the lease was dropped, because an exited leader's last messages may still be in

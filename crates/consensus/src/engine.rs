@@ -23,7 +23,7 @@ use crate::{
     voter::{ATTEMPT_TIMEOUT, Voter},
 };
 
-/// During shutdown, `recovered` waits this long before it fails.
+/// How long `recovered` waits before returning an error during shutdown, so that a caller's retry loop does not spin.
 const CLOSING_PAUSE: Duration = Duration::from_millis(50);
 
 /// The methods of a voter, independent of its runtime. [`Consensus`](crate::Consensus) dereferences to this trait.
@@ -95,8 +95,9 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns how this node's clock compares with the voters' clocks. Cheap enough to call for every request.
     fn clock_status(&self) -> ClockStatus;
 
-    /// Returns the time that a command would be stamped with if this node led. That is the time of its wall clock if a
-    /// quorum agrees with it, else the quorum's time, else the last log time plus the time that has passed since.
+    /// Returns the timestamp that this node would give a command as the leader. Normally that is its wall clock. If a
+    /// quorum agrees on a different time, it is the quorum's time. If no quorum agrees, it is the last log time plus
+    /// the time elapsed since.
     fn time(&self) -> UnixMillis;
 
     fn status(&self) -> Status;
@@ -107,7 +108,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Whether [`Status::data_fault`] is `None`. Cheap enough to call for every message.
     fn is_intact(&self) -> bool;
 
-    /// Compares this node's history with a member's now, so that [`Status::peer_faults`] is current if it responds.
+    /// Compares this node's log history with that of `member` now. Updates [`Status::peer_faults`] if the member
+    /// responds.
     fn compare_history(&self, member: NodeId) -> BoxFuture<'_, ()>;
 
     /// Returns the leader if it was confirmed within [`Timing::election_max`](crate::Timing::election_max): on a
@@ -315,7 +317,8 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
             // Drain the proposals in flight.
             let all = u32::try_from(self.limits.proposals_max).unwrap_or(u32::MAX);
-            // A request for all permits queues before any later proposal, whose `try_acquire` then finds none.
+            // Each proposal holds a permit, so acquiring all permits waits for them to finish. New proposals get no
+            // permit meanwhile.
             let drained = R::timeout(self.timing.drain, self.slots.acquire_many(all)).await;
             if drained.is_err() {
                 tracing::warn!(

@@ -13,12 +13,12 @@ pub enum ProposeError {
     /// `apply` rejected the command. The rejection is final, because it is part of the replicated outcome.
     #[error("rejected: {0}")]
     Rejected(Rejection),
-    /// Nothing was proposed, because no leader was found within the deadline or too many proposals are in flight. Try
-    /// again here, a little later.
+    /// Nothing was proposed, because no leader was found within the deadline or too many proposals are in flight. Retry
+    /// on the same node a little later.
     #[error("nothing was changed: {reason}. Try again")]
     Unavailable { reason: String },
-    /// The command was proposed, and may or may not be applied. Send it again with the same request id to get the first
-    /// reply.
+    /// The command was proposed, but its outcome is unknown. It is safe to resend with the same request id: if the
+    /// command was applied, the retry returns the original reply.
     #[error("the change may or may not have been applied: {reason}")]
     Unknown { reason: String },
     /// The command is larger than a log entry may be. Nothing was proposed.

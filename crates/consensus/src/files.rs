@@ -15,11 +15,12 @@ use crate::{
     voter::Voter,
 };
 
-/// How often to check for the new file and repeat the trigger, which openraft ignores while it is writing a file.
+/// How often to check whether a requested snapshot file exists, and to request it again. openraft ignores a request
+/// while it is writing an earlier snapshot.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<R: Runtime> Voter<R> {
-    /// Runs until the voter stops.
+    /// Writes a snapshot file whenever one is due, until the voter stops.
     pub(crate) async fn write_snapshots_when_due(self: Arc<Self>) {
         loop {
             if matches!(
@@ -35,8 +36,8 @@ impl<R: Runtime> Voter<R> {
                 return self.record_fatal(&fatal);
             }
 
-            // This request is safe before the snapshot is written, because openraft never purges beyond its newest
-            // snapshot.
+            // Request the log purge without waiting for the snapshot. This is safe, because openraft never purges
+            // beyond its newest snapshot.
             let purgeable = self.core.retention.lock().purgeable.take();
             if let Some(index) = purgeable
                 && let Err(fatal) = self.raft.trigger().purge_log(index).await

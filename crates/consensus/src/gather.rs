@@ -71,7 +71,8 @@ impl<R: Runtime> ProposalQueue<R> {
         needs_worker
     }
 
-    /// Takes the next group for a worker whose last group had `finished` proposals. On `None`, the worker must exit.
+    /// Takes the next group of proposals from the queue. `finished` is the size of the group that the calling worker
+    /// has just completed. On `None`, the worker must exit.
     pub(crate) fn take_group(&self, finished: usize) -> Option<Vec<QueuedProposal<R>>> {
         let mut inner = self.0.lock();
         inner.in_flight -= finished;
@@ -104,8 +105,9 @@ mod tests {
 
     use super::*;
 
+    /// While one group is in flight, a second starts only once it is equally large.
     #[test]
-    fn second_proposal_group_waits_until_it_is_as_large_as_the_first() {
+    fn second_group_waits_for_enough_proposals() {
         SimRuntime::with_seed(1).block_on(async {
             let gather = ProposalQueue::<SimRuntime>::new();
             let waiting = || QueuedProposal {

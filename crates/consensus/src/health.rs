@@ -39,7 +39,8 @@ use crate::options::Timing;
 /// After resigning, a node neither resigns again nor counts as healthy for this long. This prevents leadership from
 /// flapping.
 const RESIGNATION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(160));
-/// After this long, a resignation is no longer reported, and the backoff starts again.
+/// How long a leader's resignation appears in its health report. After this time, the backoff between resignations is
+/// also reset.
 const RESIGNATION_MEMORY: Duration = Duration::from_secs(600);
 
 /// Whether a voter makes progress.
@@ -74,9 +75,10 @@ struct Activity {
     /// The number of upload parts and snapshot chunks that each peer has accepted.
     parts_sent: BTreeMap<NodeId, u64>,
     resignation: Option<Resignation>,
-    /// Since when this follower has been trying to forward multi-packet commands without success.
+    /// The time at which this follower began trying, so far without success, to forward commands larger than one
+    /// network packet.
     forwarding_since: Option<Duration>,
-    /// The term in which a follower reported that its multi-packet messages do not reach this node.
+    /// The term in which a follower reported that messages larger than one network packet do not reach this node.
     unreachable_in_term: Option<u64>,
 }
 
@@ -185,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_resignations_back_off_until_a_quiet_period() {
+    fn repeated_leader_resignations_increase_the_backoff() {
         let clock = Arc::new(ManualClock::at(Default::default()));
         let vitals = Vitals::new(clock.clone());
         let measure_backoff = || {

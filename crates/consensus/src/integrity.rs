@@ -45,7 +45,7 @@ pub enum DataFault {
     Mismatch { index: u64 },
 }
 
-/// Completes a sentence that begins with the member's name.
+/// Formats the fault as text to print after the member's name.
 impl fmt::Display for DataFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -77,7 +77,7 @@ pub(crate) enum Phase {
 pub(crate) struct Integrity {
     phase: Mutex<Phase>,
     phase_changed: Notify,
-    /// Set once this process has queried its peers for the last known length of its log.
+    /// Set once this node has queried its peers, after startup, for how long they remember its log to be.
     has_queried_peers: SetOnce<()>,
     /// Set once a peer reports that this node has diverged.
     is_divergence_known: SetOnce<()>,
@@ -105,7 +105,8 @@ impl Integrity {
         self.check(rpc)
     }
 
-    /// Like [`Integrity::admit`], for the later messages of a stream.
+    /// Checks that this node may send or receive a Raft message of this kind. Unlike [`Integrity::admit`], it never
+    /// waits.
     pub(crate) fn check(&self, rpc: PeerRpc) -> Result<(), PeerError> {
         let is_replication = matches!(rpc, PeerRpc::Append | PeerRpc::Heartbeat | PeerRpc::Snapshot);
         match *self.phase.lock() {
@@ -120,7 +121,7 @@ impl Integrity {
         if self.reports.lock().has_other_history(peer) { Err(PeerError::Fenced) } else { Ok(()) }
     }
 
-    /// Takes this node out of all quorums, because it may have forgotten a vote or an entry.
+    /// Stops this node from voting and replicating, because its disk may have lost a vote or a log entry.
     pub(crate) fn fence(&self, cause: String) {
         let mut phase = self.phase.lock();
         if matches!(*phase, Phase::Fenced { .. } | Phase::Diverged { .. }) || mutation::is_on(Mutation::DataLossIgnored)

@@ -27,8 +27,8 @@ impl<R: Runtime> Voter<R> {
 
         let contact = match acknowledged {
             Some(at) if leader == self.node => Some(at),
-            // Either a quorum has just elected this node, or this node is a follower. Each call from the leader renews
-            // a follower's vote.
+            // This node is a follower or a newly elected leader. Use the vote's modification time as the last contact,
+            // because openraft updates it at an election and on each RPC from the leader.
             _ => {
                 let renewed = self.raft.with_raft_state(|state| state.vote_last_modified());
                 R::timeout(self.timing.election_max, renewed).await.ok()?.ok()?

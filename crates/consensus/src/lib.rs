@@ -18,7 +18,7 @@
 //!    applied.
 //! 5. Logs and errors include only a command's kind and length.
 //! 6. A command without a request key is appended at most once, even if RPCs fail or the leader changes.
-//! 7. A voter that may have forgotten a vote or an entry counts in no quorum until it has repaired itself
+//! 7. A voter whose disk may have lost a vote or an entry counts in no quorum until it has repaired itself
 //!    (`integrity.rs`).
 //! 8. A leader that cannot commit resigns if the other voters can do without it (`health.rs`).
 //!

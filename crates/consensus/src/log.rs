@@ -38,8 +38,8 @@ const READ_BYTES_MAX: usize = 2 << 20;
 /// resends.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum bytes in one append to the segment log. openraft passes all pending entries at once, which may exceed
-/// the segment log's limit.
+/// The maximum bytes in one append to the segment log. openraft passes all pending entries in a single call, so they
+/// may need to be split.
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
 /// Tracks which entries the durable snapshot files cover. `None` in openraft's test suite, which has no files.
@@ -49,7 +49,7 @@ pub(crate) struct SnapshotCoverage(Option<Arc<Mutex<Coverage>>>);
 #[derive(Default)]
 struct Coverage {
     newest: Option<LogId>,
-    /// The last entry of the file before the newest one.
+    /// The last log entry that the second-newest snapshot file covers.
     previous: Option<LogId>,
 }
 
@@ -76,8 +76,8 @@ impl SnapshotCoverage {
         coverage.newest
     }
 
-    /// Limits openraft's request to purge up to `upto`. `next` is the index of the next entry to be appended. Returns
-    /// `None` if nothing may be purged yet.
+    /// Returns how far the log can safely be purged when openraft requests a purge up to `upto`. `next` is the index of
+    /// the next entry to be appended. Returns `None` if nothing can be purged yet.
     fn purgeable(&self, upto: LogId, next: u64) -> io::Result<Option<LogId>> {
         let Some(coverage) = &self.0 else { return Ok(Some(upto)) };
         let coverage = coverage.lock();
@@ -194,7 +194,8 @@ impl<R: Runtime> RaftLog<R> {
         self.reader.slot(Slot::Vote).map(format::decode_vote).transpose().map_err(malformed)
     }
 
-    /// Reads entries from the start of the range, up to `bytes_max`. Returns at least one if the log holds the first.
+    /// Reads the entries in `start..end`, stopping at `bytes_max`. If the entry at `start` exists, it is returned
+    /// whatever its size.
     async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let records = self.read_records(start, end, bytes_max).await?;
         records.into_iter().map(|(index, record)| format::decode_entry(index, record).map_err(malformed)).collect()
@@ -316,8 +317,8 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
         self.writer.write_slot(Slot::Vote, format::encode_vote(vote), done).await.map_err(to_io_error)?;
         durable.await.map_err(to_io_error)?;
 
-        // Create the marker file, after which an empty log counts as data loss. This is early enough, because a node
-        // stores a vote before it acknowledges anything to a peer.
+        // Create the marker file, which records that this node has a log. From now on, an empty log counts as data
+        // loss. Doing so here is early enough, because a node always stores a vote before it acknowledges an entry.
         let marker = self.marker.clone();
         self.offload.run(move || marker.create_if_missing()).await
     }
@@ -335,9 +336,8 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
             _ => return Ok(None),
         };
 
-        // After a crash, the hint may point past the end of the log, because other voters committed those entries
-        // first. The remaining log was a prefix of the committed log when the hint was written, so all of it is
-        // committed.
+        // After a crash, the stored commit index can lie beyond the end of the local log: a quorum committed entries
+        // that this node had not yet synced. Every local entry is then committed, so return the last one.
         let last = self.last().await?;
         Ok(if last.is_none_or(|last| last.index < hint.index) { last } else { Some(hint) })
     }

@@ -51,7 +51,8 @@ use crate::{
     store::scrub_handle::ScrubHandle,
 };
 
-/// How many entries may be applied before their changes become visible. This bounds the latency of the first one.
+/// The maximum number of entries applied as one batch. Changes become visible only when the batch ends, so a larger
+/// batch would delay replies.
 const BATCH_ENTRIES_MAX: usize = 512;
 /// A batch ends after this many bytes of commands.
 const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -204,7 +205,7 @@ impl<R: Runtime> Machine<R> {
         let index = LogIndex::new(index);
         self.state.check_level(index, &command, self.core.level_max).map_err(|halt| stop(&halt))?;
 
-        // Apply it, and occasionally sample the state for comparison with the other voters.
+        // Apply the command. Occasionally keep a clone of the state, to compare its hash with the other voters'.
         let time_before = self.state.last_time();
         let outcome = self.state.apply(index, &command).map_err(|halt| stop(&halt))?;
         if hashes::is_sample_due(time_before, &self.state) {
@@ -217,8 +218,8 @@ impl<R: Runtime> Machine<R> {
         batch.audit.extend(outcome.audit);
         match command.body {
             CommandBody::Tick if outcome.result.is_ok() => batch.tick = Some(self.state.last_time()),
-            // Drop any earlier tick of this batch, so that no checkpoint pairs a time from before the reset with the
-            // state after it.
+            // Log time was reset, so drop any earlier tick of this batch. Otherwise a checkpoint would combine the old
+            // time with the new state.
             CommandBody::ResetTime { .. } => batch.tick = None,
             _ => {}
         }
@@ -284,7 +285,7 @@ impl<R: Runtime> Machine<R> {
             core.audit.sync()
         };
 
-        // Detached: the next sync waits for this one, and the next `emit` also reports a failure.
+        // Sync in the background. A failure is not lost, because the next sync or `emit` reports it.
         drop(R::spawn(async move { drop(done.send(offload.run(sync).await)) }));
         self.audit_sync = Some(audit_sync);
         Ok(())
@@ -361,7 +362,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
         }
         self.core.check_feature_level(&state).map_err(|reason| self.stop_voter(reason))?;
 
-        // Replace the local state with it.
+        // Replace the local state with the snapshot's state.
         let state =
             if mutation::is_on(Mutation::SnapshotMerged) { merge_control_records(&self.state, state) } else { state };
         self.state = state;
@@ -379,7 +380,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
     }
 }
 
-/// Adds the old state's control-only records to the snapshot's state. Used only for mutation testing.
+/// A deliberate bug that tests must catch: keeps the old state's control-only records when a snapshot is installed.
 fn merge_control_records(old: &State, snapshot: State) -> State {
     let mut records: BTreeMap<_, _> = old.records().filter(|(key, _)| !key.is_propagated()).collect();
     records.extend(snapshot.records());

@@ -13,8 +13,8 @@ pub struct Membership {
     pub voters: Vec<(NodeId, String)>,
     /// The learners and their addresses, by id.
     pub learners: Vec<(NodeId, String)>,
-    /// Whether a two-step change, begun by release 0.2.0 or older, is running or was interrupted. The next change
-    /// finishes it first.
+    /// Whether this is a joint membership, which contains both the old and the new voters of an unfinished change. Only
+    /// releases up to 0.2.0 create one. The next membership change completes the unfinished one first.
     pub joint: bool,
 }
 

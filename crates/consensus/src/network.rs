@@ -98,7 +98,8 @@ impl<R: Runtime> Peers<R> {
 pub(crate) struct Peer<R> {
     to: NodeId,
     address: String,
-    /// The kind of call that carries its appends. Heartbeats have a connection of their own.
+    /// The RPC kind with which this connection sends appends: `Heartbeat` on the heartbeat connection, otherwise
+    /// `Append`.
     append: PeerRpc,
     transport: Arc<dyn PeerTransport>,
     snapshots: Arc<Snapshots>,
@@ -151,7 +152,8 @@ impl<R: Runtime> Peer<R> {
         uploader.upload_if_large::<R>(calls::encode_append(request), calls::measure_append_header(request)).await
     }
 
-    /// Sends appends until one of them cannot be prepared. That error follows the responses to the earlier ones.
+    /// Sends appends without waiting for each response. If preparing an append fails, the returned stream yields the
+    /// outstanding responses and then the error.
     async fn pipeline_appends(
         self,
         requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>,
@@ -214,8 +216,8 @@ impl<R: Runtime> Peer<R> {
             return Err(PeerError::Fenced);
         }
 
-        // Check again, because this node counts its own vote too, and may have discovered during the call that it has
-        // lost data.
+        // This node may have discovered data loss during the call. If so, discard the peer's vote, because this node
+        // must not win an election.
         self.core.integrity.check(rpc)?;
         Ok(response)
     }
@@ -288,8 +290,8 @@ impl<R: Runtime> Peer<R> {
     }
 }
 
-/// Fails a stream of appends if either node is excluded from Raft, or if the next entry for the peer was unreadable.
-/// The stream must fail for openraft to purge that entry and send a snapshot instead.
+/// Returns an error if this node or the peer is excluded from Raft, or if the next entry to send is unreadable. The
+/// error closes the append stream, which lets openraft purge an unreadable entry and send a snapshot instead.
 fn check_replication<R: Runtime>(
     core: &Shared,
     to: NodeId,
@@ -483,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn append_stream_dials_only_on_first_request() {
+    fn append_stream_connects_lazily_to_its_peer() {
         let down = Arc::new(DownTransport::default());
         let mut peer = peer(down.clone());
         let option = || RPCOption::new(Duration::from_secs(1));

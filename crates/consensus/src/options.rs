@@ -10,7 +10,7 @@ use types::{FeatureLevel, NodeId, UnixMillis};
 use crate::{audit::AuditSink, peer::PeerTransport};
 
 /// Receives everything that the voter applies, in the order of the log. The applying task makes these calls, so they
-/// must return at once and never block.
+/// must never block.
 ///
 /// Together, the calls deliver the history without gaps. [`Applied::replaced`] supplies the base state: once at
 /// startup, and again after each snapshot from the leader. Each later batch then reports its changes, including the
@@ -43,7 +43,8 @@ pub(crate) const MEMBERS_MAX: usize = 99;
 /// The first membership of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bootstrap {
-    /// The voters and their addresses, including this voter. All of them may start with the same value.
+    /// The initial voters and their addresses, including this node. It is safe to bootstrap every listed voter with
+    /// this same map.
     pub voters: BTreeMap<NodeId, String>,
 }
 
@@ -66,8 +67,8 @@ pub struct Timing {
     pub election_max: Duration,
     /// The time between two `Tick` commands of the leader.
     pub tick: Duration,
-    /// How long a proposal or a read may wait, including the time for an election. For a proposal, this starts again
-    /// whenever a large entry makes progress.
+    /// How long a proposal or a read may wait, including the time for an election. A proposal's timer restarts whenever
+    /// another part of a large entry is transferred.
     pub deadline: Duration,
     /// How long [`Engine::shutdown`](crate::Engine::shutdown) waits for proposals in flight.
     pub drain: Duration,
@@ -101,8 +102,8 @@ pub struct Limits {
     pub proposals_max: usize,
     /// How many bytes of commands may be in flight. A proposal that exceeds this fails as unavailable.
     pub proposal_bytes_max: usize,
-    /// The number of applied entries after which the next snapshot file is considered. A large state is written less
-    /// often, because each file holds all of it. A start then replays a longer log.
+    /// How many entries are applied between two checks of whether to write a snapshot file. A large state is expensive
+    /// to write, so it is not written at every check. Startup then has more entries to replay.
     pub snapshot_entries: u64,
     /// How many entries stay in the log below a snapshot, so that a follower that is only a little behind needs no
     /// snapshot.
@@ -130,12 +131,14 @@ impl Default for Limits {
 /// What a voter needs to notice that it has lost data, and to repair itself.
 #[derive(Clone, Debug)]
 pub struct IntegrityOptions {
-    /// Records that the node has a log. It must outlive [`Options::dir`], so it belongs with the node's keys.
+    /// The file that records that this node has a Raft log. It must survive the loss of [`Options::dir`], so store it
+    /// with the node's keys.
     pub marker_file: PathBuf,
     /// The addresses of the other members, from a source outside [`Options::dir`]. If there are none, the node cannot
     /// repair lost data.
     pub peers: BTreeMap<NodeId, String>,
-    /// True if other files show that the node has had a log. Releases up to 0.2.0 write no marker file.
+    /// Whether the caller knows from its own files that this node once had a Raft log. This is needed for nodes created
+    /// by releases up to 0.2.0, which have no marker file.
     pub expects_log: bool,
     /// The pause between two background checks of the log and the snapshot files for corruption.
     pub scrub_interval: Duration,

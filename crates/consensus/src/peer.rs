@@ -39,7 +39,8 @@ pub enum PeerRpc {
     Reach,
     /// An exchange of log lengths and state hashes. Releases up to 0.2.0 reject it.
     Report,
-    /// Checks whether the node is healthy enough to do without the leader. Releases up to 0.2.0 reject it.
+    /// Fetches the node's health, so that an unhealthy voter can decide whether the others can take over. Releases up
+    /// to 0.2.0 reject it.
     Health,
     /// A part of a large request. Releases up to 0.2.0 reject it.
     Upload,
@@ -71,7 +72,7 @@ impl PeerRpc {
 /// Why a call failed. A failure never counts as a granted vote or an acknowledgement.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
-    /// There was no connection, so the call did not arrive. The next call waits longer.
+    /// There was no connection, so the call did not arrive. The caller backs off before retrying.
     #[error("node {to} is unreachable: {reason}")]
     Unreachable { to: NodeId, reason: String },
     /// The call may have arrived, but no response came back.
@@ -83,7 +84,7 @@ pub enum PeerError {
     /// The voter that was called has stopped.
     #[error("the voter has stopped")]
     Stopped,
-    /// The message was dropped, because one of the two nodes must not count in a quorum.
+    /// The message was dropped, because its sender or receiver has lost data or diverged.
     #[error("the node has lost data or has diverged, and takes no part in Raft")]
     Fenced,
 }
@@ -116,8 +117,8 @@ pub trait PeerTransport: Send + Sync + 'static {
         false
     }
 
-    /// Whether the peer has reported that nothing on it is waiting for commits. A stream of appends then briefly delays
-    /// a commit for the next entries, which saves a round trip and lets the peer apply them together.
+    /// Whether the peer has reported that none of its tasks is waiting for a commit. If so, the leader briefly delays
+    /// the new commit index and sends it with the next entries, which saves a round trip.
     fn commit_may_wait(&self, _to: NodeId) -> bool {
         false
     }

@@ -41,7 +41,7 @@ impl<R: Runtime> Voter<R> {
                 None => self.read_index(remaining.min(ATTEMPT_TIMEOUT)).await,
             };
 
-            // Wait until it is applied locally.
+            // Wait until this node has applied the entry at the read index.
             let has_leader = matches!(response, LeaderResponse::Done(_));
             let reason = match response {
                 LeaderResponse::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => {

@@ -4,7 +4,8 @@
 //! records. But each file holds the whole state. So a file is due once the log since the last one exceeds a fixed
 //! fraction of the state. The amortised cost per write is then independent of the state's size.
 
-/// The replay cost of one changed record, expressed as the number of command bytes that take equally long.
+/// The estimated cost of replaying one changed record. Costs are measured in bytes: one record takes as long as this
+/// many bytes of commands.
 const RECORD_WEIGHT: u64 = 256;
 /// The amount of log at which a snapshot is due under load.
 const BUSY: Threshold = Threshold { weight_min: 8 << 20, state_divisor: 4 };
@@ -12,7 +13,8 @@ const BUSY: Threshold = Threshold { weight_min: 8 << 20, state_divisor: 4 };
 const IDLE: Threshold = Threshold { weight_min: 1 << 20, state_divisor: 16 };
 /// A voter counts as idle after this many ticks without a changed record.
 const QUIET_TICKS: u32 = 3;
-/// A snapshot is also written after this multiple of `snapshot_entries`, which bounds the replay of tiny entries.
+/// A snapshot is always due after `ENTRIES_FACTOR * snapshot_entries` entries, even if they are too small to reach a
+/// size threshold.
 const ENTRIES_FACTOR: u64 = 8;
 const RETAINED_BYTES_MIN: u64 = 32 << 20;
 
@@ -89,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn old_entries_become_purgeable_when_log_exceeds_size_limit() {
+    fn oversized_log_makes_old_entries_purgeable() {
         let purgeable = |bytes, state_bytes| {
             let mut retention = Retention::default();
             for index in 1..=200 {
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_is_due_earlier_when_idle_or_stopping() {
+    fn idle_or_stopping_voter_writes_snapshots_sooner() {
         let mut replay = Replay::default();
         assert!(!replay.is_snapshot_due_at_stop(0));
 

@@ -24,7 +24,8 @@ use crate::{
 pub struct Salvaged {
     /// The state after the last entry of the log.
     pub state: State,
-    /// The audit entries of the commands above the newest snapshot file. The audit log may lack the last of them.
+    /// The audit entries recreated by replaying the log after the newest snapshot file. The latest ones might not have
+    /// reached the voter's audit log.
     pub audit: Vec<AuditEntry>,
     /// The number of audited commands that the voter did not know to be committed.
     pub unconfirmed: usize,
@@ -60,7 +61,8 @@ pub fn salvage(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Salvaged> {
     let mut last = snapshot.applied;
     for (index, record) in (snapshot.next_index()..).zip(tail.entries) {
         let entry = format::decode_entry(index, record).map_err(io::Error::other)?;
-        // An entry of an earlier term than the snapshot file is left over from a history that the file has replaced.
+        // Skip entries from an earlier term than the snapshot's. They were never committed, and the snapshot supersedes
+        // them.
         if Some(entry.log_id) <= snapshot.applied {
             continue;
         }

@@ -18,7 +18,7 @@ use crate::{
     snapshot::{LogPosition, Snapshots},
 };
 
-/// The term of the restored state. The first election gets a later one.
+/// The Raft term recorded for a restored state. The first election uses a higher term.
 const TERM: u64 = 1;
 
 /// Writes a snapshot file with `state`, from which a new voter can start in `dir`. The membership in the file has

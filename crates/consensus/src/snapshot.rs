@@ -121,7 +121,7 @@ pub(crate) struct Snapshots {
     newest: Mutex<Option<(SnapshotMeta, SnapshotFile)>>,
     /// The files that [`Snapshots::load_newest`] skipped.
     corrupt: Mutex<Vec<PathBuf>>,
-    /// True from the moment that the newest file is discarded until another one is durable.
+    /// Set when the newest snapshot file is discarded as corrupt, and cleared once a replacement is durable.
     is_newest_corrupt: AtomicBool,
     /// Held while a file is written. openraft may install the leader's file while this voter is still writing one of
     /// its own.
@@ -136,7 +136,7 @@ fn to_io_error(error: SnapshotError) -> io::Error {
     io::Error::other(error)
 }
 
-/// Orders files by the entries that they cover. The empty state has order 0.
+/// Returns the sort key of a snapshot file, which is the number of log entries that it covers.
 fn order_of(position: &LogPosition) -> u128 {
     position.next_index().into()
 }
@@ -192,13 +192,15 @@ impl Snapshots {
         })
     }
 
-    /// Returns the index at which the newest file ends, going by its name alone.
+    /// Returns the first log index that the newest snapshot file does not cover. Reads only the file's name, so it
+    /// works for a corrupt file too.
     pub(crate) fn find_newest_end(&self) -> io::Result<u64> {
         let orders = self.dir.orders().map_err(to_io_error)?;
         Ok(orders.first().map_or(0, |order| u64::try_from(*order).unwrap_or(u64::MAX)))
     }
 
-    /// Lists the files, including the newest one even if somebody has deleted it.
+    /// Lists the snapshot files. The file in use is listed even if it was deleted from disk, so that the caller can
+    /// detect the deletion.
     pub(crate) fn list_files(&self) -> io::Result<BTreeSet<PathBuf>> {
         let listed = self.dir.orders().map_err(to_io_error)?.into_iter().map(|order| self.dir.path(order));
         Ok(listed.chain(self.newest().map(|(_, file)| file.path)).collect())
@@ -249,7 +251,7 @@ impl Snapshots {
     }
 
     fn write_locked(&self, position: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        // Reuse a file that covers at least as much. openraft never needs an older one than the newest.
+        // Skip the write if the newest snapshot file already covers this position.
         if let Some((meta, file)) = self.newest()
             && (meta.last_log_id > position.applied
                 || meta.last_log_id == position.applied && !self.is_newest_corrupt())
@@ -318,7 +320,8 @@ impl Snapshots {
             self.disk.remove_file(&file.path)?;
         }
 
-        // Remove the older files, because their log may have diverged from the leader's.
+        // Remove the older snapshot files. They are not a safe fallback, because the local log entries after them might
+        // differ from the leader's.
         self.dir.keep_newest(1).map_err(to_io_error)?;
         Ok((position, state))
     }
@@ -400,8 +403,8 @@ struct Contents {
 }
 
 impl Contents {
-    /// Builds the state chunk by chunk, so that the whole file is never in memory. Verifying the state root makes the
-    /// file's hash unnecessary.
+    /// Builds the state chunk by chunk, so that the whole file is never in memory. Skips hashing the file, because the
+    /// loaded state is checked against its own root hash.
     fn read(reader: SnapshotReader) -> Result<Self, SnapshotError> {
         let mut reader = reader.without_hash();
         let path = reader.path().to_owned();
@@ -420,7 +423,8 @@ impl Contents {
             .map_err(|error| error.to_string())
             .and_then(|label| Ok((label.position.clone(), label.build_state(&mut records)?)));
 
-        // Keep reading after an invalid record. If the file turns out to be corrupt, the previous one is tried.
+        // Read to the end even after an invalid record, to find out whether the file is corrupt. If it is, the caller
+        // falls back to the previous snapshot.
         records.for_each(drop);
         failure.map_or(Ok(Self { path, built }), Err)
     }

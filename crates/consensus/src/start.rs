@@ -73,7 +73,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         options;
     let is_new = store.is_pristine() && loss.is_none();
 
-    // Publish the loaded state. A voter that may have lost data is fenced, and must not campaign.
+    // Publish the loaded state. If this voter may have lost data, exclude it from Raft until it is repaired.
     let core = Arc::new(Shared::new(state, applied, audit, clock.clone(), limits.level_max));
     if let Some(cause) = loss {
         core.integrity.fence(cause);
@@ -204,7 +204,7 @@ fn open_store(
         Err(OpenError::Lost(cause)) => cause,
     };
 
-    // Close the log, which was opened successfully if only a snapshot file was lost.
+    // Close the log. It can be open despite the error, if the lost file was a snapshot.
     store.writer.close().map_err(std::io::Error::other)?;
     if !has_peers {
         return Err(StartError::Lost { cause });
@@ -221,7 +221,8 @@ fn open_store(
 impl<R: Runtime> Voter<R> {
     /// Bootstraps a new cluster, or rejoins the existing one. Shuts the voter down if that fails.
     async fn join_cluster(self: &Arc<Self>, bootstrap: Option<Bootstrap>) -> Result<(), StartError> {
-        // The integrity tasks come first, because Raft messages wait for the peers' reports.
+        // Start the integrity tasks first. Raft messages are held back until these tasks have checked with the peers
+        // for data loss.
         self.spawn_until_stopped(self.clone().run_reports());
         self.spawn_until_stopped(self.clone().maintain_integrity());
 

@@ -126,15 +126,15 @@ impl Store {
         self.reader.slot(Slot::Vote).is_none() && self.reader.next_index() == 0
     }
 
-    /// Moves files that could not be opened aside, and begins an empty log. Does nothing if the store was opened and is
-    /// merely out of date.
+    /// Moves files that could not be opened aside, and begins an empty log. Does nothing if the files opened
+    /// successfully, as they do after a disk rollback.
     pub(crate) fn replace_lost_files(&self) -> io::Result<()> {
         if self.is_attached.load(Ordering::Relaxed) {
             return Ok(());
         }
 
-        // Move the log first. After a crash between the two moves, startup then finds the log missing and still detects
-        // the loss.
+        // Move the log aside before the snapshots. If the node crashes in between, the next startup finds no log and
+        // still detects the data loss.
         for name in [LOG_DIR, SNAPSHOT_DIR] {
             let path = self.dir.join(name);
             if !list_or_empty(&*self.disk, &path)?.is_empty() {
@@ -183,8 +183,8 @@ impl Store {
     fn check_snapshot_meets_log(&self, snapshot: &LogPosition) -> Result<(), OpenError> {
         self.snapshots.check_covers(snapshot, self.reader.first_index()).map_err(OpenError::Lost)?;
 
-        // A snapshot from the leader is acknowledged before the log is purged up to it. So if the newest snapshot file
-        // extends beyond the log, failing to load it loses acknowledged entries.
+        // A follower acknowledges a received snapshot before it updates its log. So a snapshot that is ahead of the log
+        // is the only copy of acknowledged entries, and failing to load it is data loss.
         let newest_end = self.snapshots.find_newest_end().map_err(|error| self.snapshot_error(error))?;
         if newest_end > self.reader.next_index() {
             self.snapshots.check_covers(snapshot, newest_end).map_err(OpenError::Lost)?;
@@ -204,7 +204,8 @@ impl Store {
     }
 }
 
-/// Describes a corruption error, or returns `None`. Omits the log's own advice, which does not apply to a Raft log.
+/// Describes a corruption error, or returns `None` for other errors. Omits the repair advice in `LogError`'s message,
+/// which does not apply to a Raft log.
 pub(crate) fn describe_corruption(error: &LogError) -> Option<String> {
     match error {
         LogError::Corrupt { file, offset, detail } => {

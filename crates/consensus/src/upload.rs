@@ -27,8 +27,8 @@ use crate::{
     peer::{PeerError, PeerRpc, PeerTransport, call_within},
 };
 
-/// The largest request that is sent in one piece. Larger ones are uploaded in parts. A write of one value of the
-/// maximum size still fits.
+/// The largest request that is sent in one piece. Larger ones are uploaded in parts. The limit is high enough for a
+/// write of one maximum-size secret.
 pub(crate) const INLINE_BYTES_MAX: usize = 96 << 10;
 const PART_BYTES_MIN: usize = 32 << 10;
 const PART_BYTES_MAX: usize = 1 << 20;
@@ -36,14 +36,14 @@ const PART_GROWTH_MAX: usize = 4;
 /// The size of a probe message. It exceeds a jumbo frame, so it needs full-sized packets on any link.
 const PROBE_BYTES: usize = 10_000;
 
-/// The first byte of a request that refers to an upload. No format byte has this value.
+/// The first byte of a request whose body was uploaded separately. An ordinary request never starts with this byte.
 const UPLOADED_MARKER: u8 = 0xFF;
 const DIGEST_BYTES: usize = 32;
 const INBOX_BYTES_MAX: u64 = 64 << 20;
 const INBOX_RETENTION: Duration = Duration::from_secs(60);
 
-/// Chooses the size of each part so that it occupies the link for about `target`. A longer burst would delay heartbeats
-/// in a shared queue.
+/// Chooses the size of each upload part, so that sending it takes about `target`. Larger parts would delay heartbeats
+/// on the same network link.
 pub(crate) struct PartSize {
     pub(crate) bytes: usize,
     target: Duration,
@@ -190,7 +190,8 @@ impl UploadInbox {
         let Some(reference) = request.strip_prefix(&[UPLOADED_MARKER]) else { return Some(request) };
         let (digest, header) = reference.split_at_checked(DIGEST_BYTES)?;
 
-        // Discard the other used uploads. Keep this one, because its request is retried if the response gets lost.
+        // Free the uploads that earlier requests have consumed. Keep the current upload, because its request is retried
+        // if the response gets lost.
         self.0.retain(|other, upload| !upload.is_used || other == digest);
         let upload = self.0.get_mut(digest).filter(|upload| upload.received.len() as u64 == upload.length)?;
         upload.is_used = true;

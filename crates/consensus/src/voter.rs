@@ -42,7 +42,8 @@ pub(crate) const RETRY_MAX: Duration = Duration::from_millis(50);
 /// The timeout for one attempt at a request that is safe to retry. A leader that hangs has been replaced by then.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Counts a proposal as in flight until the last clone is dropped. Ticks are not limited, and use the empty default.
+/// Counts a proposal towards the in-flight limits until the last clone is dropped. Ticks are exempt from the limits, so
+/// they use `default()`, which counts nothing.
 #[derive(Clone, Default)]
 pub(crate) struct ProposalPermit {
     _permits: Option<Arc<[OwnedSemaphorePermit; 2]>>,
@@ -124,7 +125,8 @@ impl<R: Runtime> Voter<R> {
         Some((NodeId::new(leader), address))
     }
 
-    /// Returns an error message if this node still has no membership after an election timeout, and so no peer to call.
+    /// Returns an error message if this node has waited an election timeout and still knows no cluster members. It then
+    /// has no peer to forward a request to.
     pub(crate) fn explain_if_no_member(&self, waited: Duration) -> Option<String> {
         if !self.core.integrity.is_intact() {
             return None;
@@ -208,7 +210,8 @@ impl<R: Runtime> Voter<R> {
         Some((forward.leader_id.filter(|leader| *leader != self.node.get())?, forward.leader_node?.addr))
     }
 
-    /// Sends a request to the presumed leader. Any failure after the request may have arrived is an unknown outcome.
+    /// Sends a request to the node believed to be the leader. If the call fails and the request might have arrived, the
+    /// outcome is reported as unknown.
     pub(crate) async fn call_leader<T: DeserializeOwned>(
         &self,
         (leader, address): &(NodeId, String),
@@ -258,8 +261,8 @@ impl<R: Runtime> Voter<R> {
         Ok(ProposalPermit { _permits: Some(Arc::new([slot, weight])) })
     }
 
-    /// Extends a timeout by a grace period, so that a command that expires before being proposed is not reported as
-    /// unknown. A short timeout gets a short grace period.
+    /// Extends a timeout by a grace period. This leaves time for the leader to report that an expired command was never
+    /// proposed. Without that report, the outcome would be unknown.
     pub(crate) fn add_grace(&self, within: Duration) -> Duration {
         within + if within + RETRY_MAX < self.timing.deadline { RETRY_MAX } else { Duration::from_secs(1) }
     }

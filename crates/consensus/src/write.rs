@@ -151,7 +151,8 @@ impl<R: Runtime> Voter<R> {
         let within =
             if is_cheap_to_retry { deadline.time_left().min(ATTEMPT_TIMEOUT) } else { deadline.time_until_limit() };
 
-        // Let the health monitor detect a leader that receives only small packets.
+        // Record attempts to forward large commands. If they keep failing, the health monitor checks whether the
+        // network drops large packets to the leader.
         let is_multi_packet = bytes.len() > ONE_PACKET_BYTES;
         if is_multi_packet {
             self.core.vitals.begin_forwarding();
@@ -212,7 +213,7 @@ impl<R: Runtime> Voter<R> {
             }
         };
 
-        // Timestamp and admit it like a local proposal.
+        // Timestamp the command and apply the in-flight limits, as for a local proposal.
         let Some(stamp) = self.stamp(deadline.end()).await else {
             return Ok(LeaderResponse::NotDone(CLOCKS_UNKNOWN.to_owned()));
         };
@@ -246,15 +247,16 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Appends a command with the next group if this node leads, but not after `until`. Returns when it is applied.
+    /// On the leader, queues a command for the log and waits until it is applied. The command is dropped if it is still
+    /// queued at `until`.
     async fn append_command(
         self: &Arc<Self>,
         command: Bytes,
         permit: &ProposalPermit,
         until: R::Instant,
     ) -> LeaderResponse<AppliedEntry> {
-        // Check for divergence here too. Blocking Raft messages does not stop a sole voter, which commits without
-        // sending any.
+        // A diverged node must commit nothing. Its Raft messages are already blocked, but a sole voter can commit
+        // without sending any, so check here too.
         if let Some(fault @ DataFault::Diverged(_)) = self.core.integrity.own_fault() {
             return LeaderResponse::NotDone(format!("node {} {fault}", self.node));
         }
@@ -274,7 +276,8 @@ impl<R: Runtime> Voter<R> {
         outcome.await.unwrap_or_else(|_| LeaderResponse::Unknown("this node is shutting down".to_owned()))
     }
 
-    /// Appends one group after another in a detached task, and exits when no group is due.
+    /// The task that appends queued proposals to the log, one group at a time. It exits when the queue has no group
+    /// ready.
     async fn run_append_worker(self: Arc<Self>) {
         let mut finished = 0;
         while let Some(group) = self.gather.take_group(finished) {

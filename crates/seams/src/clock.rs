@@ -25,8 +25,8 @@ pub async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Future<Ou
     }
 }
 
-/// Sleeps until the monotonic clock reaches a multiple of `period`, which takes 0.8 to 1.8 periods. Loops that sleep
-/// this way share a thread wake-up, which costs far more than most of their work.
+/// Sleeps until the monotonic clock reaches a multiple of `period`, which takes 0.8 to 1.8 periods. Periodic tasks that
+/// use this all wake at the same moment, which saves CPU time: waking a thread costs more than most of these tasks do.
 pub fn sleep_aligned(clock: &dyn Clock, period: Duration) -> BoxFuture<'static, ()> {
     let minimum = period * 4 / 5;
     let overshoot = (clock.monotonic() + minimum).as_nanos() % period.as_nanos().max(1);

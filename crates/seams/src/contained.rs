@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thread_is_marked_as_contained_for_the_duration_of_the_call() {
+    fn contained_flag_is_set_only_during_the_call() {
         assert!(!is_contained());
         assert!(contained(|| contained(is_contained).is_ok_and(|inside| inside) && is_contained()).unwrap());
         assert!(contained(|| panic!("caught")).is_err());

@@ -61,7 +61,7 @@ impl ManualClock {
         Self { now: Mutex::new(ManualTime { wall_ms: wall.get(), ..ManualTime::default() }) }
     }
 
-    /// Advances both clocks, and wakes the sleepers that are due.
+    /// Advances the wall clock and the monotonic clock, and wakes the sleepers that are due.
     pub fn advance(&self, by: Duration) {
         let mut now = self.lock();
         now.wall_ms += by.as_millis() as u64;

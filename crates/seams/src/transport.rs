@@ -48,7 +48,7 @@ pub struct Link<Out, In> {
 
 /// Opens streams to a list of peers: first the relays in order of preference, then the control nodes.
 pub trait Dial<Out, In>: Send + Sync + 'static {
-    /// Opens a stream to the peer at this index in the list. Several streams may be open at once.
+    /// Opens a stream to the peer with index `peer`. Several streams can be open at the same time.
     fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<Out, In>, DialError>>;
 
     /// The number of peers in the list, including relays.

@@ -1,7 +1,7 @@
 //! The segment log: numbered entries in append-only files, made durable in groups. A voter keeps its Raft log in one,
 //! and an edge keeps its change sets in one.
 //!
-//! [`LogWriter`] makes each operation visible to readers at once, and puts it in a queue. The driver of the log (see
+//! [`LogWriter`] makes each operation visible to readers immediately, and queues it. The driver of the log (see
 //! [`Drive`]) takes a group of operations from the queue and hands it to `SegmentLog`, which writes the group as one
 //! block with one fdatasync. Then the driver calls [`Done`] for each operation. [`LogReader`] reads every visible
 //! entry, from memory or from disk.
@@ -125,8 +125,9 @@ pub enum Slot {
     Vote = 0,
     /// The last known commit index. It is only a hint, and may exceed the index of the last entry.
     ///
-    /// To save a sync, `done` is called as soon as the hint would survive a process crash. It survives a power loss
-    /// after the next group commit. With [`Drive::Thread`], the hint first waits up to 2 ms to join one.
+    /// To save a sync, `done` is called as soon as the hint would survive a process crash. The hint survives a power
+    /// loss only after the next group commit. With [`Drive::Thread`], its write is delayed by up to 2 ms, in case it
+    /// can be part of a group commit.
     Committed = 1,
 }
 

@@ -62,7 +62,8 @@ pub use write::SnapshotWriter;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
     pub path: PathBuf,
-    /// The sort key, which is highest for the newest snapshot. It is a log index, or `generation << 64 | revision`.
+    /// The sort key, which is highest for the newest snapshot. A control node uses a Raft log index, and an edge uses
+    /// `generation << 64 | revision`.
     pub order: u128,
     /// The metadata that the snapshot's creator stored in the header.
     pub meta: Bytes,

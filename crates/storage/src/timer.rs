@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use seams::Clock;
 
-/// An operation's latency is remembered for this many times its duration, because a slow disk completes few operations.
+/// A slow operation affects the reported latency for this multiple of its duration: a 5 s write counts for 15 s. A slow
+/// disk completes few operations, so each measurement must last longer.
 const PEAK_RETENTION_FACTOR: u32 = 3;
 const PEAK_RETENTION_MIN: Duration = Duration::from_secs(3);
 const PEAK_RETENTION_MAX: Duration = Duration::from_secs(30);
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latency_includes_running_operations_and_forgets_old_ones() {
+    fn disk_latency_reflects_running_and_recent_operations() {
         let clock = Arc::new(ManualClock::at(Default::default()));
         let timer = IoTimer::new(clock.clone());
         let read = || [timer.blocked_for(), timer.latency(), timer.peak_latency()].map(|time| time.as_secs());

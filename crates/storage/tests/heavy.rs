@@ -34,7 +34,7 @@ fn heavy_large_batches_do_not_accumulate_garbage_in_memory() {
         table.flush().unwrap();
     }
 
-    // The records are 35 MB. Without freeing, the process grew by 374 MiB.
+    // The records take 35 MB. If sled's replaced tree nodes are not freed, the process grows by 374 MiB.
     let grown = resident() - before;
     assert!(grown < 200, "the process has grown by {grown} MiB");
 }

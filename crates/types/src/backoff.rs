@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_doubles_up_to_limit_until_reset() {
+    fn backoff_doubles_up_to_its_limit() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
         let seconds: Vec<_> = (0..8).map(|_| backoff.next_pause().as_secs()).collect();
         assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60]);

@@ -48,7 +48,7 @@ pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};
 pub use text::{CURLY_QUOTES, NotText, decode_text, describe_invisible, escape_invisible, join_first};
 
-/// Returns enough of a public key to distinguish it from the same node's other keys.
+/// Returns the last 8 bytes of a public key. That is enough to tell apart the keys that one node has had.
 pub fn abbreviate_key(public_key: &[u8]) -> u64 {
     public_key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end))
 }

@@ -22,7 +22,7 @@ pub enum Mutation {
     LeaderRestored,
     /// A voter writes a snapshot before the audit entries that it covers are durable.
     AuditLeftBehind,
-    /// A voter never writes its vote to disk, so a restart forgets it.
+    /// A voter never writes its vote to disk, so the vote is lost at a restart.
     VoteForgotten,
     /// A voter that has lost its log, or whose log is known to be rolled back, votes as if nothing had happened.
     DataLossIgnored,
@@ -103,8 +103,8 @@ pub enum Mutation {
     SnapshotPutOnTop,
     /// An edge does not check the records of a snapshot against the signed state root.
     SnapshotUnproven,
-    /// An edge forgets the position that the previous process had published. If a restart lost changes, readers go back
-    /// in time.
+    /// After a restart, an edge ignores the position that it had already served. If the restart lost changes, lookups
+    /// return older values than before.
     MarkForgotten,
     /// An edge accepts a checkpoint that is not newer than the last one.
     CheckpointRepeated,
@@ -122,7 +122,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// All mutations that have an effect, in declaration order.
+    /// All deliberate bugs that tests can enable, in declaration order.
     pub const ALL: &[Self] = &[
         Self::AppendAcknowledgedEarly,
         Self::AuditLeftBehind,
@@ -175,7 +175,7 @@ impl Mutation {
     ];
 }
 
-/// Whether a mutation is enabled in this thread. Always false without the `sim` feature.
+/// Whether a deliberate bug is enabled in this thread. Always false without the `sim` feature.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
 pub const fn is_on(_mutation: Mutation) -> bool {
@@ -191,22 +191,22 @@ mod switch {
 
     use super::Mutation;
 
-    // Tests run in parallel, each simulation in one thread. A switch per thread keeps one test's mutation out of the
-    // others.
+    // Each simulation runs in a single thread. A thread-local switch keeps one test's deliberate bug from affecting the
+    // tests that run in parallel.
     thread_local!(static ON: Cell<Option<Mutation>> = const { Cell::new(None) });
 
-    /// Whether a mutation is enabled in this thread.
+    /// Whether a deliberate bug is enabled in this thread.
     pub fn is_on(mutation: Mutation) -> bool {
         ON.get() == Some(mutation)
     }
 
-    /// Runs `run` with a mutation turned on in this thread. Work that `run` hands to other threads does not have the
-    /// mutation.
+    /// Runs `run` with a deliberate bug enabled in this thread. Work that `run` hands to other threads is not affected.
     pub fn with<T>(mutation: Mutation, run: impl FnOnce() -> T) -> T {
         run_with(Some(mutation), run)
     }
 
-    /// Runs `run` with all mutations off. The simulation's checker uses this, so that it does not have the bug itself.
+    /// Runs `run` with all deliberate bugs disabled. The simulation's checker uses this, so that the bug does not
+    /// affect the expected results too.
     pub fn without<T>(run: impl FnOnce() -> T) -> T {
         run_with(None, run)
     }
@@ -219,7 +219,7 @@ mod switch {
             }
         }
 
-        // The guard restores the previous setting even if `run` panics, which is how tests usually detect a mutation.
+        // The guard restores the previous setting even if `run` panics, as a test usually does when it catches the bug.
         let _guard = RestoreOnDrop(ON.replace(mutation));
         run()
     }
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn injected_bug_is_limited_to_its_thread_and_closure() {
+    fn deliberate_bug_affects_only_the_enabling_call() {
         let seen = with(Mutation::AppliedTwice, || {
             let other = std::thread::spawn(|| is_on(Mutation::AppliedTwice)).join().unwrap_or(true);
             let checker = without(|| is_on(Mutation::AppliedTwice));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn mutations_are_listed_once() {
+    fn list_of_deliberate_bugs_has_no_duplicates() {
         assert!(Mutation::ALL.windows(2).all(|pair| pair[0] < pair[1]), "in the order of their declaration");
         assert_eq!(Mutation::ALL.last(), Some(&Mutation::AgeUnbounded));
     }

@@ -160,26 +160,27 @@ name!(
     RuleName, "a rule name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 
 impl PrincipalName {
-    /// Whether the audit log uses this name for a system component, which an operator with the name could impersonate.
+    /// Whether this name denotes a system component in the audit log. An operator with such a name could impersonate
+    /// that component.
     pub fn is_of_system(&self) -> bool {
         matches!(self.as_str(), "system" | "recovery-key") || self.as_str().starts_with("node:")
     }
 
-    /// Splits the name of a person's login, `LABEL(MEMBER/SUBJECT)`. People may be able to choose the label, but not
-    /// the subject.
+    /// Splits a login name of the form `LABEL(MEMBER/SUBJECT)` into `LABEL` and `MEMBER/SUBJECT`. Do not trust the
+    /// label, because some identity providers let users choose it.
     pub fn split_label(name: &str) -> Option<(&str, &str)> {
         name.strip_suffix(')')?.split_once('(').filter(|(_, login)| login.contains('/'))
     }
 
-    /// The placeholder for `MEMBER` in the name of a login that maps to members of several accounts. All of those
-    /// accounts see the name, so it must not reveal one account's member to the others.
+    /// Replaces `MEMBER` in the login name `LABEL(MEMBER/SUBJECT)` if the person is a member of several accounts. Each
+    /// account sees the login name, and must not learn the member names in other accounts.
     pub const SEVERAL_MEMBERS: &str = "several";
 
     /// Precedes an e-mail address that the provider has not verified.
     pub const UNVERIFIED: &str = "unverified:";
 
-    /// Whether `name` refers to this principal. A person's login also matches its label, `MEMBER/SUBJECT`, and the
-    /// subject alone.
+    /// Whether `name` refers to this principal. A login named `LABEL(MEMBER/SUBJECT)` also matches `LABEL`,
+    /// `MEMBER/SUBJECT` and `SUBJECT`.
     pub fn is_called(&self, name: &str) -> bool {
         if self.as_str() == name {
             return true;
@@ -196,8 +197,8 @@ impl PrincipalName {
 /// Whether the character is visible or a plain space. Control characters, zero-width spaces and bidirectional marks are
 /// not.
 pub fn is_visible(c: char) -> bool {
-    // `escape_debug` escapes unprintable characters. It also escapes a leading combining accent, which the `x` prefix
-    // prevents, and quotes, which the ASCII check handles.
+    // A non-ASCII character is visible if `escape_debug` leaves it unchanged. The `x` prefix is needed because
+    // `escape_debug` also escapes a combining accent at the start of a string.
     c.is_ascii_graphic() || c == ' ' || !c.is_ascii() && ['x', c].iter().collect::<String>().escape_debug().count() == 2
 }
 

@@ -14,5 +14,5 @@ pub const SIGN_IN_CODE: &str = "cbl_";
 pub const SESSION: &str = "cbs_";
 /// A JSON Web Token that an issuer has signed. These are the first characters of `{"` in base64.
 pub const SIGNED_TOKEN: &str = "eyJ";
-/// The audience of a signed token that is meant for a cluster.
+/// The prefix of the audience claim in a JSON Web Token that is meant for a Cinnabar cluster.
 pub const AUDIENCE: &str = "cinnabar:";

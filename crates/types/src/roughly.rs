@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duration_is_shown_in_largest_unit_with_count_of_at_least_two() {
+    fn durations_are_shown_in_a_readable_unit() {
         for (millis, text) in [
             (0, "0 ms"),
             (1999, "1999 ms"),

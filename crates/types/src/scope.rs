@@ -145,8 +145,8 @@ impl From<ScopeSet> for u32 {
     }
 }
 
-/// A secret has its own scopes or inherits its store's. It is stored as the bits of its own set, or as the highest bit
-/// alone.
+/// A secret's scopes, which are either its own or inherited from its store. Own scopes are stored as a `ScopeSet` bit
+/// mask, and inheritance as the value `1 << 31`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub enum SecretScopes {
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_scopes_encoding_is_compatible_with_scope_set() {
+    fn secret_scopes_share_the_scope_set_encoding() {
         let own: SecretScopes = [Scope(0), Scope(3)].into_iter().collect();
         for (scopes, stored) in
             [(own, 0b1001), (SecretScopes::Own(ScopeSet::default()), 0), (SecretScopes::OfStore, OF_STORE)]

@@ -20,7 +20,8 @@ pub fn to_name(path: &str) -> String {
     name
 }
 
-/// Returns the path for a name. A name that no path maps to, such as `a---b`, is its own path.
+/// Converts a secret or store name back to its Vault path. A name that `to_name` never produces, such as `a---b`, is
+/// returned unchanged.
 pub fn from_name(name: &str) -> String {
     let mut rest = name.as_bytes();
     let mut path = Vec::new();

@@ -9,7 +9,8 @@ use crate::CARRIERS;
 /// The one service that the generated table omits, because edges serve it and it has no control plane operations.
 const LOOKUP: &str = "Lookup";
 
-/// Client methods are named after their request, with these exceptions. The names are released API.
+/// The client methods whose names do not follow from their request type, as (derived name, actual name). They are
+/// public API, so they cannot be renamed.
 const CLIENT_NAMES: [(&str, &str); 3] =
     [("exposure", "node_exposure"), ("show_status", "status"), ("wait_live", "wait_live_once")];
 

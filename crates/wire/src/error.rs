@@ -123,7 +123,7 @@ impl PublicError {
         self
     }
 
-    /// Converts the error to the message that replies of streams carry.
+    /// Converts the error to a protobuf `ErrorDetail`, for use inside a streamed reply.
     pub fn detail(self) -> v1::ErrorDetail {
         v1::ErrorDetail {
             kind: self.kind.number().into(),
@@ -217,7 +217,7 @@ pub fn add_error_details<B>(mut response: http::Response<B>) -> http::Response<B
         && let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)
     {
         let error = PublicError::from_status(&status);
-        // Encoding cannot fail, and the original headers would still be valid.
+        // Ignore the result. Encoding the status cannot fail, and the response is valid even without the added details.
         let _ = build_status(status.code(), error).add_header(headers);
     }
     response
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn error_kind_falls_back_to_grpc_code_for_corrupt_or_newer_details() {
+    fn unreadable_error_details_fall_back_to_grpc_code() {
         let with = |bytes: &[u8]| {
             let mut status = Status::permission_denied("no");
             status.metadata_mut().insert_bin(ERROR_METADATA, BinaryMetadataValue::from_bytes(bytes));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn standard_grpc_error_details_carry_reason_and_fit_header_limit() {
+    fn errors_include_the_standard_grpc_details() {
         let status = Status::from(
             PublicError::new(ErrorKind::Busy, "wait").with_reason("too_fast").with_retry_after(Duration::from_secs(2)),
         );

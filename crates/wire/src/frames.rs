@@ -55,7 +55,7 @@ pub enum FrameError {
 /// The content of a frame and the bytes after the frame, or none while the frame is incomplete.
 pub type Split<'a> = Option<(&'a [u8], &'a [u8])>;
 
-/// Splits the first frame off `bytes`. A length above `max` is rejected at once, without waiting for the content.
+/// Splits the first frame off `bytes`. A length above `max` is rejected without waiting for the content.
 pub fn split(bytes: &[u8], max: usize) -> Result<Split<'_>, FrameError> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     // `usize` has at least 32 bits on all supported machines.
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_copy_parser_accepts_only_plain_requests() {
+    fn zero_copy_parser_declines_requests_with_options() {
         let consumer = v1::ConsumerRef { name: "web".into(), ..Default::default() };
         let get = |wanted| v1::GetRequest { consumer: Some(consumer.clone()), wanted: Some(wanted), freshness: None };
         let of_store = v1::Wanted { binding: "ALL".into(), secret: "DB".into(), ..Default::default() };

@@ -303,12 +303,12 @@ mod tests {
     }
 
     #[test]
-    fn status_codes_and_exit_code_of_each_error_kind_are_consistent() {
+    fn exit_codes_agree_with_status_codes() {
         for kind in ErrorKind::all() {
             assert_ne!(kind.code(), Code::Ok, "{kind:?}");
             assert!(kind.advice().ends_with('.') && kind.advice().len() > 20, "{kind:?}");
 
-            // The exit code and the HTTP status must mean the same.
+            // The exit code must belong to the same class of error as the HTTP status.
             let exits: &[u8] = match kind.http_status() {
                 400 | 413 => &[2],
                 401 => &[4],

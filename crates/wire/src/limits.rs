@@ -1,7 +1,7 @@
 //! Servers and clients reject messages that exceed these limits.
 
-/// The largest request of the public API. A command holds at most 8 MiB, and the request has names and comments beside
-/// the values.
+/// The maximum size of a public API request. It is 1 MiB above the 8 MiB limit of a Raft command, to leave room for
+/// names and comments.
 pub const REQUEST_BYTES_MAX: usize = 9 << 20;
 
 /// The maximum number of lookups in one `GetMany`.

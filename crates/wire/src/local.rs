@@ -8,7 +8,7 @@ use types::{AccountId, Position};
 pub struct LocalView {
     /// The id and name of each account that has the consumer in the query. A wildcard matches all accounts.
     pub accounts: Vec<(AccountId, String)>,
-    /// Why this edge cannot serve the consumer of one of these accounts.
+    /// For each entry of `accounts` whose consumer this edge cannot serve, the account id and the reason.
     pub obstacles: Vec<(AccountId, String)>,
     pub position: Position,
     /// Changes whenever the rules are reloaded.

@@ -249,7 +249,7 @@ pub fn new_scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldEr
     if names.is_empty() { Ok(SecretScopes::OfStore) } else { scopes(field, names) }
 }
 
-/// Parses the scopes of a store, which has nothing to inherit from.
+/// Parses the scopes of a store. Rejects the keyword `store`, because only a secret can inherit scopes.
 pub fn store_scopes(field: &str, names: &[String]) -> Result<ScopeSet, FieldError> {
     match scopes(field, names)? {
         SecretScopes::Own(scopes) => Ok(scopes),

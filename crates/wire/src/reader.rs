@@ -1,5 +1,6 @@
-//! A client can declare how it uses the values that it reads. That determines what counts as holding a value and as
-//! evidence for a rollout. It grants no access, and hides nothing from the access log.
+//! A client can declare how it uses the values that it reads, for example that a person is only viewing them. This
+//! decides whether the client counts as a holder of the secret, and whether its reads count towards a rollout's health.
+//! The declaration grants no access, and hides nothing from the access log.
 
 /// The header with the name of a [`ReaderKind`].
 pub const READER_METADATA: &str = "cinnabar-reader";
@@ -15,7 +16,7 @@ pub enum ReaderKind {
     Inspection,
     /// `exec`, which replaces itself with its command.
     Exec,
-    /// `exec --on-change restart`. All processes of its command exit when it does.
+    /// `cinnabar exec --on-change restart`. When this client exits, all of its child processes exit too.
     Supervisor,
     Render,
     /// A client that reads the value for each request, and reports the results of rollout candidates.

@@ -1,4 +1,5 @@
-//! The reasons of errors that arise outside the replicated log. The crate `state` has the table of the others.
+//! Machine-readable reasons for errors that occur outside the state machine, such as an invalid request field. The
+//! reasons for rejected commands are in the `state` crate.
 //!
 //! An error needs a reason only if a front end or a program must distinguish it from others of its kind, for example to
 //! add advice. A released name and its arguments never change. `docs/reference/reasons.md` is generated from both

@@ -46,8 +46,8 @@ impl From<ConsumerRef> for v1::ConsumerRef {
 }
 
 impl v1::Secret {
-    /// Returns the version that a write of a new value must expect: the candidate of a running rollout, or else the
-    /// current version.
+    /// Returns the version to pass as `expect_version` when writing a new value. That is the candidate during a
+    /// rollout, and otherwise the current version.
     pub const fn version_to_replace(&self) -> u64 {
         if self.staged_version == 0 { self.current_version } else { self.staged_version }
     }
@@ -99,7 +99,7 @@ mod tests {
     use crate::ErrorKind;
 
     #[test]
-    fn lookup_outcome_round_trips_and_empty_outcome_is_an_error() {
+    fn lookup_outcome_converts_to_a_result() {
         let found = v1::Found { value: b"v".to_vec(), version: 2, ..Default::default() };
         assert_eq!(v1::Outcome::from(Ok(found.clone())).into_result(), Ok(found));
         let error = PublicError::new(ErrorKind::NotBound, "worker/web has no binding API_KEY");

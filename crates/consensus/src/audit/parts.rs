@@ -57,11 +57,11 @@ struct OpenPart {
     name: String,
     from: u64,
     started: UnixMillis,
-    /// The log time of its last entry.
+    /// The log time of the part's last entry.
     last: UnixMillis,
     writer: LogWriter,
     reader: LogReader,
-    /// The approximate size of its entries, as a segment log stores them.
+    /// The approximate size of the part's entries on disk.
     bytes: u64,
 }
 
@@ -70,8 +70,8 @@ impl OpenPart {
         self.from + self.reader.next_index()
     }
 
-    /// Writes and syncs the records. Both futures are ready immediately: the queue has no other user, and the I/O runs
-    /// inline.
+    /// Writes and syncs the records. The log writer's API is async, but here it does its I/O on the calling thread and
+    /// has no other user, so its futures complete on the first poll.
     fn append(&self, sequence: u64, records: Vec<Bytes>) -> Result<(), LogError> {
         let (done, durable) = completion();
         let expect_ready = |done: Option<Result<(), Arc<LogError>>>| {
@@ -99,9 +99,9 @@ pub(super) struct Parts {
 
 /// A part that is being read. It stays readable even if it is removed meanwhile.
 pub(super) struct PartReader {
-    /// The sequence of its first entry.
+    /// The sequence number of the part's first entry.
     pub(super) from: u64,
-    /// No entry of the part has this sequence or a later one.
+    /// An exclusive upper bound on the sequence numbers in the part.
     pub(super) end: u64,
     pub(super) reader: LogReader,
 }
@@ -172,7 +172,7 @@ impl Parts {
             .filter_map(|name| parse_name(&name).map(|(from, started)| (name, from, started)))
             .collect();
 
-        // Complete an interrupted removal.
+        // Delete any part that is already recorded as removed. A crash during removal can leave one behind.
         while let Some((name, ..)) = found.pop_front_if(|(_, from, _)| cut.is_some_and(|cut| *from <= cut.sequence)) {
             parts.remove(&name)?;
         }
@@ -229,7 +229,7 @@ impl Parts {
         self.closed.iter().map(|part| part.bytes).sum::<u64>() + self.open.as_ref().map_or(0, |open| open.bytes)
     }
 
-    /// Returns the log time at which the oldest part expires. If that is the open part, it is closed then.
+    /// Returns the log time at which the oldest part expires. The part that is still being written can expire too.
     pub(super) fn next_expiry(&self) -> Option<UnixMillis> {
         let oldest = self.closed.front().map(|part| part.end).or(self.open.as_ref().map(|open| open.last));
         Some(oldest?.plus(self.options.age_max?))
@@ -306,7 +306,7 @@ impl Parts {
         if let Some(last) = self.open.as_ref().map(|open| open.last)
             && age_max.is_some_and(|age| last.plus(age) <= now)
         {
-            // The log is idle, so no append has closed this expired part.
+            // The open part has expired without receiving new entries. Close it, because only closed parts are removed.
             self.close_part(last)?;
         }
 
@@ -493,7 +493,7 @@ impl Parts {
 }
 
 impl AuditOptions {
-    /// Whether a part that began at `started` has covered its share of the maximum age.
+    /// Whether a part that began at `started` is old enough to be closed, which takes a sixteenth of `age_max`.
     fn is_old(&self, started: UnixMillis, now: UnixMillis) -> bool {
         self.age_max.is_some_and(|age| now.since(started) >= age / PARTS)
     }

@@ -60,8 +60,8 @@ impl AuditCut {
         Self { signature: Some(CutSignature { node, signature }), ..self }
     }
 
-    /// Signs the record again if `is_previous` attributes its signature to the node's previous key. One key then
-    /// verifies a whole export, even after a key rotation.
+    /// Signs the record again with the node's current key if `is_previous` reports that the previous key signed it.
+    /// This keeps a whole export verifiable with one key after a key rotation.
     #[must_use]
     pub fn with_current_signature(
         self,

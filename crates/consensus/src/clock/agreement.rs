@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use types::{UnixMillis, to_millis};
 
-/// Two clocks agree if they differ by at most this, plus half of the round trip of a reading. `feed` has the same limit
-/// for the ticks that a voter signs.
+/// The largest difference at which two clocks still agree. Half the round-trip time of reading the remote clock is
+/// allowed on top. The `feed` crate uses the same limit for the ticks that a voter signs.
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(1);
-/// The factor by which log time slows down while it is ahead of the quorum's clocks. Stopping it would let the clocks
-/// catch up only slightly sooner, and would keep grace periods from expiring.
+/// The factor by which log time slows down while it is ahead of the quorum's clocks. Log time never stops completely,
+/// because grace periods must still expire.
 const SLOWDOWN: u32 = 10;
 
 /// The milliseconds by which a wall clock is ahead of this node's monotonic time.
@@ -54,9 +54,9 @@ impl Reading {
 /// The result of comparing this node's clock with the voters' clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It agrees with a quorum, which includes this node if it votes.
+    /// The local clock agrees with the clocks of a quorum. If this node is a voter, it counts towards that quorum.
     Agrees,
-    /// A quorum agrees on this offset, without this node's clock.
+    /// A quorum of the other clocks agrees on the offset `quorum`, and the local clock differs from it.
     Differs { quorum: Offset },
     /// Enough clocks are known for a quorum, but no quorum agrees.
     Split,
@@ -114,14 +114,15 @@ pub(crate) struct LogTime {
 pub(crate) struct Stamps {
     /// The last stamp that was issued here or seen in the log.
     last: UnixMillis,
-    /// The monotonic time to which `last` belongs.
+    /// The monotonic time at which `last` was the current timestamp.
     at: Duration,
     /// How often log time had been reset when `last` was determined.
     pub(crate) resets: u16,
 }
 
 impl Stamps {
-    /// Follows log time, even backwards after an operator has reset it. Ignores a time read before that reset.
+    /// Updates the last timestamp from log time. After an operator resets log time, the timestamp can move backwards.
+    /// Ignores `log` if it was read before the latest reset.
     pub(crate) fn follow_log(&mut self, log: LogTime, now: Duration) {
         if log.resets > self.resets {
             *self = Self { last: log.time, at: now, resets: log.resets };
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn timestamp_is_the_time_that_the_quorum_agrees_on() {
+    fn timestamps_follow_the_clocks_of_the_quorum() {
         let mut stamps = Stamps::default();
         assert!(stamps.is_empty());
         assert_eq!(stamps.next(Some(time(1_000)), at(1)), time(1_000));

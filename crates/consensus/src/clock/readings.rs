@@ -17,7 +17,7 @@ pub(crate) struct ClockReadings {
     /// The clock readings of `nodes`, in the same order. All come from the same round, because a stale reading could
     /// confirm a clock that has gone wrong since.
     pub(crate) others: Vec<Option<Reading>>,
-    /// The local clock's offset just before the others were last read.
+    /// The local clock's offset just before the other voters' clocks were last read.
     pub(crate) own_offset_at_reading: Option<i64>,
     pub(crate) stamps: Stamps,
     /// The monotonic time at which this node's clock began to disagree with the other voters' clocks.
@@ -25,7 +25,8 @@ pub(crate) struct ClockReadings {
     /// Whether the wrong clock has been logged.
     pub(crate) is_reported: bool,
     pub(crate) transfer_attempted_at: Option<Duration>,
-    /// The consecutive rounds in which this node read a quorum's clocks but received no clock request itself.
+    /// The number of consecutive polling rounds in which this node reached a quorum, but no peer requested this node's
+    /// clock. A high count suggests that peers cannot connect to this node.
     pub(crate) rounds_without_inbound: u32,
     pub(crate) has_warned_unreachable: bool,
 }
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_status_is_unknown_after_local_jump_until_peers_are_read_again() {
+    fn local_clock_jump_invalidates_earlier_peer_readings() {
         let mut readings = ClockReadings::new(Duration::ZERO);
         readings.store(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
         readings.own_offset_at_reading = Some(0);

@@ -1,5 +1,5 @@
-//! Detects a leader that receives only small packets. It keeps committing ticks, so only a follower whose writes get
-//! lost can notice.
+//! Detects a network fault that drops large packets on their way to the leader. Such a leader still commits its own
+//! small entries and appears healthy. Only a follower can notice, because the writes that it forwards get lost.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

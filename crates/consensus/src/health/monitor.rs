@@ -12,8 +12,8 @@ use types::{NodeId, roughly};
 use crate::{Runtime, voter::Voter};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The disk latency from which a leader considers resigning. Below it, the leader stays however fast its followers are,
-/// because their disks can form the quorum.
+/// A leader considers resigning once its disk latency reaches this value. A smaller delay does little harm, because
+/// faster followers can commit entries without waiting for the leader's disk.
 const SLOW_DISK: Duration = Duration::from_millis(250);
 /// The latency from which a disk counts as stalled. Such a disk delays clients, because `apply` waits for the audit
 /// log's previous sync about once a second.
@@ -31,7 +31,8 @@ struct LeaderProgress {
     replicated: u64,
 }
 
-/// How long this node has been unhealthy. Durations are counted in checks, so pausing the process adds nothing.
+/// How long this node has been unhealthy. Each health check adds a fixed interval, so time during which the process was
+/// paused does not count.
 #[derive(Default)]
 struct Symptoms {
     progress: Option<LeaderProgress>,
@@ -98,7 +99,7 @@ impl<R: Runtime> Voter<R> {
         let vitals = &self.core.vitals;
         let peers = self.survey_voters().await;
 
-        // The node may have recovered during the survey.
+        // Read the disk latency again, because the disk may have recovered while the peers were queried.
         let disk_latency = vitals.disk.latency();
         let has_slow_disk = symptoms.slow_disk_for >= self.timing.stall() && disk_latency >= SLOW_DISK;
         let is_stalled =

@@ -1,4 +1,4 @@
-//! Finds out whether the other voters would do better without this one.
+//! Checks whether the other voters can form a healthy quorum without this node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +34,7 @@ pub(crate) struct PeerHealth {
     is_available: bool,
     /// The longest that a write to disk or a batch of entries has recently taken.
     peak_latency: Duration,
-    /// The voters that have responded to its last round of calls.
+    /// The voters that responded when the peer last polled them.
     reaches: BTreeSet<u64>,
 }
 

@@ -28,8 +28,8 @@ use crate::{
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports to the peers that this node cannot start because it has diverged. This is repeated at each start, because
-/// the peers forget the divergence if they all restart together.
+/// Reports to the peers that this node cannot start because it has diverged. Peers keep the report only in memory, so
+/// it is sent again at each attempt to start.
 pub(crate) async fn announce_divergence<R: Runtime>(options: &Options, cause: &str) {
     let report =
         Report { node: options.node.get(), fault: Some(DataFault::Diverged(cause.to_owned())), ..Report::default() };
@@ -85,8 +85,8 @@ impl<R: Runtime> Voter<R> {
             Err(error) => return tracing::debug!(%peer, %error, "a member sent no report"),
         };
 
-        // Accept the peer's log lengths only from a response. By then both sides have checked that they share a
-        // history, without which the lengths are not comparable.
+        // A report lists each member's log length. Use these lengths only here, in a response, when both nodes have
+        // checked that they share a history. Lengths from different histories are not comparable.
         if self.shares_generation(&report) {
             self.compare_with(&report).await;
             self.accept_log_ends(&report);

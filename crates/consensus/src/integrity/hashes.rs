@@ -1,4 +1,5 @@
-//! Samples the state at log entries that all voters agree on, and compares the hashes of the samples.
+//! Detects voters whose states differ. Each voter hashes its state after the same log entries, and the hashes are
+//! compared.
 //!
 //! A sample is due after each command that moves log time into a new interval. That follows from the log alone, so it
 //! takes no message and no new command. The applying task only clones the state, and a background thread hashes the
@@ -11,7 +12,8 @@ use state::State;
 use types::{Hash, UnixMillis};
 
 const INTERVAL_MS_MIN: u64 = 5_000;
-/// The average number of bytes that may be hashed per minimum sampling interval. A larger state is sampled less often.
+/// Limits the cost of hashing. A state up to this size is hashed at the minimum interval, and a larger one
+/// proportionally less often.
 const BYTES_PER_INTERVAL: u64 = 4 << 20;
 /// The number of recent state hashes to keep. A voter that lags by more samples is compared once it has caught up.
 const HASHES_MAX: usize = 8;
@@ -33,7 +35,8 @@ impl StateHash {
     }
 }
 
-/// Whether to sample `state`. `time_before` is its log time before the last command.
+/// Whether `state` should be hashed for comparison with other voters. `time_before` is its log time before the last
+/// command.
 pub(crate) fn is_sample_due(time_before: UnixMillis, state: &State) -> bool {
     // Round to a power of two, so that voters whose states differ in size still take some samples at the same entries.
     let interval = INTERVAL_MS_MIN * state.control_bytes().div_ceil(BYTES_PER_INTERVAL).next_power_of_two();
@@ -42,7 +45,7 @@ pub(crate) fn is_sample_due(time_before: UnixMillis, state: &State) -> bool {
 
 #[derive(Default)]
 pub(crate) struct StateHashes {
-    /// The newest sample that has no hash yet.
+    /// A clone of the state that is waiting to be hashed.
     pub(crate) sample: Option<State>,
     newest_first: VecDeque<StateHash>,
 }
@@ -57,7 +60,7 @@ impl StateHashes {
         self.newest_first.iter().copied().collect()
     }
 
-    /// Compares the newest sample that both this node and a peer have.
+    /// Compares this node's state hash with a peer's, at the newest log index that both have hashed.
     pub(super) fn compare(&self, theirs: &[StateHash]) -> Comparison {
         for own in &self.newest_first {
             match theirs.iter().find(|other| other.index == own.index && other.scheme == own.scheme) {
@@ -74,6 +77,6 @@ impl StateHashes {
 pub(super) enum Comparison {
     NoCommonSample,
     Equal,
-    /// Holds the peer's hash.
+    /// The hashes differ. The value is the peer's hash.
     Different(StateHash),
 }

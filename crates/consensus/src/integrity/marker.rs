@@ -12,7 +12,8 @@ const BYTES_MAX: u64 = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Marker {
-    /// The node has stored at least the entries below `log_end`. This detects a rollback of only the Raft directory.
+    /// The node has stored at least the entries below `log_end`. A shorter log at startup means that the Raft directory
+    /// was replaced with an older copy.
     Member {
         log_end: u64,
     },
@@ -52,8 +53,8 @@ impl MarkerFile {
         Self { disk, path, stored: Mutex::default() }
     }
 
-    /// Reads the marker. A corrupt file counts as data loss, because it may have recorded a loss. The exception is a
-    /// node without peers, which never records one.
+    /// Reads the marker. A corrupt marker file might have recorded data loss, so it is treated as if it had. This does
+    /// not apply to a node without peers, which never records data loss.
     pub(crate) fn load(&self, has_peers: bool) -> io::Result<Option<Marker>> {
         let text = match self.read_text() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -62,7 +62,8 @@ enum Blocked {
 }
 
 impl<R: Runtime> Voter<R> {
-    /// Drives the phase transitions. Returns only after stopping the voter.
+    /// The task that repairs this node after data loss, and stops it after a divergence. Returns only after stopping
+    /// the voter.
     pub(crate) async fn maintain_integrity(self: Arc<Self>) {
         loop {
             let phase = self.core.integrity.phase.lock().clone();
@@ -185,8 +186,8 @@ impl<R: Runtime> Voter<R> {
     async fn find_barrier(&self) -> Result<Barrier, Blocked> {
         let started = R::Instant::now();
 
-        // Confirming the leader goes through its Raft core, so the overview fetched next cannot predate this node's
-        // data loss.
+        // First wait for the leader to confirm its leadership. This ensures that the log position fetched next was
+        // recorded after this node lost its data.
         let leader = self.find_confirmed_leader().await?;
         let before = self.fetch_overview(&leader).await?;
         let index = before.last_log.map_or(0, |last| last.get() + 1);

@@ -42,9 +42,11 @@ pub(crate) struct Report {
     /// The checksum of the last applied entry, or `None` if that entry is only in a snapshot.
     pub(super) last_applied: Option<EntryChecksum>,
     pub(super) progress: Option<StateProgress>,
-    /// The members that conflict with this node, and at which index. Often only one side can detect a conflict.
+    /// The members that have applied a different entry than the sender, and the index of that entry. It is sent because
+    /// those members often cannot detect the difference themselves.
     pub(super) conflicts: BTreeMap<u64, u64>,
-    /// The members that have stopped because they diverged, and why. Such a member may have notified only one peer.
+    /// The members that have stopped because they diverged, and why. The list is passed on, because a member may notify
+    /// only one peer before it stops.
     pub(super) diverged: BTreeMap<u64, String>,
 }
 
@@ -96,13 +98,13 @@ struct LatestReport {
     received_at: Duration,
     /// The log index at which the peer's state hash was last compared with this node's, if the hashes differed.
     mismatch: Option<u64>,
-    /// The index at which the peer has found a conflict with this node.
+    /// The log index at which, according to the peer, it applied a different entry than this node.
     reported_conflict: Option<u64>,
 }
 
 impl PeerReports {
-    /// Whether a member whose log ends at `last_index` has lost entries. The member may not know that yet, or run a
-    /// release that ignores it.
+    /// Whether `node`, whose log now ends at `last_index`, is known to have had a longer log. Peers check this because
+    /// the node itself might not have noticed the loss, or might run an old release that ignores it.
     pub(crate) fn is_rolled_back(&self, node: u64, last_index: Option<u64>) -> bool {
         let end = last_index.map_or(0, |last| last.saturating_add(1));
         self.log_ends.get(&node).is_some_and(|known| end < *known) && !mutation::is_on(Mutation::DataLossIgnored)
@@ -191,7 +193,7 @@ impl PeerReports {
         self.latest.iter().filter(|(_, latest)| latest.report.hashes.contains(&hash)).map(|(node, _)| *node).collect()
     }
 
-    /// Lists the intact members that conflict with this node, but not with each other.
+    /// Lists the members with intact data whose log histories agree with each other and differ from this node's.
     pub(super) fn list_united_opponents(&self) -> BTreeSet<u64> {
         let is_opponent = |node: &u64| self.find_conflict(*node).is_some();
         let reports = self.latest.values().map(|latest| &latest.report);

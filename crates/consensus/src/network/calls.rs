@@ -68,7 +68,7 @@ pub(super) fn decode_append<R: Runtime>(bytes: Bytes) -> Result<AppendEntriesReq
     for nth in 0..u64::from(reader.u32()?) {
         let index = reader.u64()?;
         let length = reader.u32()?;
-        // openraft trusts its peers here. Without this check, a gap would be written into the log.
+        // openraft does not check that received entries are consecutive, and would write a gap into the log.
         if first.checked_add(nth) != Some(index) {
             return Err(reader.malformed("entries are not consecutive"));
         }
@@ -97,7 +97,8 @@ impl AppendResponse {
         }
     }
 
-    /// Returns `None` for a conflict with a request that has no previous entry, which a correct peer never reports.
+    /// Converts the response into openraft's type. Returns `None` for an invalid response: one that reports a conflict
+    /// although the request named no previous entry.
     pub(super) fn into_result<R: Runtime>(
         self,
         request: &AppendEntriesRequest<Types<R>>,
@@ -182,8 +183,8 @@ pub(super) fn decode_vote_request<R: Runtime>(bytes: Bytes) -> Result<VoteReques
     let mut reader = Reader::new("vote request", bytes)?;
     let mut request = VoteRequest::new(reader.vote()?, reader.log_id_option()?);
     if reader.flag()? {
-        // The format does not name the leader. The candidate's vote is a placeholder until `Server::resolve_transfer`
-        // replaces it.
+        // The encoded request does not say which leader started the transfer. Use the candidate's vote as a placeholder
+        // until `Server::resolve_transfer` replaces it.
         request.leadership_transfer_from = Some(request.vote);
     }
     reader.end().map(|()| request)

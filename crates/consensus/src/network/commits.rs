@@ -17,14 +17,14 @@ use crate::{
     raft::{LogId, Types},
 };
 
-/// How long an empty append waits for the next entry. Clients whose writes have just committed take a few milliseconds
-/// to write again.
+/// How long to delay an append that carries only a commit index, in case it can be merged with the next entry. A busy
+/// client sends its next write within a few milliseconds.
 const COMMIT_WAIT: Duration = Duration::from_millis(5);
 /// The minimum step, in entries, by which a non-empty append advances the follower's commit index.
 const COMMIT_STEP: u64 = 8;
 
-/// Delays commits while `may_wait` returns true. The first append never waits, because it probes for the end of the
-/// follower's log.
+/// Merges commit notifications into later appends while `may_wait` returns true. The first append is never delayed,
+/// because the leader needs its response to find the end of the follower's log.
 pub(super) fn merge_commits<R: Runtime>(
     requests: impl Stream<Item = AppendEntriesRequest<Types<R>>> + Send + Unpin,
     may_wait: impl Fn() -> bool + Send,
@@ -39,8 +39,8 @@ pub(super) fn merge_commits<R: Runtime>(
                     request = R::timeout(COMMIT_WAIT, requests.next()).await.ok().flatten().unwrap_or(request);
                 }
 
-                // Hold back the commit index only if the request has an uncommitted entry. Otherwise no later append
-                // would be sure to deliver the index.
+                // Send an older commit index only if this request has an uncommitted entry. Committing that entry
+                // triggers another append, which can deliver the newer index.
                 let has_uncommitted_entry =
                     request.entries.last().is_some_and(|last| Some(last.log_id) > request.leader_commit);
                 if has_uncommitted_entry && is_small_step(commit_sent, request.leader_commit) {
@@ -84,13 +84,13 @@ mod tests {
     }
 
     #[test]
-    fn commit_piggybacks_on_next_entry_if_peer_allows() {
+    fn commit_index_is_sent_with_the_next_entry() {
         assert_eq!(send(true, 4), (vec![0, 1, 1, 0], COMMIT_WAIT));
         assert_eq!(send(false, 5), (vec![0, 1, 0, 1, 0], Duration::ZERO));
     }
 
     #[test]
-    fn commit_index_advances_in_steps_during_burst() {
+    fn burst_of_appends_batches_commit_index_updates() {
         let commits_sent = |may_wait: bool| {
             let requests = [(0, 1), (1, 2), (1, 8), (1, 9), (1, 10), (0, 11)]
                 .map(|(entries, commit)| append(entries, Some(log_id(1, commit))));

@@ -73,7 +73,7 @@ pub enum Change {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum LeaderResponse<T> {
     Done(T),
-    /// Nothing was done here. The named node leads, if one is known.
+    /// Nothing was done, because the node is not the leader. Holds the leader's id and address, if known.
     NotLeader(Option<(u64, String)>),
     /// Nothing was done. Try again.
     NotDone(String),

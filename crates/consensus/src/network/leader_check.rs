@@ -40,14 +40,15 @@ impl<R: Runtime> LeaderCheck<R> {
         self.integrity.check_peer(leader)
     }
 
-    /// Returns this node's last applied index if the leader's log contradicts that entry, or if its term already has
-    /// another leader.
+    /// Detects a leader with a different history: either its log contradicts this node's last applied entry, or its
+    /// term already has another leader. In both cases, returns this node's last applied index.
     fn find_contradiction(&self, vote: &Vote, ids: impl IntoIterator<Item = LogId>) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let applied = metrics.last_applied?;
 
-        // A deposed leader may rightly hold other entries. openraft rejects it by its term.
+        // A leader from an older term can legitimately have different entries, and openraft rejects its requests
+        // anyway.
         if vote.leader_id.term < metrics.current_term {
             return None;
         }

@@ -119,8 +119,9 @@ impl<R: Runtime> Server<R> {
         self.core.integrity.check_peer(candidate)
     }
 
-    /// Fills in the leader that authorised a leadership transfer, because openraft overrides only that leader's lease.
-    /// A successor campaigns in the next term, and a term has one leader, so the term identifies it.
+    /// Adds the previous leader to a vote request that results from a leadership transfer. openraft needs this to grant
+    /// the vote before that leader's lease expires. The previous leader is the leader of the term before the
+    /// candidate's.
     async fn resolve_transfer(&self, mut request: VoteRequest<Types<R>>) -> Result<VoteRequest<Types<R>>, PeerError> {
         if request.leadership_transfer_from.is_none() {
             return Ok(request);

@@ -24,7 +24,7 @@ impl Store {
 
         let options = LogOptions { dir: unfinished.clone(), ..self.log_options.clone() };
         let (writer, _) = LogWriter::open(self.disk.clone(), options, Drive::Inline).map_err(io::Error::other)?;
-        // An inline log writes within each call, so this never waits.
+        // This log writer does its I/O on the calling thread, so the future completes on the first poll.
         let written = tokio::task::unconstrained(write_tail(&writer, snapshot, tail)).now_or_never();
         written.ok_or(io::ErrorKind::WouldBlock)?.map_err(io::Error::other)?;
 
@@ -49,7 +49,8 @@ impl Store {
     }
 }
 
-/// The callbacks are ignored, because a failed write stops the log, and `close` returns the failure.
+/// Writes the intact end of the old log into the new log. Ignores each write's result, because closing the log reports
+/// any failure.
 async fn write_tail(writer: &LogWriter, snapshot: &LogPosition, tail: LogTail) -> Result<(), Arc<LogError>> {
     let mut next = snapshot.next_index();
     if let Some(applied) = &snapshot.applied {

@@ -19,13 +19,14 @@ use super::{Store, describe_corruption};
 use crate::{Runtime, voter::Voter};
 
 const BYTES_PER_SECOND: f64 = (8 << 20) as f64;
-/// The minimum time between two passes, however often they are requested.
+/// The minimum time between two scans of the files, however often a scan is requested.
 const PASS_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Scrub {
-    /// Whether this pass was requested. If so, it reads at full speed, because a follower is waiting.
+    /// Whether this scan was requested rather than periodic. A requested scan is not throttled, because a follower is
+    /// waiting for the repair.
     is_urgent: bool,
     /// The segments that are known to be corrupt, and have not been purged yet.
     corrupt_segments: BTreeSet<u64>,
@@ -57,7 +58,7 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Returns true if a pass is needed before `pause` is over.
+    /// Sleeps for `pause`. Returns true early if the files need to be scanned immediately.
     async fn await_next_pass(&self, pause: Duration, watches_files: bool) -> bool {
         let started = R::Instant::now();
         loop {
@@ -140,8 +141,8 @@ impl<R: Runtime> Voter<R> {
         if !scrub.is_urgent {
             let pause = Duration::from_secs_f64(bytes_read as f64 / BYTES_PER_SECOND);
             if R::timeout(pause, self.core.scrub.wanted.notified()).await.is_ok() {
-                // Finish this pass at full speed and queue another, because the request may concern a file that this
-                // pass has already read.
+                // A new scan was requested. Finish the current one at full speed and queue another, because the corrupt
+                // file might be one that was already checked.
                 scrub.is_urgent = true;
                 self.core.scrub.request_pass();
             }
@@ -177,7 +178,7 @@ impl Store {
     /// Takes a snapshot file out of use if `error` shows that it is missing or corrupt.
     fn discard_snapshot(&self, path: &Path, error: SnapshotError) -> io::Result<()> {
         match &error {
-            // Either a newer file has just replaced it, or somebody has deleted it.
+            // The file is missing because a newer snapshot has just replaced it, or because somebody deleted it.
             SnapshotError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
                 self.snapshots.discard_own(path, || Ok(()))
             }

@@ -96,7 +96,7 @@ fn audit_log_continues_after_gap_in_sequence_numbers() {
 }
 
 #[test]
-fn expired_entries_are_removed_and_the_removal_is_recorded() {
+fn audit_log_records_removal_of_expired_entries() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     let entries = chain(1..41);
@@ -129,7 +129,7 @@ fn expired_entries_are_removed_and_the_removal_is_recorded() {
 }
 
 #[test]
-fn interrupted_removal_of_audit_files_completes_at_startup() {
+fn startup_finishes_removing_old_audit_files() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     for entry in &chain(1..5) {
@@ -151,8 +151,9 @@ fn interrupted_removal_of_audit_files_completes_at_startup() {
     assert!(AuditLog::open(Arc::new(disk), options).is_err(), "a corrupt cut record must not be ignored");
 }
 
+/// Covers `read_last` and `seek`, also across gaps in the sequence numbers.
 #[test]
-fn read_last_and_seek_find_entries_across_files_and_sequence_gaps() {
+fn audit_search_finds_entries_across_files() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     assert_eq!((log.bounds(), log.seek(UnixMillis::new(5)).unwrap()), ((0, 0), 0));
@@ -218,7 +219,7 @@ fn paged_reads_across_audit_files_skip_no_entry() {
 }
 
 #[test]
-fn disk_failure_fails_all_later_audit_calls() {
+fn audit_log_stays_failed_after_disk_error() {
     let disk = SimDisk::new();
     let log = open(&disk, None);
     emit(&log, &chain(1..2));

@@ -74,7 +74,7 @@ fn clock_status(voter: &Consensus) -> ClockStatus {
 }
 
 #[test]
-fn unreachable_leader_steps_down_once_a_successor_can_be_elected() {
+fn unreachable_leader_hands_over_to_electable_follower() {
     simulate(7, async {
         let cluster = Cluster::start(7, 2).await;
         assert!(cluster.write(0).await);
@@ -240,7 +240,7 @@ fn bootstrap_uses_quorum_time_despite_one_wrong_clock() {
 }
 
 #[test]
-fn log_time_continues_monotonically_without_clock_quorum() {
+fn log_time_keeps_advancing_when_clocks_disagree() {
     for (seed, jump) in BOTH_WAYS.into_iter().enumerate() {
         simulate(seed as u64, async {
             let cluster = Cluster::start(seed as u64, 0).await;
@@ -295,7 +295,7 @@ fn log_time_catches_up_after_cluster_suspend() {
 }
 
 #[test]
-fn log_time_of_sole_voter_slows_after_its_clock_jumps_back() {
+fn backward_clock_jump_slows_single_node_log_time() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
         let voter = fixture.start(std::sync::Arc::new(())).await.unwrap();

@@ -31,7 +31,7 @@ pub(super) struct Net {
     pub(super) cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// Nodes that accept calls but never respond, like a suspended process.
     pub(super) hung: Mutex<BTreeSet<NodeId>>,
-    /// The first node cannot call the second, but can respond to it.
+    /// Pairs `(from, to)` for which requests are blocked. `from` can still respond to requests that `to` sends.
     pub(super) firewalled: Mutex<BTreeSet<(NodeId, NodeId)>>,
     loss_percent: u64,
     /// The chunks of snapshot files that were sent.
@@ -227,9 +227,8 @@ impl Cluster {
     }
 }
 
-/// Cuts the power on all nodes right after a write is acknowledged, and then reads from the former leader. That node's
-/// stored commit index may not include the write (`crate::log`, invariant 3), so it must not serve reads from that
-/// index.
+/// Cuts the power on all nodes right after a write is acknowledged, and then reads from the former leader. The read
+/// must see the write, even if the commit index that the leader had saved to disk is older.
 fn power_fails_right_after_an_acknowledgement(seed: u64) {
     let entropy = SimEntropy::new(seed);
     let (fixtures, leader_index): (Vec<Fixture>, usize) = simulate(seed, async {
@@ -332,7 +331,7 @@ fn silent_leader_is_replaced_when_lease_expires() {
 }
 
 #[test]
-fn retry_of_a_large_write_joins_the_attempt_in_flight() {
+fn retried_large_write_reuses_the_pending_proposal() {
     simulate(1, async {
         let cluster = Cluster::start(1, 0).await;
         assert!(cluster.write(0).await);
@@ -349,7 +348,7 @@ fn retry_of_a_large_write_joins_the_attempt_in_flight() {
 }
 
 #[test]
-fn false_or_stale_leader_exit_notice_causes_no_election() {
+fn wrongly_reported_leader_exit_causes_no_election() {
     for seed in 0..10 {
         simulate(seed, async {
             let cluster = Cluster::start(seed, 5).await;
@@ -372,7 +371,7 @@ fn false_or_stale_leader_exit_notice_causes_no_election() {
 }
 
 #[test]
-fn repeated_false_leader_exit_notices_cause_no_election() {
+fn leader_survives_repeated_false_reports_of_its_exit() {
     for seed in 0..10 {
         simulate(seed, async {
             let cluster = Cluster::start(seed, 0).await;

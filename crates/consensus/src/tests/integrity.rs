@@ -180,7 +180,7 @@ fn wiped_voter_does_not_help_a_leader_commit() {
 }
 
 #[test]
-fn two_wiped_voters_of_five_are_repaired() {
+fn five_voter_cluster_repairs_two_wiped_voters() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(5).await;
         let [_, first, second] = cluster.leader_and_followers().await;
@@ -193,7 +193,7 @@ fn two_wiped_voters_of_five_are_repaired() {
 }
 
 #[test]
-fn learner_with_rolled_back_disk_is_repaired_by_sole_voter() {
+fn sole_voter_repairs_learner_after_disk_rollback() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(1).await;
         let learner = cluster.join(2).await;
@@ -214,7 +214,7 @@ fn learner_with_rolled_back_disk_is_repaired_by_sole_voter() {
 }
 
 #[test]
-fn voter_with_rolled_back_disk_cannot_form_quorum_with_lagging_follower() {
+fn disk_rollback_excludes_a_voter_from_quorums() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         let [leader, rolled_back, lagging] = cluster.leader_and_followers().await;
@@ -273,7 +273,7 @@ fn corrupt_marker_file_counts_as_data_loss() {
 }
 
 #[test]
-fn sole_voter_recovers_from_log_corruption_that_its_snapshot_covers() {
+fn snapshot_lets_sole_voter_survive_log_corruption() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(1).await;
         cluster.voters[0].snapshot().await.unwrap();
@@ -346,8 +346,9 @@ fn voter_diverged_from_quorum_stops_permanently() {
     });
 }
 
+/// Neither voter stops, because no quorum shows which state is right.
 #[test]
-fn state_mismatch_between_two_voters_is_reported_and_stops_neither() {
+fn two_voters_report_that_their_states_differ() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         cluster.stop_node(2).await;

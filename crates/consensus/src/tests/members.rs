@@ -146,7 +146,7 @@ fn encode_joint_promotion(leader: &Status) -> Bytes {
 }
 
 #[test]
-fn next_membership_change_finishes_interrupted_joint_consensus() {
+fn membership_change_first_completes_an_interrupted_change() {
     simulate(70, async {
         let mut cluster = Cluster::start(70, 0).await;
         assert!(cluster.write(0).await);
@@ -166,7 +166,7 @@ fn next_membership_change_finishes_interrupted_joint_consensus() {
         let joint = cluster.voters[other].membership();
         assert!(joint.joint, "{joint:?}");
 
-        // The next change of any kind finishes the interrupted one, and is then made itself.
+        // Any membership change, here a removal, first completes the interrupted promotion.
         cluster.voters[other].remove(node, false).await.unwrap();
         let rest: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|id| *id != node.get()).collect();
         until("the change is finished", || {
@@ -180,7 +180,7 @@ fn next_membership_change_finishes_interrupted_joint_consensus() {
 
 /// A leader must not take its own log as proof that a change is done, because the entry may be lost with this leader.
 #[test]
-fn uncommitted_membership_change_is_not_reported_done_on_retry() {
+fn retried_membership_change_succeeds_only_after_commit() {
     simulate(73, async {
         let mut cluster = Cluster::start(73, 0).await;
         assert!(cluster.write(0).await);
@@ -236,7 +236,7 @@ fn removing_leader_transfers_leadership_first() {
 }
 
 #[test]
-fn new_leader_waits_for_voter_responses_before_removing_a_member() {
+fn new_leader_checks_reachability_before_removing_members() {
     simulate(79, async {
         let cluster = Cluster::start(79, 0).await;
         assert!(cluster.write(0).await);
@@ -277,7 +277,8 @@ fn member_removal_that_would_lose_quorum_requires_force() {
             "{rejected}"
         );
 
-        // The dead voter can be removed. So can the other one then, because the last voter is a quorum by itself.
+        // Remove the dead voter, and then the other follower. Neither needs `force`, because the last voter is a quorum
+        // by itself.
         voter.remove(cluster.nodes()[dead], false).await.unwrap();
         voter.remove(alive, true).await.unwrap();
 
@@ -308,7 +309,7 @@ fn leadership_transfers_to_requested_voter() {
 }
 
 #[test]
-fn leadership_transfer_vote_for_next_term_overrides_leader_lease() {
+fn leadership_transfer_overrides_the_leader_lease() {
     simulate(74, async {
         let cluster = Cluster::start(74, 0).await;
         assert!(cluster.write(0).await);

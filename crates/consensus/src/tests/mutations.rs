@@ -1,4 +1,4 @@
-//! Mutation tests: each injects a known kind of bug, and checks that another test catches it under some seed.
+//! Each test here enables a deliberate bug, and checks that another test catches it under some seed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -37,9 +37,9 @@ fn tests_catch_log_purged_before_snapshot_is_durable() {
     assert!(find_failing_seed(Mutation::PurgedEarly, 0..20, run_crash_loop).is_some());
 }
 
-/// Covers the remaining mutations that are detectable without a full simulation.
+/// Covers the deliberate bugs that have no test of their own in this file and need no full simulation.
 #[test]
-fn each_injected_voter_bug_is_caught_by_its_test() {
+fn tests_catch_deliberate_bugs_in_the_voter() {
     let table: [(Mutation, fn()); 5] = [
         (Mutation::VoteForgotten, openraft_storage_suite_passes_on_simulated_disk),
         (Mutation::AppliedTwice, acknowledged_proposal_is_immediately_readable),

@@ -70,7 +70,7 @@ pub(super) fn run_crash_loop(seed: u64) {
         let recorder = Arc::new(Recorder::default());
         simulate(seed * 100 + round, async {
             let voter = fixture.start(recorder.clone()).await.unwrap();
-            // Read at once, while the log may still hold more than is known to be committed.
+            // Read immediately after startup, when the last log entries might not yet be known to be committed.
             let state = voter.linearizable().await.unwrap();
             for (number, position) in acknowledged.lock().iter() {
                 assert!(state.position() >= *position, "seed {seed}: a read went back");
@@ -92,8 +92,7 @@ pub(super) fn run_crash_loop(seed: u64) {
                 drop(SimRuntime::spawn(async move {
                     for step in 0..20_u64 {
                         let number = round * 1000 + writer * 100 + step + 1;
-                        // Spread the writes over the time in which the power may fail, even if nothing waits for the
-                        // disk.
+                        // Pause between writes, so that some are still running when the power fails.
                         SimRuntime::sleep(Duration::from_micros(number * 701 % 3_000)).await;
                         if let Ok(reply) = voter.propose(create_account_once(number)).await {
                             acknowledged.lock().push((number, reply.position));
@@ -145,7 +144,7 @@ fn check_audit(fixture: &Fixture, state: &State) {
 }
 
 #[test]
-fn audit_hash_chain_continues_after_size_limit_removes_old_entries() {
+fn audit_hash_chain_survives_removal_of_old_entries() {
     let fixture = Fixture { audit_bytes_max: 1, ..Fixture::new(1, &[1]) };
     let mut cuts = 0;
     for round in 0..8 {
@@ -226,7 +225,7 @@ fn restart_replays_only_entries_after_newest_snapshot() {
 #[test]
 fn snapshot_write_is_retried_after_full_disk() {
     let fixture = Fixture::new(1, &[1]);
-    // Run once without an earlier file, and once with one.
+    // Fill the disk twice: first when no snapshot file exists, and then when one does.
     for run in 0..2 {
         simulate(1 + run, async {
             let voter = if run == 0 {
@@ -336,7 +335,7 @@ fn startup_fails_when_all_snapshots_are_corrupt() {
 }
 
 #[test]
-fn audit_log_keeps_each_entry_once_through_crashes() {
+fn crashes_neither_lose_nor_duplicate_audit_entries() {
     let fixture = Fixture::new(1, &[1]);
     for round in 0..6 {
         simulate(round, async {
@@ -442,7 +441,7 @@ fn voter_never_runs_above_its_max_feature_level() {
 }
 
 #[test]
-fn proposals_over_in_flight_limit_fail_as_unavailable() {
+fn too_many_concurrent_proposals_fail_as_unavailable() {
     let mut fixture = Fixture::new(1, &[1]);
     fixture.limits = Limits { proposals_max: 2, ..fixture.limits };
     simulate(1, async {

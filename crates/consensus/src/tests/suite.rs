@@ -95,7 +95,7 @@ pub(super) async fn openraft_storage_suite_passes_on_simulated_disk() {
 }
 
 #[tokio::test]
-async fn purge_keeps_entries_after_previous_snapshot() {
+async fn log_keeps_entries_needed_by_fallback_snapshot() {
     use openraft::storage::RaftLogStorage;
 
     let disk = Arc::new(SimDisk::new());

@@ -1,5 +1,5 @@
-//! Lets the retry of a large command wait for the first attempt. A second copy would queue behind the first on a slow
-//! link, time out too, and block all other writes for as long again. `apply` would give it the first reply anyway.
+//! Deduplicates retries of a large command: a retry waits for the result of the first attempt. On a slow link,
+//! replicating a second copy would double the time for which other writes are blocked.
 
 use bytes::Bytes;
 use futures::{FutureExt, channel::oneshot, future::Shared};

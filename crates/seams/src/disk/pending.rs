@@ -74,8 +74,9 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
         self.sync_dir()
     }
 
-    /// Like [`PendingFile::finish`], for a user-chosen directory that may not be syncable, because it is unreadable or
-    /// its file system lacks support. The file is still complete, but a power loss may restore the old one.
+    /// Like [`PendingFile::finish`], but ignores a failure to sync the directory. Use it for user-chosen directories,
+    /// which can be unreadable or on a file system without directory sync. If the sync fails, a power loss can bring
+    /// back the old file.
     ///
     /// # Errors
     /// On error the old file is always unchanged.

@@ -238,7 +238,8 @@ impl Disk for SimDisk {
         }
         inner.syncs += 1;
 
-        // Renaming a directory moves the files in it. So a sync of the directory counts for everything below it.
+        // Treat the sync as recursive. This disk stores only full file paths, so making a subdirectory's rename durable
+        // means making every path below it durable.
         inner.durable.retain(|path, _| !path.starts_with(dir));
         let below: Vec<_> = inner
             .current

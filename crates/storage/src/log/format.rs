@@ -37,7 +37,8 @@ pub(super) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// Returns the header's bytes and its CRC, which the segment's first block repeats as its `chain`.
+    /// Returns the segment header's bytes and its CRC. The segment's first block must store that CRC in its `chain`
+    /// field.
     pub(super) fn encode(&self) -> (Vec<u8>, u32) {
         let mut bytes = Vec::with_capacity(SEGMENT_HEADER_BYTES as usize);
         bytes.extend_from_slice(SEGMENT_MAGIC);
@@ -84,7 +85,7 @@ pub(super) struct BlockHeader {
     pub(super) records: u32,
     pub(super) chain: u32,
     pub(super) payload_crc: u32,
-    /// The CRC of this header. The next block repeats it as its `chain`.
+    /// The CRC of this header. The next block stores it in its `chain` field, which links the blocks in order.
     pub(super) crc: u32,
 }
 

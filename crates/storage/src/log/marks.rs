@@ -143,7 +143,7 @@ pub(super) struct MarkFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     sequence: u64,
-    /// The page for the next write. The other page is durable.
+    /// Which of the file's two pages is written next. The other page holds the last synced copy.
     page: u64,
     /// Whether `page` has an unsynced write.
     pending: bool,
@@ -160,11 +160,11 @@ impl MarkFile {
         let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
         let StoredMarks { newest: mark, sequence, page, are_both_intact } = StoredMarks::read(&*file, &path)?;
 
-        // The newest page may exist only in the OS cache, so make it durable before the other page is overwritten.
-        // Rewrite it before syncing, because after a failed sync the kernel considers it clean.
+        // The file holds two copies of the high-water mark, one per page. The newer copy might exist only in the OS
+        // cache, so make it durable before the older one is overwritten. Rewrite it first, because after a failed sync
+        // the kernel would not write it again.
         //
-        // If the other page is not intact, the newest page is already durable and is the only good copy, so leave it
-        // alone.
+        // If only one copy is intact, it is already durable, and rewriting it would risk losing it.
         if are_both_intact {
             file.write_all_at(&mark.encode(sequence, page), page * PAGE_BYTES as u64)
                 .map_err(LogError::io("write", &path))?;

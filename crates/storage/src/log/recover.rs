@@ -64,7 +64,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     // written to that segment.
     disk.sync_dir(dir).map_err(LogError::io("sync", dir))?;
 
-    // Set apart the segments before the last gap in the numbering. They were purged, but a crash undid their removal.
+    // Do not replay segments before a gap in the numbering, such as segment 1 in 1, 4, 5. They were purged, but a crash
+    // undid their removal.
     let gap = segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
     let (leftover, numbers) = segments.split_at(gap);
     if mark.segment > numbers.last().copied().unwrap_or(0) {
@@ -107,7 +108,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
         disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
     }
 
-    // The replayed blocks may exist only in the page cache. Rewrite and sync them, because they now count as durable.
+    // The replayed blocks might exist only in the page cache. Rewrite and sync them before reporting their entries as
+    // durable.
     if let Some(active) = log.segments.back() {
         let from = if confirmed_segment == active.number { confirmed_offset.min(log.offset) } else { 0 };
         rewrite_unconfirmed(active, from, log.offset)?;
@@ -115,8 +117,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     }
 
     if !log.segments.is_empty() && log.offset == SEGMENT_HEADER_BYTES {
-        // The last process died between creating this segment and writing its first block. That block repeats the state
-        // of the log. Write it before any older segment is removed and before a newer one starts.
+        // The previous process crashed before writing this segment's first block, which holds a copy of the log's index
+        // range and vote. Write that block now, before any segment is removed or added.
         log.append_block(&[]).map_err(LogError::stopped)?;
     }
 

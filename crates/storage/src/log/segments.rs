@@ -94,7 +94,8 @@ pub(super) struct SegmentLog {
     pub(super) must_rotate: bool,
     /// The next segment, partly or fully preallocated.
     pub(super) spare: Option<Preallocated>,
-    /// The segment that was active when preallocation last failed. There is no retry while it stays active.
+    /// The number of the segment that was being written when preallocating its successor failed. Preallocation is not
+    /// retried until the log moves to a new segment.
     pub(super) spare_failed: u64,
     pub(super) block: BlockBuilder,
 }
@@ -116,8 +117,8 @@ pub(super) fn parse_segment_name(name: &str) -> Option<u64> {
 }
 
 impl SegmentLog {
-    /// Syncs a high-water mark at the end of the log, so that corruption of the last block cannot be mistaken for a
-    /// torn write.
+    /// Records durably that every block so far is complete. If the last block is corrupted later, recovery then reports
+    /// an error instead of discarding it as an interrupted write.
     pub(super) fn finish(&mut self) -> Result<(), LogError> {
         if self.hint_pending {
             self.append_block(&[])?;
@@ -158,7 +159,8 @@ impl SegmentLog {
             hint_len as u64 + operations.iter().map(|operation| operation.encoded_len() as u64).sum::<u64>();
         self.block.clear();
 
-        // The first block of a segment repeats the state of the log so far, so that older segments can be removed.
+        // The first block of a segment holds a copy of the log's index range, purge note and slots, so that older
+        // segments can be removed.
         let carry_len =
             19 + self.summary.note.len() + self.summary.slots.iter().map(|slot| 12 + slot.bytes.len()).sum::<usize>();
         let room = |log: &Self| log.active().map_or(0, |segment| segment.len - log.offset);

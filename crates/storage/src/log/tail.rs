@@ -61,7 +61,7 @@ pub fn read_tail(disk: &dyn Disk, dir: &Path, first: u64) -> Result<Option<LogTa
 /// The state replayed from a run of consecutive intact blocks.
 #[derive(Default)]
 struct Run {
-    /// The checksum that the next header must repeat.
+    /// The checksum of the last header read. The next header must have this value in its `chain` field.
     chain: Option<u32>,
     /// True if this run includes every entry from the first requested index on.
     covers_first: bool,
@@ -143,8 +143,8 @@ impl Scan<'_> {
 
         self.read_blocks(&mut pieces, number)?;
 
-        // Treat a truncated file as incomplete. The high-water mark may lag after a power loss, so it cannot show how
-        // much was lost.
+        // A segment file whose length differs from the one in its header may have lost blocks, so do not assume that
+        // the end of the log was reached.
         self.is_at_end &= header.is_none_or(|header| header.len == len);
         Ok(())
     }

@@ -144,7 +144,7 @@ impl Shared {
             group.into_iter().map(|queued| (queued.operation, queued.waiter)).unzip();
         let result = log.commit(&operations).map_err(LogError::stopped).map_err(Arc::new);
 
-        // Publish the result. After a failure the log is not put back, so it stays stopped.
+        // Publish the result. After a failure, `inner.log` stays `None`, so nothing can be written again.
         let mut inner = self.lock();
         let mut abandoned = VecDeque::new();
         match &result {
@@ -209,7 +209,8 @@ impl Shared {
         let mut has_waited = false;
 
         loop {
-            // Write any commit index hint that has waited long enough, then all operations that cannot wait.
+            // A queued commit index hint is delayed briefly, so write it only after waiting. Write all other operations
+            // immediately.
             if has_waited {
                 self.write_group();
             }
@@ -223,8 +224,8 @@ impl Shared {
                 break;
             }
 
-            // Wait for more work. If this log stores commit index hints, one usually follows each group commit. Waiting
-            // with a timeout then saves the hint's sender from having to wake this thread.
+            // Wait for more work. In a Raft log, a commit index hint usually arrives just after each write. Use a short
+            // timeout in that case, so that the hint is picked up without the cost of waking this thread.
             let expects_hint = !has_waited && inner.view.slots[Slot::Committed as usize].is_some();
             has_waited = false;
             if is_log_in_use || (inner.queue.is_empty() && !expects_hint) {

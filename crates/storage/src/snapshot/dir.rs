@@ -47,8 +47,8 @@ impl SnapshotDir {
         if let Some(parent) = dir.parent() {
             disk.sync_dir(parent).map_err(SnapshotError::io("sync", parent))?;
         }
-        // The last process may have died before it synced a file's name. Sync the directory now, because callers purge
-        // their log once they see the file.
+        // The previous process may have crashed before a snapshot's directory entry was synced. Sync it now, because
+        // the caller may purge the log entries that the snapshot covers.
         disk.sync_dir(dir).map_err(SnapshotError::io("sync", dir))
     }
 
@@ -116,8 +116,8 @@ impl SnapshotDir {
         Ok((None, skipped))
     }
 
-    /// Removes all files except the newest `keep`, without checking them. Call it right after writing a snapshot, and
-    /// keep two.
+    /// Removes all snapshot files except the newest `keep`. The kept files are not checked for corruption, so call this
+    /// right after writing a snapshot.
     pub fn keep_newest(&self, keep: usize) -> Result<(), SnapshotError> {
         let old: Vec<u128> = self.orders()?.into_iter().skip(keep).collect();
         for order in &old {

@@ -110,7 +110,7 @@ fn opening_directory_makes_snapshot_names_durable() {
 }
 
 #[test]
-fn crash_always_leaves_newest_complete_snapshot() {
+fn newest_complete_snapshot_survives_any_crash() {
     for seed in 0..15 {
         let disk = SimDisk::new();
         let random = SimEntropy::new(seed);
@@ -176,8 +176,9 @@ fn snapshot_dir_removes_old_and_unfinished_files() {
     assert_eq!(disk.files().len(), 2, "the unfinished file is removed");
 }
 
+/// Skipping the file instead would silently roll the state back.
 #[test]
-fn snapshot_in_newer_format_is_an_error_instead_of_being_skipped() {
+fn snapshot_in_newer_format_is_an_error() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     write(&dir, 1, 1).unwrap();

@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
 
 use crate::log::Drive;
 
-/// The overhead in bytes that is charged for each queued batch. A batch's weight is its size plus all overheads.
+/// The bookkeeping overhead of a queued batch, in bytes. It counts towards the queue's size limit.
 const BATCH_WEIGHT: usize = 128;
 /// The overhead in bytes that is charged for each queued record.
 const RECORD_WEIGHT: usize = 64;
@@ -117,7 +117,7 @@ struct Inner {
     /// `None` while a thread is writing, and after a failure or close.
     table: Option<Box<dyn Table>>,
     closing: bool,
-    /// Set when a caller is waiting, and cleared once the queue is empty.
+    /// Makes the writer thread write without waiting for more batches. Cleared once the queue is empty.
     flush_requested: bool,
 }
 
@@ -363,7 +363,8 @@ impl WriteBehind {
         };
 
         match self.shared.drive {
-            // Wake the thread only for the first batch and on crossing the flush threshold.
+            // Wake the writer thread only if this is the first queued batch, or if the queue has just become large
+            // enough to flush.
             Drive::Thread if should_wake => {
                 self.shared.wake.notify_all();
             }

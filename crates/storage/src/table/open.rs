@@ -66,7 +66,8 @@ pub fn open_or_set_aside(
         let _ = wait_until_free(dir);
         let held = is_held(dir);
         if matches!(held, Ok(true)) {
-            // The directory is not corrupt, so this attempt must not count as a crash.
+            // Another process has the table open. Remove the marker, so that the next startup does not count this
+            // attempt as a crash.
             unmark_opening(&marker)?;
             return Err(failed("open", format!("another process holds {}", dir.display())));
         }

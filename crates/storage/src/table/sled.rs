@@ -150,8 +150,8 @@ pub struct SledTable {
     file: File,
     /// The bytes of live records at the last count. `None` before the first scan.
     live_bytes: Option<u64>,
-    /// The highest key so far. A record above it is certainly new and adds to `live_bytes`, so a table that is filled
-    /// in key order needs no scan to count them.
+    /// The highest key written so far. A higher key cannot overwrite a record, so its size can be added to `live_bytes`
+    /// without reading the table.
     highest_key: Vec<u8>,
     /// No compaction runs below this size on disk, because the last one could not shrink the table further.
     compact_above: u64,
@@ -160,8 +160,8 @@ pub struct SledTable {
 
 /// A compaction in progress, which copies the table into a new directory to reclaim space.
 ///
-/// The copy proceeds in slices, one per flush. Copying all at once would make the table fall behind and stall the node:
-/// half a gigabyte blocked all voters for longer than the write timeout.
+/// The copy proceeds in slices, one per flush. Copying everything in one step would stall the node: with half a
+/// gigabyte, writes timed out.
 ///
 /// **Invariant**: up to the key `after`, the copy and the table hold the same records, because each batch is written to
 /// both. Later keys are copied with the value that they have by then.
@@ -260,7 +260,7 @@ impl SledTable {
         let slice = self.options.copy_bytes.max(self.live_bytes.unwrap_or(0) / COPY_SLICES);
         let options = SledOptions { compact_bytes_min: u64::MAX, ..self.options.clone() };
 
-        // Remove any directories that an earlier compaction left behind, because this one needs both names.
+        // Remove any `.compact` and `.old` directories that an earlier compaction left behind.
         let cleared = remove_dir(&copy_dir).and_then(|()| remove_dir(&sibling_path(&self.dir, "old")));
         match cleared.and_then(|()| Self::open(&copy_dir, options)) {
             Ok(copy) => self.continue_compaction(Compaction { copy: Box::new(copy), after: None, slice, before })?,
@@ -288,7 +288,7 @@ impl SledTable {
         remove_leftover(&sibling_path(&self.dir, "compact"));
     }
 
-    /// Copies all records into a new directory at once, which then replaces the old one.
+    /// Runs a whole compaction in one call: copies all records into a new directory, which then replaces the old one.
     #[cfg(test)]
     pub(super) fn compact(&mut self) -> Result<(), TableError> {
         if self.compaction.is_none() {
@@ -474,8 +474,8 @@ fn remove_leftover(dir: &Path) {
     }
 }
 
-/// Cleans up after a crash. If the crash fell between the two renames of a swap, the old directory is restored. All
-/// other copies are removed.
+/// Cleans up after a crash during compaction. If the table's directory was renamed away but not yet replaced, it is
+/// restored. All other copies are removed.
 fn recover_swap(dir: &Path) -> Result<(), TableError> {
     let old = sibling_path(dir, "old");
     if !dir.exists() && old.exists() {

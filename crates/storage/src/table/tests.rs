@@ -155,7 +155,7 @@ fn sled_and_mem_tables_agree_on_random_batches() {
 }
 
 #[test]
-fn mem_table_crash_keeps_prefix_of_batches() {
+fn mem_table_crash_loses_only_the_newest_batches() {
     let mut kept = [0; 4];
     for seed in 0..60 {
         let backing = MemTable::new();
@@ -175,8 +175,9 @@ fn mem_table_crash_keeps_prefix_of_batches() {
     assert!(kept.iter().all(|count| *count > 0), "{kept:?}");
 }
 
+/// The table must not be mistaken for a corrupt one and moved aside.
 #[test]
-fn table_in_use_is_rejected_and_not_set_aside() {
+fn opening_a_table_in_use_fails() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let table = sled(&path);
@@ -277,7 +278,7 @@ fn corrupt_table_rolls_back_or_is_set_aside() {
 }
 
 #[test]
-fn table_with_record_under_wrong_key_is_set_aside() {
+fn record_under_wrong_key_counts_as_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
@@ -318,7 +319,7 @@ fn table_is_set_aside_after_two_crashes_while_opening() {
 }
 
 #[test]
-fn compaction_bounds_size_under_overwrites() {
+fn compaction_reclaims_space_of_overwritten_records() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let options = SledOptions { compact_bytes_min: 2 << 20, ..options() };
@@ -425,7 +426,7 @@ fn failed_compaction_leaves_table_usable() {
 }
 
 #[test]
-fn table_recovers_from_crash_while_swapping_in_compacted_copy() {
+fn table_survives_crash_at_end_of_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let count = fill(&path);
@@ -579,7 +580,7 @@ fn write_behind_thread_persists_all_batches() {
 }
 
 #[test]
-fn write_behind_limits_write_size_without_splitting_batches() {
+fn background_writer_splits_large_writes_between_batches() {
     let spy = SpyTable::default();
     let behind = WriteBehind::start(Box::new(spy.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
     for (mark, records) in (1..).zip([60, 60, 60, 300, 1]) {
@@ -598,7 +599,7 @@ fn write_behind_limits_write_size_without_splitting_batches() {
 }
 
 #[test]
-fn write_behind_delays_writing_until_size_threshold_or_close() {
+fn background_writer_collects_batches_before_writing() {
     // The linger time outlasts any test run, so a write proves that the thread stopped waiting early.
     let options = WriteBehindOptions {
         merge_bytes_max: 20_000,
@@ -624,7 +625,7 @@ fn write_behind_delays_writing_until_size_threshold_or_close() {
 }
 
 #[test]
-fn deferred_records_are_written_in_order_without_filling_the_queue() {
+fn lazily_encoded_records_are_written_in_order() {
     let backing = MemTable::new();
     let options = WriteBehindOptions { queue_bytes_max: 1000, ..WriteBehindOptions::default() };
     let behind = WriteBehind::start(Box::new(backing.clone()), options, Drive::Manual).unwrap();
@@ -645,7 +646,7 @@ fn deferred_records_are_written_in_order_without_filling_the_queue() {
 }
 
 #[test]
-fn write_behind_batches_stay_atomic_and_durable_across_crash() {
+fn background_writes_are_atomic_across_crashes() {
     for seed in 0..100 {
         let random = SimEntropy::new(seed);
         let backing = MemTable::new();

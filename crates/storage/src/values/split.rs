@@ -7,8 +7,8 @@ use seams::{Table, TableBatch, TableError, TableRead};
 use super::ValueFiles;
 use crate::table::{check_sizes, failed};
 
-/// A table that keeps its large values in files. Their keys have a first byte of their own, which is greater than the
-/// first byte of all other keys.
+/// A table that keeps its large values in separate files. The keys of large values all start with one reserved byte,
+/// and must sort after all other keys.
 ///
 /// It meets the contract of [`Table`], with three exceptions. A deleted value stays readable until the next flush. A
 /// flush makes only the records durable, not the values; see [`crate::values`]. A failed batch may leave unreferenced
@@ -79,7 +79,8 @@ impl Table for SplitTable {
         std::mem::take(&mut self.pending_removals).iter().try_for_each(|key| self.values.remove(key))
     }
 
-    /// The size of the records only. The files never take more space than the values in them.
+    /// The size of the small records only. Value files are left out, because they never hold space that could be
+    /// reclaimed.
     fn disk_bytes(&self) -> u64 {
         self.records.disk_bytes()
     }

@@ -67,7 +67,7 @@ fn split_table_merges_records_and_value_files() {
 }
 
 #[test]
-fn flush_removes_files_of_values_that_are_still_deleted() {
+fn flush_removes_files_of_deleted_values() {
     let (disk, mut table) = fixture();
     let mut batch = TableBatch::default();
     batch.delete(key(7));
@@ -105,7 +105,7 @@ fn value_file_matches_format_1() {
 }
 
 #[test]
-fn corrupt_value_fails_read_and_is_removed_by_scan() {
+fn corrupt_value_file_is_detected_and_removed() {
     let path = Path::new("data/values/07/075d");
     for offset in [0, 1, 4, 5, 8, 9, 3008] {
         let (disk, table) = fixture();

@@ -90,7 +90,7 @@ fn snapshot_on_disk_survives_reopen() {
 
 const CHILD: &str = "STORE_TEST_FOLDER";
 
-/// This is the process that gets killed. In an ordinary run of the suite it returns at once.
+/// The child process of the SIGKILL test below. When run as an ordinary test, it does nothing.
 #[test]
 fn child_that_writes_until_it_is_killed() {
     let Some(dir) = std::env::var_os(CHILD) else { return };

@@ -28,7 +28,7 @@ fn secret_reference_by_name_requires_a_store() {
 }
 
 #[test]
-fn reference_valid_as_id_and_name_resolves_as_id_first() {
+fn ambiguous_reference_prefers_id_over_name() {
     let both: IdOrName<StoreId, StoreName> = IdOrName::parse("store", ID.into()).unwrap();
     assert_eq!(both.resolve(|_| Some("id"), |_| Some("name")), Some("id"));
     assert_eq!(both.resolve(|_| None, |_| Some("name")), Some("name"));
@@ -115,7 +115,7 @@ fn page_size_is_bounded_and_has_a_default() {
 }
 
 #[test]
-fn get_request_parser_applies_defaults_and_rejects_invalid_fields() {
+fn lookup_request_fields_are_validated() {
     let wanted = |which| v1::Wanted { binding: "API_KEY".into(), secret: String::new(), which };
     let get = |which| GetTarget::try_from(v1::GetRequest { wanted: Some(wanted(which)), ..Default::default() });
     use v1::wanted::Which as W;
@@ -136,7 +136,7 @@ fn get_request_parser_applies_defaults_and_rejects_invalid_fields() {
 }
 
 #[test]
-fn get_many_validates_each_entry_and_the_count() {
+fn batch_lookup_requests_are_validated() {
     let good = v1::Wanted { binding: "A".into(), ..Default::default() };
     let request = v1::GetManyRequest { wanted: vec![good.clone(), v1::Wanted::default()], ..Default::default() };
     let parsed = GetManyTarget::try_from(request).unwrap();

@@ -16,15 +16,15 @@ use crate::{Entropy, sim::SimEntropy};
 /// The part of the unsynced writes that a file loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// The last writes. The first one that is lost may be torn at some byte.
+    /// All writes after a random point are lost. The write at that point can be partly kept.
     Suffix,
-    /// Any of the writes, each as a whole.
+    /// A random subset of the writes is lost. No write is partly kept.
     Writes,
-    /// Any pages of this size, from any of the writes.
+    /// A random subset of the written pages is lost. The value is the page size.
     Pages(usize),
 }
 
-/// Counts what survived a crash, but would not have survived on a disk that keeps writes in their order.
+/// Counts the unusual outcomes of a simulated crash, so that tests can check that they occur.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Survived {
     /// Files that lost an unsynced write, or a page of one, but kept a later one.
@@ -69,7 +69,8 @@ impl SimDisk {
             survived.names = inner.keep_some_dir_changes(&rng);
         }
 
-        // Handle the files whose directory entries became durable only in the previous step.
+        // Some files exist only because their unsynced directory entry survived the crash. They lose unsynced writes
+        // too.
         for content in inner.durable.values() {
             let mut file = lock(content);
             if !file.unsynced.is_empty() {
@@ -118,8 +119,8 @@ impl Inner {
 }
 
 impl File {
-    /// Reduces the file to its surviving content, and returns whether that has a hole. `number` selects the loss, and
-    /// must be the first random number drawn for this file.
+    /// Discards some of the file's unsynced writes. Returns true if a write survived after an earlier one was lost.
+    /// `number` selects the kind of loss, and must be the first random number drawn for this file.
     fn lose_unsynced(&mut self, number: u64, entropy: &dyn Entropy, forced_loss: Option<Loss>) -> bool {
         let unsynced = std::mem::take(&mut self.unsynced);
         self.abandoned = 0;

@@ -2,7 +2,7 @@ use super::*;
 use crate::{Entropy, sim::SimEntropy};
 
 #[test]
-fn crash_keeps_synced_data_and_may_lose_the_rest() {
+fn crash_loses_only_unsynced_data() {
     let mut kept = false;
     let mut lost = false;
     for seed in 0..50 {
@@ -46,8 +46,9 @@ fn write_beyond_capacity_fails() {
 
 const PAGE: usize = 512;
 
-/// The content after a power loss, one byte for each page. The file had four durable pages of ones. Then unsynced pages
-/// were written: twos at 1 and 2, threes at 2 and 3, and fours at 5.
+/// Simulates a power loss, and returns one byte for each page of a test file. The file starts with four synced pages
+/// filled with 1. Three unsynced writes follow: the value 2 to pages 1 and 2, the value 3 to pages 2 and 3, and the
+/// value 4 to page 5.
 fn pages_after(loss: Loss, seed: u64) -> (Vec<u8>, Survived) {
     let disk = SimDisk::new();
     let path = Path::new("a/file");
@@ -68,7 +69,7 @@ fn pages_after(loss: Loss, seed: u64) -> (Vec<u8>, Survived) {
 }
 
 #[test]
-fn out_of_order_write_loss_leaves_holes_in_unsynced_pages() {
+fn crash_can_leave_holes_in_unsynced_data() {
     for loss in [Loss::Writes, Loss::Pages(PAGE)] {
         let runs: Vec<_> = (0..400).map(|seed| pages_after(loss, seed)).collect();
         for (after, survived) in &runs {
@@ -94,7 +95,7 @@ fn out_of_order_write_loss_leaves_holes_in_unsynced_pages() {
 }
 
 #[test]
-fn crash_keeps_synced_bytes_rewritten_with_same_value() {
+fn rewriting_identical_bytes_is_crash_safe() {
     for seed in 0..100 {
         let disk = SimDisk::new();
         let path = Path::new("a/file");
@@ -178,7 +179,7 @@ fn crash_respects_dependencies_between_directory_operations() {
 }
 
 #[test]
-fn directory_entry_may_survive_crash_without_file_content() {
+fn crash_can_keep_a_file_without_its_content() {
     let mut empty = false;
     let mut has_content = false;
     for seed in 0..100 {

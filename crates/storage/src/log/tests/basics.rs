@@ -94,7 +94,7 @@ fn truncating_queued_entries_keeps_later_appends() {
 }
 
 #[test]
-fn purge_deletes_segment_files_and_stores_callers_note() {
+fn purge_deletes_old_segment_files() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     vote(&log, b"v").unwrap();
@@ -194,7 +194,7 @@ fn full_queue_applies_backpressure() {
 }
 
 #[test]
-fn entry_may_exceed_queue_group_and_segment_size() {
+fn log_accepts_entry_larger_than_a_segment() {
     let disk = SimDisk::new();
     let options = LogOptions { queue_bytes_max: 1000, ..options() };
     let (log, reader) = LogWriter::open(Arc::new(disk.clone()), options, Drive::Inline).unwrap();
@@ -239,7 +239,7 @@ fn writer_thread_persists_all_queued_appends() {
 }
 
 #[test]
-fn append_here_writes_on_calling_thread_when_idle() {
+fn idle_log_can_append_on_the_calling_thread() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Thread).unwrap();
     let (sender, written_by) = std::sync::mpsc::sync_channel(1);
@@ -261,7 +261,7 @@ fn append_here_writes_on_calling_thread_when_idle() {
 }
 
 #[test]
-fn appends_from_calling_thread_and_writer_thread_stay_in_order() {
+fn appends_stay_in_order_across_writing_threads() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Thread).unwrap();
     let next = std::sync::Mutex::new(0_u64);
@@ -293,8 +293,9 @@ fn appends_from_calling_thread_and_writer_thread_stay_in_order() {
     assert_eq!(open(&disk, Drive::Inline).unwrap().1.next_index(), 800);
 }
 
+/// Both the append's callback and `close` return the error.
 #[test]
-fn write_failure_on_calling_thread_is_reported_to_callback_and_by_close() {
+fn failed_append_on_calling_thread_is_reported() {
     let disk = SimDisk::new();
     let (log, _reader) = open(&disk, Drive::Thread).unwrap();
     disk.set_faults(seams::sim::DiskFaults { sync_fails: true, ..Default::default() });
@@ -323,7 +324,7 @@ fn empty_append_waits_for_earlier_operations() {
 
 proptest! {
     #[test]
-    fn block_decodes_only_at_the_location_it_was_written_for(
+    fn block_moved_to_another_location_is_rejected(
         records in prop::collection::vec((0u8..5, any::<u64>(), prop::collection::vec(any::<u8>(), 0..300)), 1..20),
         segment in any::<u64>(), offset in any::<u64>(), chain in any::<u32>(),
     ) {

@@ -55,7 +55,7 @@ fn any_bit_flip_in_log_is_detected_or_harmless() {
 }
 
 #[test]
-fn corrupt_block_before_the_last_is_never_treated_as_torn_write() {
+fn corruption_is_not_mistaken_for_an_interrupted_write() {
     let intact = SimDisk::new();
     let (log, _) = open(&intact, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 2, 60)).unwrap();

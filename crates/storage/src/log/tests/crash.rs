@@ -168,12 +168,12 @@ fn run_crash_cycles(seed: u64, loss: Option<Loss>) -> usize {
     run.cuts
 }
 
-/// The number of random seeds per test. Enough to catch a log that trusts a block merely because its last byte is
-/// present. The simulation tries more.
+/// The number of random seeds per test. It is high enough to catch the deliberate bug in which recovery checks only the
+/// last byte of a block.
 const SEEDS: u64 = 20;
 
 #[test]
-fn repeated_crashes_lose_no_acknowledged_entry_and_invent_none() {
+fn acknowledged_entries_survive_repeated_crashes() {
     for loss in [None, Some(Loss::Suffix), Some(Loss::Writes), Some(Loss::Pages(512)), Some(Loss::Pages(4096))] {
         let cuts: usize = (0..SEEDS).map(|seed| run_crash_cycles(seed, loss)).sum();
         let tears = matches!(loss, None | Some(Loss::Suffix | Loss::Pages(512)));
@@ -181,8 +181,9 @@ fn repeated_crashes_lose_no_acknowledged_entry_and_invent_none() {
     }
 }
 
+/// The deliberate bug makes recovery check only the last byte of each block.
 #[test]
-fn crash_test_catches_mutation_that_checks_only_last_byte_of_block() {
+fn crash_test_catches_incomplete_block_validation() {
     let caught = |loss| {
         (0..SEEDS).find(|seed| catch_unwind(|| with(Mutation::EndBelieved, || run_crash_cycles(*seed, loss))).is_err())
     };
@@ -251,7 +252,7 @@ fn overwritten_torn_block_never_reappears() {
 /// A process dies before it has synced the name of a new segment. The next process appends to that segment, and then
 /// the power fails.
 #[test]
-fn recovery_syncs_new_segments_directory_entry_before_appending() {
+fn recovery_makes_a_new_segment_file_durable() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, vec![entry(0, 3000)]).unwrap();
@@ -285,8 +286,9 @@ fn erase_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
     file.write_all_at(&vec![0; blocks as usize], SEGMENT_HEADER_BYTES).unwrap();
 }
 
+/// A crash leaves the newest segment empty. The log's state must survive a later purge of the older segments.
 #[test]
-fn log_state_survives_purge_when_crash_left_newest_segment_empty() {
+fn log_recovers_from_crash_during_segment_rotation() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     vote(&log, b"mine").unwrap();
@@ -311,8 +313,9 @@ fn log_state_survives_purge_when_crash_left_newest_segment_empty() {
     }
 }
 
+/// The newest segment is still empty when the write arrives.
 #[test]
-fn log_reopens_after_write_too_large_for_its_empty_segment() {
+fn log_reopens_after_write_larger_than_a_segment() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();

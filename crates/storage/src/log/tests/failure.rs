@@ -96,8 +96,9 @@ fn recovery_rewrites_cached_pages_after_failed_sync() {
     check_recovery_after_failed_sync();
 }
 
+/// The deliberate bug makes recovery skip rewriting the pages whose sync failed.
 #[test]
-fn recovery_test_catches_mutation_that_skips_rewrite_after_failed_sync() {
+fn tests_catch_recovery_that_trusts_unsynced_pages() {
     let mutated = || with(Mutation::FailedSyncBelieved, check_recovery_after_failed_sync);
     assert!(std::panic::catch_unwind(mutated).is_err());
 }
@@ -117,7 +118,7 @@ fn log_options_out_of_range_are_rejected() {
 }
 
 #[test]
-fn failed_preallocation_is_tolerated_until_segment_is_needed() {
+fn log_keeps_working_after_segment_preallocation_fails() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 1, 1)).unwrap();
@@ -131,7 +132,7 @@ fn failed_preallocation_is_tolerated_until_segment_is_needed() {
 }
 
 #[test]
-fn high_water_mark_whose_sync_failed_becomes_durable_on_reopen() {
+fn reopening_the_log_syncs_the_high_water_mark() {
     let disk = SimDisk::new();
     let dir = Path::new(DIR);
     let (mut marks, _) = MarkFile::open(&disk, dir, false).unwrap();

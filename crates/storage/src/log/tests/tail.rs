@@ -42,7 +42,7 @@ fn entries_after_a_corrupt_block_are_still_readable() {
 }
 
 #[test]
-fn corrupt_truncate_record_does_not_bring_back_removed_entries() {
+fn corruption_does_not_resurrect_truncated_entries() {
     let disk = SimDisk::new();
     let (log, _) = build(&disk);
     now(log.truncate_from(10, ignore())).unwrap();
@@ -54,7 +54,7 @@ fn corrupt_truncate_record_does_not_bring_back_removed_entries() {
 }
 
 #[test]
-fn no_entries_are_recovered_when_last_segment_is_truncated_or_missing() {
+fn salvaging_entries_requires_a_complete_last_segment() {
     let disk = SimDisk::new();
     build(&disk);
     let last = segment_path(&disk, 1);
