@@ -23,7 +23,7 @@ use crate::Feature;
 pub enum Role {
     /// Has full access.
     SuperAdministrator,
-    /// Manages stores and secrets, but may not bind them.
+    /// Manages stores and secrets. This role is not allowed to bind them to consumers.
     Admin,
     /// Reads metadata, binds secrets, and manages consumers.
     Deployer,
@@ -276,10 +276,10 @@ pub enum Right {
     ManageStores,
     /// Create, change, duplicate and delete secrets.
     ManageSecrets,
-    /// Bind and unbind.
+    /// Create and remove a consumer's bindings.
     Bind,
-    /// Create and delete consumers and their tokens. A consumer token can read every value bound to its consumer, so
-    /// the Admin role, which may not bind secrets, does not have this right either.
+    /// Create and delete consumers and their tokens. The Admin role lacks this right, because a consumer token would
+    /// let an Admin read every value that is bound to the consumer.
     ManageConsumers,
     /// Create, roll and revoke operator tokens; create members, and grant and revoke their roles.
     /// At cluster scope, this right also covers issuers and their rules.
@@ -345,7 +345,7 @@ const NONE: RoleSet = RoleSet::new(&[]);
 const READ: Permission = Permission::Read;
 const EDIT: Permission = Permission::Edit;
 
-/// Keeps the rows of the table short.
+/// Builds a `RightRule` from positional arguments, so that each row of `TABLE` fits on one line.
 const fn row(
     right: Right,
     name: &'static str,
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn reach_narrows_grants() {
+    fn token_reach_narrows_its_grants() {
         let grant = |role, scope| Grant { role, scope };
         let grants = vec![grant(Role::Admin, GrantScope::Account(A)), grant(Role::Deployer, GrantScope::Cluster)];
         let within = |reach: &[GrantScope]| Rights::new(Permission::Edit, grants.clone(), reach).grants().to_vec();

@@ -68,8 +68,9 @@ impl State {
         }
         self.check_level(index, command, FEATURE_LEVEL_MAX)?;
 
-        // Determine log time, which is the highest command timestamp so far. A `ResetTime` command is authorized at the
-        // corrected time, because a log time that ran ahead may have expired every administrator's token.
+        // Determine log time, which is the highest command timestamp so far. `ResetTime` is the exception: it corrects
+        // a log time that is too far in the future. Every token may look expired at that wrong time, so the caller is
+        // checked at the corrected time.
         let time = self.time.max(self.read_stamp(command.stamp)?);
         let reset_to = if let CommandBody::ResetTime { to } = command.body { Some(to.min(time)) } else { None };
         let mut view = View::new(self, index, reset_to.unwrap_or(time));
@@ -83,7 +84,7 @@ impl State {
             Err(rejection) => Decision::rejected(rejection.clone()),
         };
 
-        // Keep the corrected time only if this command performed the reset.
+        // Move log time back only for a `ResetTime` that succeeded and is not a retry.
         let time = match reset_to {
             Some(corrected) if result.is_ok() && !is_retry => corrected,
             _ => time,
@@ -97,7 +98,7 @@ impl State {
         logins::sweep(&mut view)?;
         admissions::sweep(&mut view);
 
-        // Audit the command, unless its first attempt was already audited.
+        // Audit the command. Skip a retry, because the first attempt was already audited.
         let audit = if is_retry {
             None
         } else {
@@ -122,8 +123,8 @@ impl State {
     pub fn check_level(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
         let new_level = match &command.body {
             CommandBody::InitCluster(init) => init.settings.feature_level,
-            // Only a raise to the very next level can succeed. `apply` rejects any other raise, so the node need not
-            // support the requested level.
+            // The feature level can only be raised by one. `apply` rejects any other target, so the node does not need
+            // to support such a target.
             CommandBody::RaiseFeatureLevel { to } if Some(*to) == self.feature_level()?.next() => *to,
             _ => FeatureLevel::default(),
         };
@@ -144,8 +145,8 @@ impl State {
         if let CommandBody::RaiseFeatureLevel { to } = body
             && *to > FEATURE_LEVEL_MAX
         {
-            // Reject a level that this build does not support. Once in the log, the command would halt every node that
-            // runs this build.
+            // Reject a feature level that this build does not support. If the command reached the log, it would halt
+            // every node that runs this build.
             return Ok(Err(Reason::LevelUnknown { max: FEATURE_LEVEL_MAX, to: *to }.into()));
         }
 

@@ -76,7 +76,7 @@ pub struct AuditDetail {
     /// A node's new keys, recorded so that a restore can replay the replacement. Since feature level 9.
     #[serde(skip)]
     pub node_keys: Option<Box<NodePublicKeys>>,
-    /// The sources of copies across stores. Since feature level 9.
+    /// The source secrets, if the command copied secrets from another store. Since feature level 9.
     #[serde(skip)]
     pub copied_from: Option<CopySources>,
     /// The step of an automatic rotation. Since feature level 9.
@@ -127,7 +127,7 @@ pub enum AuditOutcome {
         position: Position,
     },
     Rejected(Rejection),
-    /// The command copied a node's call notes into the audit log. Since feature level 3.
+    /// The command added a node's summary of reads and rejected requests to the audit log. Since feature level 3.
     Noted {
         /// The position of the state, which the command has not changed.
         position: Position,

@@ -1,4 +1,4 @@
-//! A change set records one command's changes to the propagated state. Change sets form a hash chain.
+//! A change set lists one command's changes to the records that edges replicate. Change sets form a hash chain.
 //!
 //! ```text
 //! offset  bytes  content of an encoded change set; numbers are big-endian
@@ -113,7 +113,7 @@ pub struct ChangeSet {
     pub header: ChangeSetHeader,
     /// The changes, sorted by key.
     pub changes: Vec<Change>,
-    /// The hash that the set claims to have.
+    /// The hash as it was stored or received. It has not necessarily been checked against the contents.
     pub hash: Hash,
     encoded: Bytes,
 }

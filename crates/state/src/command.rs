@@ -60,7 +60,7 @@ pub enum Principal {
         /// SHA-256 of the token.
         token: [u8; 32],
     },
-    /// A control node that acts on its own.
+    /// A control node that proposes a command without an operator's request, for example for a background job.
     Node {
         /// The node's id in the registry.
         node: NodeId,
@@ -79,7 +79,8 @@ impl fmt::Debug for Principal {
     }
 }
 
-/// A request id, and a keyed hash of the content that it was first used for.
+/// A request's id, with a keyed hash of its content. The hash distinguishes a retry from a different request that
+/// reuses the id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
     pub id: RequestId,

@@ -84,8 +84,8 @@ fn allocate_short<const CAPACITY: usize>(key: Key, bytes: &[u8]) -> Repr {
 }
 
 impl Content {
-    /// Creates a record. A sealed value above the size threshold of `backend` is stored there. Other bytes are copied,
-    /// because they may be a slice that keeps a whole change set in memory.
+    /// Creates a record. A sealed value that exceeds the size threshold of `backend` is stored in the backend. Anything
+    /// else is copied, because `bytes` may point into a change set and would keep that whole set in memory.
     pub fn new(key: &Key, bytes: Bytes, backend: Option<&Arc<dyn LargeValues>>) -> Self {
         match backend.filter(|backend| is_large(key, bytes.len(), backend.bound())) {
             Some(backend) => Self::from_large(key.clone(), Arc::clone(backend).keep(leaf(key, &bytes), bytes)),
@@ -121,8 +121,9 @@ impl Content {
             };
         }
 
-        // With the 60-byte header, these sizes fill the allocator's blocks. Unless the block size is a power of two, 8
-        // bytes must stay free: mimalloc adds 7 for alignment, and would use the next larger block.
+        // Each size, plus the 60-byte header, fills one of mimalloc's block sizes. Blocks whose size is not a power of
+        // two are left 8 bytes short, because mimalloc adds 7 bytes for alignment and would otherwise pick the next
+        // larger block.
         smallest_of!(28, 44, 68, 92, 124, 156, 196, 252, 316, 380, 452, 572, 700, 828, 964);
 
         Self(Repr::Long(Arc::new(Long {
@@ -152,8 +153,8 @@ impl Content {
                     long.bucket = bucket_of(&long.key);
                 }
 
-                // Hash long secret records lazily. They have many versions, so they are likely to change again before
-                // the state root is needed.
+                // Delay hashing a secret's record until the hash is needed. A long record means many versions, so the
+                // secret changes often and the hash may never be used.
                 if long.key.keyspace() != Some(Keyspace::Secret) {
                     long.leaf();
                 }
@@ -220,7 +221,7 @@ impl Content {
         self.len() == 0
     }
 
-    /// The record's accounted memory usage, excluding its key.
+    /// The number of bytes that the record counts as in memory accounting, excluding its key.
     pub fn weight(&self) -> u64 {
         self.inline().map_or(LARGE_VALUE_WEIGHT, |bytes| bytes.len() as u64)
     }
@@ -290,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_keeps_bytes_and_hash_at_every_length() {
+    fn content_of_any_length_preserves_bytes_and_hash() {
         let all: Vec<u8> = (0..1100_u32).map(|number| (number % 251) as u8).collect();
         for key in [Key::from_bytes([0x09, 1]), Key::from_bytes([0x84, 1])] {
             for bytes in (0..all.len()).map(|len| &all[..len]) {

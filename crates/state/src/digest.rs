@@ -55,8 +55,8 @@ pub(crate) fn hash_parts(label: &str, parts: &[&[u8]]) -> Hash {
     hash_list(label, parts, [])
 }
 
-/// Like [`hash_parts`], but appends hashes without length prefixes. Their count must be fixed, or included in one of
-/// the parts.
+/// Like [`hash_parts`], but also appends `hashes`, without length prefixes. To keep the input unambiguous, the number
+/// of hashes must be fixed or be included in `parts`.
 pub(crate) fn hash_list(label: &str, parts: &[&[u8]], hashes: impl IntoIterator<Item = Hash>) -> Hash {
     let mut hasher = BufferedHasher { buffer: [0; BUFFER_BYTES], len: 0, flushed: None };
     hasher.add_part(label.as_bytes());
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digest_depends_on_part_boundaries() {
+    fn splitting_input_differently_changes_the_digest() {
         let one = hash_parts("l", &[b"ab", b"c"]);
         assert_ne!(one, hash_parts("l", &[b"a", b"bc"]));
         assert_ne!(one, hash_parts("la", &[b"b", b"c"]));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn digest_is_independent_of_buffer_boundary() {
+    fn buffering_does_not_change_the_digest() {
         let hashes: Vec<Hash> = (0..70).map(|n| Hash::from_bytes([n; 32])).collect();
         for len in BUFFER_BYTES - 50..BUFFER_BYTES + 3 {
             let part = vec![7; len];
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn merkle_root_depends_on_every_leaf_and_on_leaf_order() {
+    fn merkle_root_detects_changed_or_reordered_leaves() {
         let leaves: Vec<Hash> = (0..9).map(|n| Hash::from_bytes([n; 32])).collect();
         let root = merkle(&leaves);
 

@@ -51,10 +51,10 @@ features! {
     /// Audit entries list the roles of the affected token or member.
     AuditedRoles: level 4;
 
-    /// A secret can follow its store's scopes, or have none.
+    /// A secret can inherit its store's scopes, or have no scopes at all.
     StoreScopes: level 5;
-    /// A dropped candidate that was never live is deleted, and a rollback to the candidate clears the candidate
-    /// pointer.
+    /// Dropping a candidate deletes its value, if it was never the current version. Also, a candidate that becomes
+    /// current through a rollback stops being the candidate.
     CandidateCleanup: level 5;
     /// The recovery key can create an operator token.
     AccessRecovery: level 5;
@@ -64,7 +64,8 @@ features! {
 
     /// Workers, with versions and deployments.
     Workers: level 7;
-    /// Expired operator tokens are evicted at the member and cluster limits too, in bounded batches.
+    /// Expired operator tokens are removed when a member or the cluster reaches its token limit. Each command removes a
+    /// bounded number.
     ExpiredTokenEviction: level 7;
 
     /// One command can change several secrets.
@@ -73,7 +74,7 @@ features! {
     SecretEditLists: level 8;
     /// One command uploads and deploys a worker, or changes part of its configuration.
     AtomicWorkerChanges: level 8;
-    /// Workers own their secrets, and their bytes are counted.
+    /// Per-Worker secrets record which worker owns them, and each worker's storage counts against the account's quota.
     WorkerOwnedSecrets: level 8;
     /// A replaced worker version can read its secrets until the leader retires it.
     WorkerVersionRetirement: level 8;
@@ -81,17 +82,18 @@ features! {
     WorkerSecretChecks: level 8;
     /// A service binding can pass `props` to its target.
     ServiceBindingProps: level 8;
-    /// Two spellings of one pattern are the same route.
+    /// Worker routes are parsed before they are compared, so different spellings of a pattern count as the same route.
     NormalizedRoutes: level 8;
     /// Rejections are stored as structured reasons instead of message text.
     StoredReasons: level 8;
     /// A binding cannot shadow a secret in a store that is beyond the caller's reach.
     BindingShadowCheck: level 8;
-    /// The audit entry of a consumer token roll names the old token, so a restore can revoke it again.
+    /// When a consumer token is replaced, the audit entry names the old token. A restore can then revoke that token
+    /// again.
     AuditedConsumerTokenRolls: level 8;
     /// Key domains other than `global`.
     KeyDomains: level 8;
-    /// Planned KEK rotation and re-encryption, with the origins of copied values.
+    /// Planned KEK rotation and resealing. A copied value also records the key domains of its source.
     KekRotation: level 8;
     /// Unused data keys are deleted, and current ones are replaced sooner.
     UnusedDekDeletion: level 8;
@@ -105,7 +107,8 @@ features! {
     NodeRemoval: level 8;
     /// The node registry is indexed, join tokens allow more uses, and envelopes are deleted in batches.
     LargeFleets: level 8;
-    /// Control nodes share which receipts they wait for, so edges can acknowledge on demand.
+    /// Control nodes announce which receipts clients are waiting for, so that edges need to acknowledge writes only on
+    /// demand.
     OnDemandAcks: level 8;
     /// Sign-in to the dashboard.
     DashboardSessions: level 8;
@@ -124,7 +127,8 @@ features! {
     VersionAuthors: level 9;
     /// Issuer options, prefixes in rules, and stricter checks of rules.
     IssuerOptions: level 9;
-    /// New rollouts select edges, and advance, based on which consumers read their secrets.
+    /// A new rollout takes into account which consumers read its secrets, both to select edges and to decide when to
+    /// advance.
     RolloutEvidence: level 9;
     /// Dropped candidates are retained and can be rolled out again.
     RolloutRetry: level 9;

@@ -133,7 +133,7 @@ impl SignedGeneration {
 }
 
 impl SignerSetRecord {
-    /// The hash by which others pin the set: SHA-256 over [`SignerSetRecord::signing_bytes`].
+    /// The hash that identifies this signer set: SHA-256 over [`SignerSetRecord::signing_bytes`].
     pub fn hash(&self, cluster: ClusterId) -> Hash {
         crate::digest::sha256(&self.signing_bytes(cluster))
     }
@@ -168,8 +168,9 @@ pub struct GenerationPlan {
     pub signers: Vec<MemberKey>,
     /// The number of `signers` that must sign the next signer set.
     pub threshold: u32,
-    /// More records to write, such as envelopes and a first operator token. They may be propagated or not. The head,
-    /// the settings, nodes, signers and generations cannot be written here.
+    /// Additional records to write, such as envelopes and a first operator token. They can be records that edges
+    /// replicate, or records for control nodes only. The head, the settings, nodes, signers and generations cannot be
+    /// written here.
     pub writes: Vec<Write>,
 }
 
@@ -180,7 +181,7 @@ pub const RESTORE_REVISION_GAP: u64 = 1 << 32;
 /// The first state of a new generation.
 #[derive(Clone, Debug)]
 pub struct NewGeneration {
-    /// The state after both change sets. Its applied index is that of the restored state.
+    /// The restored state, with the two change sets in `sets` applied. Its applied log index is unchanged.
     pub state: State,
     /// The signed statement, which is also in the state.
     pub signed: SignedGeneration,
@@ -303,7 +304,8 @@ pub fn begin_generation(
 
 type Records = BTreeMap<Key, Option<Bytes>>;
 
-/// All records that change before the statement is added, and the new signer set.
+/// Returns the records that a restore writes, except for the signed generation statement. Also returns the new signer
+/// set.
 fn collect_records(
     restored: &State,
     plan: &GenerationPlan,
@@ -336,7 +338,8 @@ fn collect_records(
         }
     }
 
-    // The registry indexes lack the new nodes. Deleting the summary makes `apply` complete them.
+    // The node indexes do not list the new nodes. Delete the registry's summary record, so that `apply` rebuilds the
+    // indexes.
     records.insert(TypedKey::Registry.encode(), None);
     mark_epochs_replaced(restored, &mut records, time)?;
 
@@ -351,7 +354,7 @@ fn collect_records(
     records.insert(TypedKey::Totals.encode(), Some(totals.encode()));
     records.insert(TypedKey::SignerSet { version: set.version }.encode(), Some(set.encode()));
 
-    // Removed nodes may know the current data keys, so no new value may be sealed with those.
+    // If any node is removed, stop sealing with the current data keys, because that node may know them.
     let dek_era = settings.dek_era.saturating_add(u32::from(!plan.remove.is_empty()));
     let settings = SettingsRecord { signer_set: set.version, dek_era, ..settings.clone() };
     records.insert(TypedKey::Settings.encode(), Some(settings.encode()));
@@ -359,7 +362,7 @@ fn collect_records(
     Ok((records, set))
 }
 
-/// Marks the epochs known to departed nodes as replaced by the restore's new epochs.
+/// Nodes that left the cluster still know old KEKs. Records that the restore's new KEKs have replaced those.
 fn mark_epochs_replaced(restored: &State, records: &mut Records, time: UnixMillis) -> Result<(), RecordError> {
     let epochs = records.iter().filter(|(key, _)| key.keyspace() == Some(Keyspace::KekEpoch));
     let epochs: Vec<_> = epochs.filter_map(|(_, value)| KekEpochRecord::decode(value.as_ref()?).ok()).collect();

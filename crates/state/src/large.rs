@@ -32,11 +32,11 @@ pub trait LargeValues: Send + Sync {
     /// Maximum size of a sealed value that stays in memory. Larger values go to this backend.
     fn bound(&self) -> usize;
 
-    /// Stores the bytes of the record with this hash. They can be read at once, and until the last clone of the handle
-    /// is dropped. As long as a handle exists, the same hash returns the same handle.
+    /// Stores a record's bytes under their hash, `leaf`. The bytes are readable immediately, and stay readable until
+    /// the last clone of the handle is dropped. Storing the same hash again meanwhile returns the same handle.
     fn keep(self: Arc<Self>, leaf: Hash, bytes: Bytes) -> Arc<LargeValue>;
 
-    /// Returns the bytes that were stored under a hash. The caller must check that they have not changed.
+    /// Returns the bytes that were stored under a hash. The caller must verify them against that hash.
     fn read(&self, leaf: &Hash) -> Result<Bytes, Unreadable>;
 
     /// Reports that the bytes under this hash failed verification.
@@ -46,7 +46,8 @@ pub trait LargeValues: Send + Sync {
     fn released(&self, leaf: &Hash);
 }
 
-/// A large value is temporarily unreadable. The value is not lost, because the node rebuilds its large value backend.
+/// Reading a large value from this node's disk has failed. The failure is temporary, because the node then rebuilds its
+/// local copy of the large values.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct Unreadable {

@@ -21,7 +21,8 @@ pub const ITEMS_MAX: usize = 1000;
 pub const VERSIONS_MAX: usize = 64;
 /// Maximum number of bindings of one consumer, chosen so that deleting the consumer fits into one change set.
 pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
-/// Maximum number of tokens of one consumer. This is enough to replace them one by one across a fleet.
+/// Maximum number of tokens of one consumer. Several are allowed, so that old and new tokens can overlap while a fleet
+/// switches over.
 pub const TOKENS_PER_CONSUMER_MAX: u32 = 16;
 pub const READ_GRANTS_PER_CONSUMER_MAX: usize = 64;
 /// Maximum number of read tokens in the cluster. Deleting them all must fit into one change set, together with a
@@ -36,11 +37,11 @@ pub const ACCOUNTS_MAX: u32 = 100_000;
 pub const NODES_MAX: u32 = 10_000;
 /// Maximum number of active nodes, since feature level 8.
 pub const MEMBER_NODES_MAX: u32 = 200_000;
-/// How long an edge or relay stays in the registry after it leaves or is revoked. Relays use the record to notify the
-/// node.
+/// How long an edge or relay stays in the registry after it leaves or is revoked. During that time, relays can tell the
+/// node that it was removed.
 pub const FORMER_NODE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long the leader collects node departures before it announces a new KEK epoch. A departed node's epoch must be
-/// replaced within an hour, so this leaves ten minutes to distribute envelopes.
+/// After a node leaves, the leader waits this long before announcing a new KEK, so that one KEK covers several
+/// departures. The old KEK must be replaced within an hour, which leaves ten minutes to distribute the new one.
 pub const DEPARTURE_BATCH_WINDOW: Duration = Duration::from_secs(50 * 60);
 pub const OPERATOR_TOKENS_MAX: u32 = 10_000;
 pub const GRANTS_MAX: usize = 64;
@@ -50,8 +51,8 @@ pub const REACH_MAX: usize = 16;
 pub const MEMBERS_MAX: u32 = 10_000;
 /// Maximum number of tokens of one member, chosen so that one command can delete the member with all its tokens.
 pub const TOKENS_PER_MEMBER_MAX: usize = 64;
-/// Maximum number of records that one command removes for deleted secrets whose undelete window has expired. The tick
-/// command removes them too, once a second, so they do not pile up.
+/// Maximum number of records that one command removes when it purges expired deleted secrets. A tick command runs every
+/// second, so even an idle cluster keeps purging.
 pub const DELETED_SWEPT_MAX: usize = 256;
 /// The shortest interval of a rotation reminder: a minute.
 pub const ROTATE_INTERVAL_MIN_MS: u64 = 60_000;
@@ -72,13 +73,14 @@ pub const READER_NODES_MAX: usize = 3;
 pub const READS_NOTED_MAX: usize = 256;
 /// Maximum number of stages of a rollout's plan.
 pub const STAGES_MAX: usize = 8;
-/// Maximum number of a store's secrets that can be in running rollouts. Dropping all their candidates, at three changes
-/// each, must fit into the same change set as a deletion or a write of [`ITEMS_MAX`] secrets.
+/// Maximum number of a store's secrets that can be in running rollouts. A deletion or a write of [`ITEMS_MAX`] secrets
+/// may end all of those rollouts, which takes three changes per candidate. The total must fit into one change set.
 pub const STAGED_PER_STORE_MAX: usize = 300;
 /// Maximum number of dropped candidates that a secret retains in addition to its [`VERSIONS_MAX`] versions. Undeleting
 /// the secret must fit all these values into one change set.
 pub const DROPPED_MAX: usize = 48;
-/// Maximum number of edges that the percentages of one rollout select. Their ids must fit into one record.
+/// Maximum number of edges that a rollout's percentage stages, such as `10%`, can select. The edges' ids must fit into
+/// one record.
 pub const SELECTED_EDGES_MAX: usize = 15_000;
 /// The longest soak time of a stage.
 pub const SOAK_MAX_DAYS: u64 = 7;
@@ -96,9 +98,9 @@ pub const WORKER_VERSION_BYTES_MAX: u64 = 64 << 20;
 pub const WORKER_VERSIONS_MAX: u32 = 1000;
 /// Maximum number of modules of one version.
 pub const WORKER_MODULES_MAX: usize = 500;
-/// Maximum number of names in the `env` of one version.
+/// Maximum number of bindings of one worker version.
 pub const WORKER_BINDINGS_MAX: usize = 250;
-/// Maximum number of versions that share the requests of one worker.
+/// Maximum number of versions between which one worker's traffic can be split.
 pub const WORKER_SHARES_MAX: usize = 2;
 /// Maximum number of deployments that are kept of one worker.
 pub const WORKER_DEPLOYMENTS_KEPT: usize = 20;
@@ -142,17 +144,17 @@ pub const LABELS_MAX: usize = 32;
 pub const LABEL_BYTES_MAX: usize = 255;
 /// Maximum number of envelopes in one command for a KEK epoch.
 pub const ENVELOPES_MAX: usize = 4000;
-/// The number of destroyed epochs whose records each key domain retains, since feature level 8. A fleet with constant
-/// churn destroys one per hour.
+/// The number of destroyed KEK epochs whose records each key domain retains, since feature level 8. A limit is needed
+/// because a cluster whose nodes keep leaving destroys an epoch every hour.
 pub const DESTROYED_EPOCHS_KEPT: usize = 8;
-/// Maximum number of former certificate authorities that stay trusted. When one more is replaced, the oldest is
-/// dropped.
+/// Maximum number of former CAs that stay trusted. If a CA rotation would exceed this, the oldest CA stops being
+/// trusted.
 pub const FORMER_AUTHORITIES_MAX: usize = 3;
 pub const SIGNERS_MAX: usize = 64;
 /// Maximum size of one wrapped key or envelope. The longest today is an X-Wing envelope of about 1,200 bytes.
 pub const WRAP_BYTES_MAX: usize = 4096;
-/// Maximum number of key domains of a cluster. Each may then have four open epochs: a retired, an active and an
-/// announced one, and one more for a revocation.
+/// Maximum number of key domains of a cluster. It leaves room for four KEK epochs per domain: one retired, one active,
+/// one announced, and one created by a node revocation.
 pub const DOMAINS_MAX: usize = OPEN_EPOCHS_MAX / 4;
 /// Maximum number of key domains that one data key is wrapped for, below feature level 8.
 pub const WRAPS_MAX: usize = 16;
@@ -160,7 +162,8 @@ pub const WRAPS_MAX: usize = 16;
 pub const EXPIRED_REMOVED_MAX: usize = 500;
 /// Maximum number of sessions per operator token, and of sign-in codes. Adding another evicts the oldest.
 pub const SESSIONS_PER_TOKEN_MAX: usize = 16;
-/// Maximum number of expired sessions and codes that one command removes. Each command adds at most one.
+/// Maximum number of expired sessions and sign-in codes that one command removes. A command creates at most one, so
+/// removal keeps up.
 pub const SESSIONS_SWEPT_MAX: usize = 4;
 /// The lifetime of a session, in log time.
 pub const SESSION_AGE: Duration = Duration::from_secs(8 * 60 * 60);
@@ -188,10 +191,11 @@ pub const REQUESTS_MAX: u32 = 100_000;
 pub const REQUESTS_SWEPT_MAX: usize = 4;
 /// How long a request's result is cached, in log time.
 pub const REQUEST_AGE: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long a replaced data key is still accepted, in log time. Gives sealers time to see the new key.
+/// How long a replaced data key is still accepted, in log time. This gives the other control nodes time to see the new
+/// key.
 pub const DEK_GRACE: Duration = Duration::from_secs(5 * 60);
-/// Maximum number of values sealed under one data key. Each value has its own derived key, so this bounds only how much
-/// a leaked data key can open.
+/// Maximum number of values sealed under one data key. This limits how many values a leaked data key exposes. The
+/// cipher needs no such limit, because each value has its own derived key.
 pub const DEK_USES_MAX: u64 = 1 << 20;
 /// Maximum age of a data key before it is replaced, since feature level 8. Unused keys are deleted, so they do not pile
 /// up.

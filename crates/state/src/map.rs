@@ -223,8 +223,8 @@ fn fill_nodes<T>(
     nodes.collect()
 }
 
-/// The capacity for a leaf with `len` records. Reserves room for an insert but avoids doubling, because leaves use a
-/// lot of memory.
+/// The capacity for a leaf with `len` records. It leaves room for at least one insert. `Vec`'s default doubling would
+/// waste too much memory.
 const fn leaf_capacity(len: usize) -> usize {
     (len + 1).next_multiple_of(4)
 }
@@ -235,7 +235,8 @@ fn count_records(children: &[Arc<Node>]) -> usize {
 
 /// Returns the index of a key, or `Err` with its insertion point.
 fn find(records: &[Content], key: &Key) -> Result<usize, usize> {
-    // Search linearly, so that the CPU fetches several records at once. A binary search would stall on each.
+    // Search linearly, so that the CPU can load several records in parallel. A binary search would wait for one cache
+    // miss after another.
     let index = records.iter().position(|record| record.key() >= key).unwrap_or(records.len());
     if records.get(index).is_some_and(|record| record.key() == key) { Ok(index) } else { Err(index) }
 }
@@ -550,7 +551,7 @@ mod tests {
     fn filled(count: u16, spread: u16) -> Records {
         let mut records = Records::default();
         for number in 0..count {
-            // Multiplying by an odd number visits all numbers in a mixed order.
+            // Multiplying by an odd `spread` shuffles the keys without creating duplicates.
             records.set(key(number.wrapping_mul(spread)), Some(Bytes::copy_from_slice(&number.to_be_bytes())));
         }
         records

@@ -24,7 +24,7 @@ pub struct CallNotes {
     pub previous: Hash,
     /// Aggregated calls, in at most [`NOTE_ROWS_MAX`] rows.
     pub rows: Vec<CallRow>,
-    /// The number of calls omitted because the rows were full or a note was dropped.
+    /// The number of calls that are not listed, because this note reached its row limit or an earlier note was dropped.
     pub left_out: u64,
 }
 stored!(CallNotes, "a note of calls");
@@ -41,7 +41,7 @@ pub struct CallRow {
     /// Why the calls were rejected; `None` if they succeeded.
     pub rejected: Option<RejectionKind>,
     pub count: u64,
-    /// The time of the first call. Both times are by the node's clock.
+    /// The time of the first call. `first_call` and `last_call` use the node's own clock.
     pub first_call: UnixMillis,
     pub last_call: UnixMillis,
     /// The peer address of the last call.

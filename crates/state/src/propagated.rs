@@ -1,4 +1,4 @@
-//! The propagated part of the state, which control nodes and edges both hold.
+//! The *propagated* state: the records that are replicated to edges. Control nodes hold them too.
 //!
 //! It consists of the records, a Merkle tree of [hash buckets](buckets) whose root is the state root, and the head of
 //! the change set chain. The same change sets advance it through `apply` on control nodes, and through
@@ -90,7 +90,7 @@ impl Propagated {
         content.moved_to(self.backend.as_ref())
     }
 
-    /// The size of the largest value that this state holds in memory.
+    /// The size limit for sealed values in memory. Larger values go to the large value backend.
     pub fn inline_max(&self) -> usize {
         self.backend.as_ref().map_or(usize::MAX, |backend| backend.bound())
     }

@@ -35,7 +35,7 @@ use crate::Feature;
 pub use kind::RejectionKind;
 pub use reasons::Reason;
 
-/// Added to the first byte to distinguish a stored reason from a sentence.
+/// Added to the first byte of an encoded rejection to mark it as a structured reason, as opposed to message text.
 const REASON_TAG: u8 = 64;
 /// An extra argument on any rejection that concerns one binding of a worker.
 const WORKER_BINDING: &str = "worker_binding";
@@ -61,8 +61,8 @@ impl Rejection {
         Self { kind, form: Form::Reason(number, arguments) }
     }
 
-    /// Returns the stable name of the reason, and its arguments. A rejection that is stored as a sentence has neither.
-    /// An unknown reason from a newer build is named by its number.
+    /// Returns the stable name of the reason, and its arguments. Returns `None` for a rejection that is stored as
+    /// message text. For an unknown reason from a newer build, the name is the reason's number.
     pub fn reason(&self) -> Option<(String, &Arguments)> {
         let Form::Reason(number, arguments) = &self.form else { return None };
         Some((Declaration::find(*number).map_or_else(|| number.to_string(), Declaration::name), arguments))
@@ -89,7 +89,8 @@ impl Rejection {
         }
     }
 
-    /// Overrides the kind, for a reason that different callers must handle differently.
+    /// Overrides the reason's default `RejectionKind`. Used where the same reason needs different handling for
+    /// different commands.
     pub(crate) fn with_kind(self, kind: RejectionKind) -> Self {
         Self { kind, ..self }
     }
@@ -200,7 +201,7 @@ impl List {
         Self(items.into_iter().map(|item| item.to_string()).collect())
     }
 
-    /// Lists the first `max` items, and counts the others if there are any.
+    /// Returns the first `max` items as a list, and the number of omitted items, if any.
     pub fn first(items: &[impl fmt::Display], max: usize) -> (Self, Optional<usize>) {
         (Self::new(items.iter().take(max)), Optional(items.len().checked_sub(max).filter(|more| *more > 0)))
     }

@@ -45,13 +45,13 @@ pub enum ReplyBody {
     ConsumerTokenCreated { token: TokenId },
     /// A consumer's token was revoked.
     ConsumerTokenRevoked,
-    /// The name is bound to this target, possibly unchanged.
+    /// The binding now points to this target. It may already have done so before the command.
     Bound { target: BindingTarget },
     /// A binding was removed.
     Unbound,
     /// The data key is the current one now.
     DekMinted { dek: DekId },
-    /// The number of data keys rewrapped. The others had already moved to another epoch.
+    /// The number of data keys that were rewrapped. Keys that had already moved to another KEK epoch are not counted.
     DeksRewrapped { count: u32 },
     /// The KEK epoch has advanced by one step.
     KekEpochMoved,
@@ -87,7 +87,7 @@ pub enum ReplyBody {
     AuthoritiesDropped,
     /// The state knows which authority issued the node's certificate.
     CertificateNoted,
-    /// The note is in the audit log.
+    /// The membership change was recorded in the audit log.
     MembershipNoted,
     /// A member was created.
     MemberCreated,
@@ -97,8 +97,8 @@ pub enum ReplyBody {
     RoleGranted,
     /// The member no longer has the role.
     RoleRevoked,
-    /// A new token has replaced the old one. `check` is a prefix of the new token's hash. It identifies which token
-    /// this reply is about, because a token can keep its id over several rolls.
+    /// A new token has replaced the old one. The id alone does not identify the new token, because a replacement can
+    /// keep the id. So `check` holds a prefix of the new token's hash.
     OperatorTokenRolled { token: TokenId, check: u64 },
     /// The new limits are in effect.
     LimitsSet,
@@ -106,7 +106,7 @@ pub enum ReplyBody {
     SecretUndeleted { current: Version },
     /// A deleted secret, or one version of a secret, was permanently destroyed.
     SecretDestroyed,
-    /// The note is in the audit log.
+    /// The summary of API calls was recorded in the audit log.
     CallsNoted,
     /// A deleted store was undeleted.
     StoreUndeleted { store: StoreId },
@@ -147,9 +147,9 @@ pub enum ReplyBody {
     UnusedDeksDeleted { count: u32 },
     /// This backup, or a newer one, is recorded as the latest.
     BackupNoted,
-    /// The code can start a session until this time.
+    /// The sign-in code can start a dashboard session until `expires`.
     SignInCodeCreated { expires: UnixMillis },
-    /// The code is spent, and the session lasts until this time.
+    /// The sign-in code was redeemed. The new dashboard session lasts until `expires`.
     SessionStarted { expires: UnixMillis },
     /// The session is closed, by this command or earlier.
     SessionEnded,
@@ -166,7 +166,7 @@ pub enum ReplyBody {
     },
     /// The rollout was paused, resumed or ended, or has reached another stage.
     RolloutChanged { rollout: Position },
-    /// The reports that were new are recorded.
+    /// The edge's rollout health reports were recorded. Reports with no new information were skipped.
     RolloutHealthRecorded,
     /// An issuer or a rule was added, changed or deleted.
     IssuersChanged,

@@ -138,7 +138,8 @@ impl State {
         self.control.bytes()
     }
 
-    /// Hashes the whole state, so that voters can compare theirs. The head's state root covers the propagated records.
+    /// Hashes the whole state, so that voters can check that their states are identical. The records that edges
+    /// replicate are included through the state root.
     pub fn compute_hash(&self) -> Hash {
         let count = (self.control.len() as u64).to_be_bytes();
         let records = self.control.iter().map(|(key, content)| digest::leaf(key, content.inline().unwrap_or_default()));

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_statement_round_trips_with_documented_length() {
+    fn signed_statement_survives_encoding_and_decoding() {
         assert_eq!(Signed::decode(&signed(batch()).encode()), Ok(signed(batch())));
         assert_eq!(Signed::decode(&signed(checkpoint()).encode()), Ok(signed(checkpoint())));
         assert_eq!(signed(batch()).encode().len(), 2 + 96 + 76);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn decode_rejects_wrong_type_length_or_format() {
+    fn decoding_rejects_malformed_signed_statements() {
         let bytes = signed(batch()).encode();
         assert_eq!(Signed::<CheckpointStatement>::decode(&bytes), Err(StatementError::Type { got: 1, expected: 2 }));
 
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn signing_bytes_cover_label_and_every_field() {
+    fn signature_covers_label_and_every_field() {
         let base = batch().signing_bytes();
         assert!(base.starts_with(b"\0\0\0\x10cinnabar seal v1\0\0\0\x10"));
 

@@ -104,7 +104,7 @@ fn count_write(fixture: &mut Fixture, secret: u128) -> [Stats; 2] {
 }
 
 #[test]
-fn write_allocations_and_memory_per_secret_stay_within_budget() {
+fn writes_stay_within_their_memory_budgets() {
     let mut fixture = bootstrap_cluster();
     for first in (0..SECRETS).step_by(1000) {
         let body = create_secrets(&mut fixture, first..first + 1000);

@@ -13,7 +13,7 @@ mod issuers;
 use crate::{churn::join_and_leave, issuers::expire_logins};
 
 #[test]
-fn heavy_edges_keep_joining_and_leaving_beyond_old_registry_limit() {
+fn heavy_edge_churn_never_fills_node_registry() {
     join_and_leave(750);
 }
 

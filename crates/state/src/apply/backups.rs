@@ -1,5 +1,5 @@
-//! Tracks the newest backup, and the last change that outdates backups. Every control node can then report how old the
-//! backup is, and whether it is still safe to restore.
+//! Tracks the newest backup, and the last write that made earlier backups unsafe to restore. Every control node can
+//! then report how old the backup is, and whether it is outdated.
 //!
 //! A backup is *outdated* if restoring it would bring back revoked access, deleted values, or a replaced certificate
 //! authority that edges no longer trust.

@@ -17,7 +17,8 @@ const TEXT_BYTES_MAX: usize = 128;
 /// Maximum number of rollout events in one audit entry. Deleting a store may end many more rollouts than that.
 const ROLLOUT_EVENTS_MAX: usize = 100;
 
-/// Builds the entry and advances the head of the audit chain. Returns `None` for successful housekeeping.
+/// Builds the audit entry and advances the head of the audit chain. Returns `None` for a successful housekeeping
+/// command, such as a tick, which is not audited.
 pub(crate) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
@@ -134,7 +135,7 @@ fn complete_detail(
     Ok(detail)
 }
 
-/// Adds all secrets of a successful command's rollout or rotation group to the audit target.
+/// If the command succeeded on a rollout or a rotation group, lists all of the affected secrets in the audit target.
 fn add_affected_secrets(
     view: &View<'_>,
     body: &CommandBody,
@@ -169,7 +170,8 @@ fn add_affected_secrets(
 
 fn describe_action(command: &Command) -> CommandKind {
     match command.body.kind() {
-        // Audit a decision as `StepRollout`, because programs that track rollouts in the audit log expect that action.
+        // Audit `DecideRollout` as `StepRollout`, because programs that track rollouts in the audit log expect that
+        // action.
         CommandKind::DecideRollout => CommandKind::StepRollout,
         _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
             CommandKind::SetVariables
@@ -220,7 +222,8 @@ fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
     )
 }
 
-/// Describes the target further, for commands added in feature level 3 or later.
+/// Builds the audit entry's extra fields, such as a member or a role. Only commands added in feature level 3 or later
+/// have them.
 fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     let none = AuditDetail::default();
     match body {
@@ -303,7 +306,7 @@ fn copy_at_most<T: Clone>(all: &[T], max: usize) -> Vec<T> {
     all.iter().take(max).cloned().collect()
 }
 
-/// Reads the affected permissions from the state before the command.
+/// Finds the permissions that a command grants or revokes. Reads the state as it was before the command.
 fn find_affected_rights(view: &View<'_>, body: &CommandBody) -> Result<Option<AffectedRights>, Halt> {
     let state = view.state;
     let roles =

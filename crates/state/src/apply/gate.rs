@@ -118,7 +118,8 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
         (CommandBody::InitCluster(_), _) => reject(Reason::OnlyBootstrapFounds),
-        // Let a control node audit its own membership change, because with `join.voter` no operator is involved.
+        // Allow a control node to record its own membership change in the audit log. A node configured with
+        // `join.voter` becomes a voter without an operator.
         (CommandBody::NoteMembership(note), _)
             if matches!(identity, Identity::Node(node) if note.node == Some(*node))
                 && view.state.supports(Feature::JoinAsVoter)? =>
@@ -136,7 +137,8 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
             {
                 Ok(())
             }
-            // The caller can list this token anyway, so report the missing permission.
+            // The caller is allowed to list this token, so its existence need not be hidden. Report the missing
+            // permission.
             Some(_) if may_list(view, identity, *token)? => reject(rejection),
             _ => operators::reject_unknown_token(*token),
         },
@@ -289,8 +291,8 @@ fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Verdict<boo
     Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Right::ReadTokens, scope)))
 }
 
-/// Whether the caller has `right` over one of a login's additional members, in that member's account or the cluster. A
-/// login has additional members if it matched several rules.
+/// A login that matched several rules acts as additional members. Returns whether the caller has `right` in the home
+/// (account or cluster) of any additional member of the login `token`.
 fn is_joined_login_of(view: &View<'_>, identity: &Identity, right: Right, token: TokenId) -> Verdict<bool> {
     let joined = view.read(key::JoinedRules { token })?.unwrap_or_default();
     Ok(joined.rules.iter().any(|(_, member)| permit(identity, right, member.home()).is_ok()))

@@ -199,7 +199,7 @@ pub(crate) fn label(
 pub(crate) enum NodeKeys {
     /// An attacker may have the node's keys. If those can decrypt the CA's private key, the CA must be replaced.
     Exposed,
-    /// Nobody has the node's disk, so the CA need not be replaced.
+    /// The node's disk is gone and no attacker can have its keys, so the CA need not be replaced.
     Lost,
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn revoke(
     keys: NodeKeys,
 ) -> Verdict<ReplyBody> {
     if let Some(machine) = view.read(key::NodeMachine { node })? {
-        // Bar the node's machine, because its next pod would otherwise join the cluster again.
+        // Ban the node's machine. Otherwise the next pod on that machine would join the cluster again.
         view.put(key::BarredMachine { machine }, &node);
     }
     if let Some(former) = view.read(key::FormerNode { node })? {
@@ -300,9 +300,8 @@ pub(crate) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomai
     dropped
 }
 
-/// Adopts the next signer set. The proposer has verified the signatures, because that takes keys and time. Here only
-/// their number and their signers are checked. Everyone who follows the chain of signer sets verifies the signatures
-/// again.
+/// Stores the next signer set. This only checks who signed the set, and that there are enough signatures. The proposer
+/// has already verified the signatures cryptographically, and every node that receives the set verifies them again.
 pub(crate) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<ReplyBody> {
     let NewSignerSet { version, threshold, keys, signatures } = new;
     let mut settings = view.settings()?;

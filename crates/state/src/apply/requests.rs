@@ -64,7 +64,8 @@ pub(crate) fn remember_response(
     view.update(key::Totals, |totals| totals.requests += 1)
 }
 
-/// Collects the ids and versions needed to repeat the response. Returns `None` if the reply already has them all.
+/// Collects the ids and versions that are needed to give a retry the original response. Returns `None` if the stored
+/// reply is enough.
 fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRecord>, Halt> {
     use CommandBody::*;
 
@@ -129,8 +130,8 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
         };
         view.delete(age_key);
         let request = key::Request { owner: age.owner, request: age.request };
-        // A different expiry means that a newer request has reused the id. Keep that request, which has its own age
-        // record.
+        // Delete the request only if its expiry matches this index entry. Otherwise a newer request has reused the id,
+        // and must be kept.
         if view.read(request.clone())?.is_some_and(|record| record.expires == age.expires) {
             view.delete(request);
             view.delete(key::RequestOutcome { owner: age.owner, request: age.request });

@@ -1,5 +1,5 @@
-//! Rollouts make new values current at a few edges first. All edges get the values at once, as candidates. A record for
-//! each secret tells them which edges serve the candidate instead of the current version:
+//! A rollout serves new values at a few edges first. All edges receive the values immediately, as candidates. A record
+//! for each secret says which edges serve the candidate instead of the current version:
 //!
 //! ```text
 //! plan      canary=true, 10%                   secret: current 4, candidate 5
@@ -61,10 +61,11 @@ fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
     Ok(())
 }
 
-/// Returns the plan that a write follows, or `None` if its values become current at once.
+/// Returns the rollout plan for a write: its `own` plan, or else the store's default. `None` means that the values
+/// become current without a rollout.
 pub(crate) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutPlan>) -> Verdict<Option<RolloutPlan>> {
-    // Do not validate the default plan again. If all edges with its labels have left since it was set, the write must
-    // still succeed, and its rollout waits.
+    // Do not validate the store's default plan again. It may name a label that no edge has any more. The write must
+    // still succeed in that case, and its rollout waits.
     let Some(plan) = own else { return Ok(view.read(key::DefaultPlan { store })?) };
     if plan.stages.is_empty() {
         return Ok(None);
@@ -118,7 +119,8 @@ pub(crate) fn find_repeated(
 ) -> Result<Option<Position>, Halt> {
     let Some(plan) = plan else { return Ok(None) };
 
-    // Each value must equal either the current version or the candidate, and all candidates must share one rollout.
+    // The write is a repeat only if each value equals its secret's current version or candidate. All of those
+    // candidates must belong to the same rollout.
     let mut found = None;
     for new in values {
         let is_same = match view.read(key::Staged { secret: new.secret })? {
@@ -229,8 +231,9 @@ fn advance_stage(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecor
     Ok(())
 }
 
-/// Returns the rank threshold that selects `percent` percent of the edges. An edge's rank is a hash, so a fixed
-/// fraction of the hash range would often select no edge of a small fleet, or too many.
+/// Returns the rank threshold that selects `percent` percent of the edges. Each edge has a pseudo-random rank. The
+/// threshold comes from the actual ranks, because a fixed threshold would often select too few or too many edges of a
+/// small fleet.
 fn find_last_rank(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
     let ranks = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.rank_of(edge)));
     let mut ranks = ranks.collect::<Result<Vec<u64>, _>>()?;
@@ -252,7 +255,7 @@ fn end(
     let store = record.store;
     let state = view.state;
 
-    // Stop serving the candidates by stage, and promote or drop them.
+    // Delete the records that say which edges serve each candidate. Then promote or drop the candidates.
     for &(secret, _) in &record.secrets {
         let Some(live) = view.live_secret(store, secret)? else { continue };
         view.delete(key::Staged { secret });
@@ -398,8 +401,8 @@ pub(crate) fn decide(
     Ok(ReplyBody::RolloutChanged { rollout })
 }
 
-/// Runs the due step of a rollout that began at feature level 8. The step is determined again here, because a failure
-/// or a pause may have been committed since the leader proposed it.
+/// Runs the next step of a rollout that began at feature level 8. The step is recomputed here, because the rollout may
+/// have failed or been paused since the leader proposed this command.
 pub(crate) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
     let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;

@@ -111,8 +111,8 @@ pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
     Ok(ReplyBody::RotatorChanged)
 }
 
-/// Records in each rotation group that a departing node no longer reports which consumers hold the credentials. Those
-/// consumers can outlive the node: they may run on other machines, or the machine may rejoin as a new node.
+/// Records in each rotation group that a node is leaving, so the list of holders may be incomplete. Consumers that read
+/// credentials through the node may still be using them, for example on other machines.
 pub(crate) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(), Halt> {
     if node.role == NodeRole::Relay {
         return Ok(());
@@ -138,8 +138,8 @@ fn is_affected_by_departure(user: &RotatedUser, node: &NodeRecord) -> bool {
 
     match user.old_since {
         Some(since) => node.created <= since,
-        // The user's credentials are still served, so its retirement deadline has not started. The time of the
-        // departure does not matter yet, so record only the first one.
+        // This user's credentials are still served, so no deadline depends on when a node left. Record only the first
+        // node that leaves.
         None => user.lost_holders.is_none(),
     }
 }
@@ -181,7 +181,7 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
         view.put(key::Rotated { secret }, &first.secret);
     }
 
-    // Attribute the existing values to a placeholder user, which stands for the credentials from before rotation.
+    // The secrets already hold credentials that the rotator did not create. Assign them to a placeholder user.
     let users = vec![new_user(view, ORIGINAL_USER, UserState::Issued, versions)];
     let record = RotatorRecord { secrets, schedule, users, retry_at: view.time, ..RotatorRecord::default() };
     Group { first, record }.save(view);
@@ -202,8 +202,8 @@ fn new_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Version
     }
 }
 
-/// Whether a group's secrets may contain the credentials of database user `name`. That includes any of the group's
-/// unmanaged users, until the credentials from before rotation are retired.
+/// Whether a group's secrets might contain the credentials of database user `name`. The credentials from before
+/// rotation was enabled have an unknown owner. Until they are retired, every unmanaged user counts as a possible owner.
 fn may_use_user(group: &RotatorRecord, name: &str) -> bool {
     let is_unmanaged = group.unmanaged.iter().any(|user| user == name);
     let mut active = group.users.iter().filter(|user| user.state != UserState::Retired);
@@ -217,8 +217,8 @@ impl Group {
             return reject(Reason::SecretNotRotated { secret: name });
         };
 
-        // Stop tracking users that were pending in a restored backup. They may have been published after the backup and
-        // be in use, so they become unmanaged instead of being revoked.
+        // Stop tracking database users that were pending in a restored backup. Their credentials may have been
+        // published after the backup and still be in use, so the rotator must not revoke them.
         record.users.retain(|user| user.state != UserState::Pending || user.generation == view.state.generation());
         Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record })
     }
@@ -294,7 +294,7 @@ impl Group {
         let default_plan = rollouts::choose_plan(view, first.store, None)?;
         let plan = if skips_plan { None } else { default_plan };
 
-        // With a plan, the values start as candidates of a rollout.
+        // If there is a rollout plan, the new values start as candidates. Otherwise they become current immediately.
         let user = self.find_user(name, UserState::Pending)?;
         let stage = if plan.is_some() { Stage::Candidate } else { Stage::Current };
         user.state = UserState::Issued;
@@ -308,13 +308,14 @@ impl Group {
             rollouts::start(view, first.account, first.store, candidates, plan)?;
         }
 
-        // After a leak, retire all other users without waiting for their holders.
+        // After a leak, retire every database user except the new one, even if consumers still hold their credentials.
         if self.record.requested.take() == Some(Urgency::Leaked) {
             self.retire(view, |user| user.name != name)?;
         }
 
         self.record.attempt_error.clear();
-        // Set the retry delay even after success, in case the new value is rolled back.
+        // Delay the next attempt even after success, so that rolling back the new value does not start another rotation
+        // immediately.
         self.delay_next_attempt(view);
         Ok(())
     }
@@ -369,7 +370,8 @@ impl Group {
         }
 
         self.record.users.push(new_user(view, name, UserState::Retired, Vec::new()));
-        // Also retire the credentials from before rotation, because they may belong to this unmanaged user.
+        // Also retire the credentials from before rotation was enabled. Their owner is unknown, so it could be this
+        // unmanaged user.
         self.retire(view, |user| user.name == ORIGINAL_USER)
     }
 
@@ -380,8 +382,8 @@ impl Group {
 
         let mut needs_repair = false;
         for user in self.record.users.iter_mut().filter(|user| user.state == UserState::Issued) {
-            // After a restore, treat the user from before rotation as missing. It may have been revoked after the
-            // backup, and there is no way to check.
+            // `ORIGINAL_USER` stands for the credentials from before rotation was enabled. After a restore, treat it as
+            // missing: it may have been revoked after the backup, and there is no way to check.
             user.is_missing = if user.name == ORIGINAL_USER {
                 user.is_missing || user.generation != generation
             } else {
@@ -397,13 +399,14 @@ impl Group {
             needs_repair |= user.is_missing && user.is_served(&first);
         }
 
-        // If the served credentials belong to a user that is missing from the database, request a rotation at once.
+        // If the served credentials belong to a user that is missing from the database, request an immediate rotation.
         if needs_repair && !self.record.is_urgent() {
             self.record.requested = Some(Urgency::Repair);
             self.record.retry_at = view.time;
         }
 
-        // A revoked user that has reappeared must be revoked again. Other unknown users are unmanaged.
+        // Classify the database users that the group does not track. A user that was revoked earlier must be revoked
+        // again. The rest are listed as unmanaged.
         self.record.unmanaged.clear();
         for name in &survey.unknown {
             if self.record.revoked.extract_if(.., |user| user == name).count() > 0 {

@@ -1,4 +1,5 @@
-//! Secrets: their values, versions and pointers.
+//! Secrets, with their values and versions. A secret's *pointers* say which version is current, which is previous, and
+//! which is the candidate.
 
 pub(super) mod authors;
 pub(super) mod cascade;
@@ -118,7 +119,7 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
     if view.has(by_name.clone()) {
         return reject(Reason::SecretExists { secret: item.name.clone() });
     }
-    // A deleted secret that can be undeleted still owns its id.
+    // A deleted secret's id stays taken for as long as the secret can be undeleted.
     if view.has(at.key()) || view.has(key::Deleted { store, secret: item.id }) {
         return reject(Reason::SecretIdTaken { secret: item.id });
     }
@@ -292,19 +293,21 @@ fn keep_value(
 ) -> Verdict<()> {
     variables::check_declaration(view, at.secret, &record.name)?;
 
-    // A repeated write replaces nothing, so it may expect the current version, as the original write did.
+    // Check the version that the caller expects. A repeat of the write that started the rollout is allowed to expect
+    // the current version, as the original write did.
     if !is_repeated || expect != Some(record.current) {
         check_replaced_version(view, at, &record, expect)?;
     }
 
-    // The caller wants the current value, so end any rollout that makes edges serve a candidate instead.
+    // The caller wrote the value that is already current. End any rollout, so that no edge keeps serving a different
+    // value.
     if !is_repeated && rollouts::preempt(view, at, RolloutEnd::Replaced)? {
         end_candidate(view, at, record, false)?;
     }
     Ok(())
 }
 
-/// Like [`set_value`], but a value that is to become current follows the store's default plan.
+/// Like [`set_value`], but uses the store's default rollout plan, if there is one, to make the value current.
 pub(crate) fn set_value_by_default_plan(
     view: &mut View<'_>,
     at: SecretRef,
@@ -350,7 +353,7 @@ pub(crate) fn set_value(
     record.modified = view.time;
     store_value(view, at, value)?;
 
-    // Append the version, and point to it.
+    // Append the version, and make it the current version or the candidate.
     let version = record.newest.next().ok_or(Halt::Broken { what: "a version number overflowed" })?;
     record.newest = version;
     record.versions.push(VersionEntry { version, value_id: value.value_id, created: view.time });
@@ -370,8 +373,8 @@ pub(crate) fn set_value(
     Ok(version)
 }
 
-/// Drops the candidate, if there is one. A candidate that was never live may have been staged by mistake, so it is
-/// hidden or deleted to prevent reads by version number.
+/// Drops the secret's candidate, if there is one. A candidate that never became current may have been written by
+/// mistake. It is hidden or deleted, so that consumers cannot read it by version number.
 pub(crate) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
     let was_live = staged == record.current || record.previous == Some(staged);
@@ -479,7 +482,7 @@ pub(crate) fn move_pointer(
             Some(candidate) => set_current(&mut record, candidate),
             None => return reject(Reason::NothingToPromote { secret: record.name.clone() }),
         },
-        // Ending the rollout has already undone the last write. Moving the pointer too would undo two writes.
+        // `Revert` undoes the last write. If that write started a rollout, ending the rollout has already undone it.
         PointerMove::Revert if had_rollout => {}
         PointerMove::Revert => match record.previous {
             Some(previous) => set_current(&mut record, previous),

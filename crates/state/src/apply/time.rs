@@ -1,4 +1,5 @@
-//! Moves log time back after the voters' clocks were ahead, since feature level 9.
+//! Moves log time back, since feature level 9. This is needed after wrong clocks on the voters have pushed log time
+//! into the future.
 //!
 //! Records written meanwhile have future timestamps. These would stall key rotation and rollouts, extend tokens, and
 //! hide values from the exposure report of a revoked node. A reset corrects them, over several commands if there are
@@ -31,17 +32,18 @@ use crate::{
 const RESETS_SHIFT: u32 = 48;
 
 impl State {
-    /// Returns how often log time was moved back.
+    /// Returns how many times log time has been moved back.
     pub fn count_time_resets(&self) -> Result<u16, RecordError> {
         Ok(self.time_reset()?.map_or(0, |reset| reset.count))
     }
 
-    /// Builds a command's stamp from a time and the number of resets that preceded it.
+    /// Packs a time and the number of log time resets so far into a command's timestamp.
     pub const fn make_stamp(resets: u16, time: UnixMillis) -> UnixMillis {
         UnixMillis::new((resets as u64) << RESETS_SHIFT | time.get())
     }
 
-    /// Returns the time in a stamp, or zero if the stamp predates the last reset.
+    /// Extracts the time from a command's timestamp. Returns zero if the timestamp was created before the last log time
+    /// reset.
     pub(crate) fn read_stamp(&self, stamp: UnixMillis) -> Result<UnixMillis, RecordError> {
         Ok(UnixMillis::new(stamp.get().saturating_sub(u64::from(self.count_time_resets()?) << RESETS_SHIFT)))
     }
@@ -61,14 +63,15 @@ impl Propagated {
     }
 }
 
-/// Starts a reset. `view.time` is already the corrected time.
+/// Starts moving log time back. `view.time` is already the corrected time.
 pub(crate) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody> {
     let state = view.state;
     let to = view.time;
     let last = view.read(key::TimeReset)?;
     let from = state.last_time().max(to);
 
-    // A rolled token whose grace period is over must not authorize the reset.
+    // Reject a token that was replaced and whose grace period has ended. Such a token only looks valid because time is
+    // being moved back.
     if let Identity::Operator(operator) = caller
         && view.has(key::TokenRolled { token: operator.token.token_id })
         && operator.token.expires <= Some(from)
@@ -207,7 +210,8 @@ impl Correction {
         self.clamp([&mut secret.created, &mut secret.modified]);
     }
 
-    /// Moves a deadline back, preserving its remaining duration.
+    /// Moves a deadline back together with log time. For example, a deadline that was an hour away is still an hour
+    /// away.
     fn shift(self, deadline: &mut UnixMillis) {
         let left = deadline.since(self.reset.from);
         *deadline = self.reset.to.plus(left).min(*deadline);
@@ -232,8 +236,8 @@ impl Batch<'_, '_> {
         self.records >= CHANGES_MAX / 2 || self.bytes >= CHANGE_SET_BYTES_MAX / 2
     }
 
-    /// Corrects the creation and expiry times of tokens. A token that expired only because log time ran ahead becomes
-    /// valid again. A token that was rolled does not get its grace period back.
+    /// Corrects the creation and expiry times of tokens. A token that expired only because log time was too far ahead
+    /// becomes valid again. The exception is a replaced (rolled) token: its grace period is never extended.
     fn correct_tokens<K: RecordKey>(
         &mut self,
         space: Keyspace,

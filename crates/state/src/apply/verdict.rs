@@ -17,7 +17,7 @@ pub enum Halt {
     Level {
         index: LogIndex,
         level: FeatureLevel,
-        /// The highest level that this node may apply.
+        /// The highest feature level that this node supports.
         known: FeatureLevel,
     },
     #[error("applying a command: the state is corrupt")]

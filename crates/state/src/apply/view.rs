@@ -88,7 +88,7 @@ impl<'a> View<'a> {
         self.overlay.insert(key.into().encode(), None);
     }
 
-    /// Returns whether a prefix has any records. It must be a prefix of records that only control nodes hold.
+    /// Returns whether any record's key starts with `prefix`. Works only for records that are not replicated to edges.
     pub(crate) fn any(&self, prefix: &Prefix) -> bool {
         let start = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
         let mut written =
@@ -102,7 +102,7 @@ impl<'a> View<'a> {
         self.rollout_events.clear();
     }
 
-    /// Reads the settings, which exist from the bootstrap on.
+    /// Reads the cluster's settings, which exist once the cluster is bootstrapped.
     pub(crate) fn settings(&self) -> Verdict<SettingsRecord> {
         match self.read(key::Settings)? {
             Some(settings) => Ok(settings),
@@ -185,7 +185,8 @@ impl<'a> View<'a> {
         next_position(self.state.position()).ok_or(Halt::Broken { what: "the revision overflowed" })
     }
 
-    /// Builds the change set from the writes to propagated records; `None` if they have changed nothing.
+    /// Builds the change set from the writes to records that are replicated to edges. Returns `None` if no such record
+    /// has changed.
     pub(crate) fn change_set(&self) -> Verdict<Option<Arc<ChangeSet>>> {
         let mut changes = Vec::new();
         for (key, value) in &self.overlay {
@@ -228,7 +229,8 @@ fn next_position(position: Position) -> Option<Position> {
 }
 
 impl View<'_> {
-    /// Records when a token was rolled, so that a log time reset can recognise its expiry as the end of a grace period.
+    /// Records when a token was replaced (rolled). A log time reset uses this record to avoid extending the old token's
+    /// grace period.
     pub(crate) fn note_rolled(&mut self, token: TokenId) -> Result<(), Halt> {
         if self.supports(Feature::TokenRollTime)? {
             self.put(key::TokenRolled { token }, &{ self.time });

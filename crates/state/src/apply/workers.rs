@@ -119,7 +119,8 @@ pub(crate) fn edit(
 
 /// Checks that no other worker of the account has any of these routes.
 fn check_routes_free(view: &View<'_>, at: WorkerRef<'_>, routes: &[String]) -> Verdict<()> {
-    // Since level 8, two spellings of one pattern are the same route. Otherwise routes are compared as strings.
+    // Since feature level 8, routes are parsed before they are compared, so different spellings of a pattern are equal.
+    // Below that level, they are compared as strings.
     let compares_patterns = view.supports(Feature::NormalizedRoutes)?;
     let parse = |route: &String| match route.parse::<RoutePattern>() {
         Ok(pattern) if compares_patterns => Ok(pattern),

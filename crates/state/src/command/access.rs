@@ -8,7 +8,7 @@ use crate::{
     record::{Claims, ClientSecret},
 };
 
-/// The proposer's assertion that a valid token matched a rule.
+/// States that a JWT matched an issuer's rule. The node that proposes the command has verified the JWT.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleMatch {
     pub rule: RuleRef,

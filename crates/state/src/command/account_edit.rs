@@ -49,7 +49,7 @@ pub struct WorkerLimitsEdit {
 }
 
 impl WorkerLimitsEdit {
-    /// Converts the level 7 command to an edit list.
+    /// Converts this edit, which is the form used at feature level 7, to a list of account edits.
     pub fn to_edits(self) -> Vec<AccountEdit> {
         self.version_bytes
             .map(AccountEdit::WorkerVersionBytes)

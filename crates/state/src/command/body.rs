@@ -35,10 +35,10 @@ pub enum CommandBody {
     CreateAccount { account: AccountId, name: AccountName },
     /// Creates a store in the account's default key domain. Its name must be free in the account.
     CreateStore { account: AccountId, store: StoreId, name: StoreName },
-    /// Deletes a store. `force` is needed if it has secrets or is bound. Since feature level 4, it can be undeleted as
-    /// long as one of its secrets can be undeleted.
+    /// Deletes a store. `force` is needed if the store has secrets, or a consumer has bound it. Since feature level 4,
+    /// the store can be undeleted for as long as any of its secrets can.
     DeleteStore { account: AccountId, store: StoreId, force: bool },
-    /// Creates all these secrets or none.
+    /// Creates several secrets atomically.
     CreateSecrets { account: AccountId, store: StoreId, items: Vec<NewSecret>, new_dek: Option<NewDek> },
     /// Adds a value, and can change scopes and comment in the same step. The command is rejected if `expect` is not the
     /// current version.
@@ -62,7 +62,7 @@ pub enum CommandBody {
         scopes: Option<SecretScopes>,
         comment: Option<Comment>,
     },
-    /// Deletes all these secrets or none. `force` is needed if one is bound.
+    /// Deletes several secrets atomically. `force` is needed if a consumer has bound any of them.
     DeleteSecrets { account: AccountId, store: StoreId, secrets: Vec<SecretId>, force: bool },
     /// Creates a secret with a value of another secret. The proposer has opened `source_version` of `source` and sealed
     /// it again.
@@ -101,9 +101,10 @@ pub enum CommandBody {
         expires: Option<UnixMillis>,
         old_until: Option<UnixMillis>,
     },
-    /// Revokes a consumer's token at once.
+    /// Revokes a consumer's token immediately.
     RevokeConsumerToken { consumer: ConsumerRef, token: TokenId },
-    /// Binds a name of a consumer to a secret or store. `replace` is needed if the name is bound to something else.
+    /// Gives a consumer access to a secret or store under `name`. `replace` is needed if that name is already bound to
+    /// something else.
     Bind { consumer: ConsumerRef, name: BindingName, store: StoreId, target: BoundTo, replace: bool },
     /// Removes a binding, but not its target secret or store.
     Unbind { consumer: ConsumerRef, name: BindingName },
@@ -130,7 +131,7 @@ pub enum CommandBody {
         grants: Vec<Grant>,
         expires: Option<UnixMillis>,
     },
-    /// Revokes an operator token at once.
+    /// Revokes an operator token immediately.
     RevokeOperatorToken { token: TokenId },
     /// Sets an account's whole quota; `None` returns to the cluster's default. Nodes propose this only below feature
     /// level 2, where [`CommandBody::EditQuota`] does not exist.
@@ -145,7 +146,7 @@ pub enum CommandBody {
     Step { job: JobId },
     /// Creates a join token. `hash` is the hash of its secret, which is never in the log.
     CreateJoinToken { token: NewJoinToken, hash: [u8; 32] },
-    /// Revokes a join token. Nodes that joined with it stay.
+    /// Revokes a join token. Nodes that have already joined with it stay in the cluster.
     RevokeJoinToken { token: TokenId },
     /// Uses a join token to register a node, and gives the node its keys.
     EnrolNode(Box<EnrolNode>),
@@ -154,12 +155,13 @@ pub enum CommandBody {
     UpdateNode { node: NodeId, address: Option<String>, feature_level: FeatureLevel },
     /// Changes an account's quota. `None` leaves a limit unchanged when the command is applied. Since feature level 2.
     EditQuota { account: AccountId, stores: Option<u32>, secrets: Option<u32>, value_bytes: Option<u32> },
-    /// Replaces the certificate authority. The old one stays trusted for a while. All join tokens are revoked, because
-    /// they pin the old authority. A node may propose this without an operator only after the revocation of a node that
-    /// held the CA key.
+    /// Replaces the certificate authority. The old CA stays trusted for a while. All join tokens are revoked, because
+    /// they pin the old CA. Normally an operator requests this. A control node may also propose it, after a node that
+    /// held the CA's key was revoked.
     RotateAuthority(Box<RotateAuthority>),
-    /// Stops trusting former CAs. `number` must be the issuing CA. An operator drops all former CAs, and needs `force`
-    /// while any node lacks a certificate from the new one. A node drops only those that are due for removal.
+    /// Stops trusting former CAs. `number` must identify the current CA. An operator's command removes all former CAs,
+    /// and needs `force` while any node lacks a certificate from the current CA. A control node's command removes only
+    /// the CAs that are due for removal.
     FinishAuthority { number: u32, force: bool },
     /// Records which authority issued a node's certificate.
     NoteCertificate { node: NodeId, authority: u32 },
@@ -200,7 +202,7 @@ pub enum CommandBody {
     /// Permanently destroys a deleted secret. With `version`, destroys one version of an existing secret, which must
     /// not be the current version.
     Destroy { account: AccountId, store: StoreId, secret: SecretId, version: Option<Version> },
-    /// Creates all these secrets or none, each with its reminder.
+    /// Creates several secrets atomically, each with its reminder.
     CreateWithReminders {
         account: AccountId,
         store: StoreId,
@@ -259,8 +261,8 @@ pub enum CommandBody {
     DeployKeepingSecrets { account: AccountId, worker: WorkerName, deployment: NewDeployment },
     /// Changes a worker's tags, routes and visibility.
     ConfigureWorker { account: AccountId, worker: WorkerName, edit: WorkerEdit },
-    /// Revokes replaced worker versions' access to secrets, and records which other replaced versions a runner still
-    /// serves.
+    /// Revokes access to secrets for old worker versions that have stopped serving. Also records which old versions
+    /// still serve on some runner.
     RetireWorkerVersions {
         account: AccountId,
         worker: WorkerName,
@@ -297,7 +299,7 @@ pub enum CommandBody {
     FinishReseal(ResealCursor),
     /// Deletes data keys that no value needs.
     DeleteUnusedDeks,
-    /// Records that the state at this log index was backed up. Not audited on success.
+    /// Records that the state at this log index was backed up. Only a rejection of this command is audited.
     NoteBackup { index: types::LogIndex },
     /// Stores the SHA-256 of a one-time sign-in code, which can start a dashboard session for the caller's token.
     CreateSignInCode { code: [u8; 32] },
@@ -305,7 +307,7 @@ pub enum CommandBody {
     StartSession { code: [u8; 32], session: [u8; 32] },
     /// Closes a session of the caller's token. Idempotent.
     EndSession { session: [u8; 32] },
-    /// Decommissions an edge or relay. Within an hour, the leader replaces the epochs that the node held.
+    /// Decommissions an edge or relay. Within an hour, the leader replaces the KEKs that the node held.
     RemoveNode { node: NodeId },
     /// Like `RemoveNode`, but requested by the node itself. The proposer has checked that it holds the registered key.
     LeaveCluster { node: NodeId },
@@ -325,8 +327,8 @@ pub enum CommandBody {
     SetDefaultPlan { account: AccountId, store: StoreId, plan: RolloutPlan },
     /// Acts on a running rollout. The note goes into the audit log.
     SteerRollout { account: AccountId, store: StoreId, rollout: Position, action: RolloutAction, note: String },
-    /// Takes the step that [`State::find_rollout_step`](crate::State::find_rollout_step) finds when the command is
-    /// applied.
+    /// Takes a rollout's next step. [`State::find_rollout_step`](crate::State::find_rollout_step) determines the step
+    /// when the command is applied.
     StepRollout { account: AccountId, rollout: Position },
     /// Records rollout health reports, which the proposer received directly from the edge. Not audited.
     RecordRolloutHealth { node: NodeId, reports: Vec<HealthReport> },
@@ -334,7 +336,8 @@ pub enum CommandBody {
     LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
     /// Adds an OIDC issuer. With `replace`, an existing issuer gets the new keys and settings, and keeps its rules.
     PutIssuer { issuer: IssuerName, settings: Box<IssuerSettings>, published: IssuerKeys, replace: bool },
-    /// Stores the keys that a node has fetched, unless the issuer's record has changed since `modified`.
+    /// Stores the public keys that a node has fetched from an issuer. They are not stored if the issuer's record has
+    /// changed since `modified`.
     NoteIssuerKeys { issuer: IssuerName, published: IssuerKeys, modified: UnixMillis },
     /// Deletes an issuer with its rules.
     DeleteIssuer { issuer: IssuerName },
@@ -352,8 +355,8 @@ pub enum CommandBody {
     ContinueTimeReset,
     /// Requests that a node replace its private keys.
     RequestNodeKeys { node: NodeId },
-    /// Registers a node's new keys, if its identity key is still `replaces`. A control node must include a signer set
-    /// with its new key.
+    /// Registers a node's new keys. `replaces` must be the node's current identity key. A control node must also supply
+    /// a signer set that contains its new key.
     ReplaceNodeKeys {
         node: NodeId,
         replaces: Vec<u8>,
@@ -404,7 +407,7 @@ pub enum CommandBody {
     /// Re-encrypts an issuer's OAuth client secret under the active KEK, if the client secret has not been replaced
     /// meanwhile.
     ResealClientSecret { issuer: IssuerName, replaces: DekId, secret: Box<ClientSecret> },
-    /// Revokes all logins of the people with this label or subject.
+    /// Revokes all logins whose user name or JWT subject is `user`.
     RevokeLogins { user: PrincipalName },
     /// Revokes the calling login.
     LogOut,

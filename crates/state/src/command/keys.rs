@@ -15,8 +15,8 @@ pub struct NewDek {
     /// The data key, wrapped under the domain's active KEK epoch. Since feature level 8 there must be exactly one
     /// entry.
     pub wraps: Vec<WrappedDek>,
-    /// The data key that this one replaces. `apply` rejects the command if another key is current by now, so that two
-    /// sealers do not replace each other's keys.
+    /// The data key that this one replaces. `apply` rejects the command if another key has become current meanwhile. So
+    /// if two nodes create a key concurrently, only the first succeeds.
     pub replaces: Option<DekId>,
 }
 
@@ -30,7 +30,8 @@ pub struct Rewrap {
     pub wrap: WrappedDek,
 }
 
-/// A KEK epoch that becomes active at once, because a node was revoked or the domain is new.
+/// A KEK epoch that becomes active immediately, without being announced first. Used when a node is revoked or a key
+/// domain is created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewEpoch {
     pub domain: KeyDomain,

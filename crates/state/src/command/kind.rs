@@ -92,7 +92,8 @@ kinds! {
     FinishAuthority = 37, "finish-authority", level 1, needs ManageAuthority;
     NoteCertificate = 38, "note-certificate", level 1, needs ManageNodes;
     NoteMembership = 39, "change-membership", level 1, needs ManageMembership;
-    // A restore writes this kind into the audit log. No command has it, so `CommandBody::kind` gets no arm for it.
+    // This kind appears only in the audit log, where a restore writes it. There is no such command, so `cfg(false)`
+    // omits its match arm from `CommandBody::kind`.
     #[cfg(false)]
     BeginGeneration = 40, "begin-generation", level 1, needs Housekeep;
     CreateMember = 41, "create-member", level 3, needs ManageTokens;
@@ -168,16 +169,16 @@ kinds! {
     PurgeCandidates = 137, "purge-candidates", level 9, needs Housekeep;
     CreateReadGrant = 138, "create-read-grant", level 9, needs ManageConsumers;
     RevokeReadGrant = 139, "revoke-read-grant", level 9, needs ManageConsumers;
-    // No target scope: requires a read grant instead of a role.
+    // The caller needs a read grant for this command. Its roles are not checked.
     CreateReadToken = 140, "create-read-token", level 9, needs ReadMetadata;
-    // The audit log shows a write of plain variables as this kind. No command has it.
+    // This kind appears only in the audit log, where it marks a write of plain variables. There is no such command.
     #[cfg(false)]
     SetVariables = 141, "set-variables", level 9, needs ManageSecrets;
     CopySecrets = 142, "copy-secrets", level 9, needs ManageSecrets;
     EditIssuer = 143, "edit-issuer", level 9, needs ManageTokens;
     ResealClientSecret = 144, "reseal-client-secret", level 9, needs Housekeep;
     RevokeLogins = 145, "revoke-logins", level 9, needs ManageTokens;
-    // No target scope: affects only the caller's token.
+    // Logging out affects only the caller's own token, so it needs no role.
     LogOut = 146, "logout", level 9, needs ReadMetadata;
     ChangeRotator = 147, "change-rotator", level 9, needs ManageSecrets;
     StepRotator = 148, "step-rotator", level 9, needs RunRotator;

@@ -21,7 +21,7 @@ pub enum Modifier {
     Plain(BTreeSet<SecretName>),
     /// Sets options of the issuer that the command creates or replaces.
     EditIssuer(Vec<IssuerEdit>),
-    /// A login also gets the roles of these rules.
+    /// Additional rules that a login's JWT has matched. The login gets the roles of these rules too.
     JoinRules(Vec<RuleMatch>),
 }
 

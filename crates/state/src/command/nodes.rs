@@ -68,7 +68,7 @@ pub struct NodeEnvelope {
 pub struct NewSignerSet {
     /// The new set's version, which must be one more than the current set's.
     pub version: u32,
-    /// The number of members that must sign the next set.
+    /// How many of this set's members must sign the signer set that replaces it.
     pub threshold: u32,
     /// The members, sorted by node id.
     pub keys: Vec<MemberKey>,
@@ -97,7 +97,7 @@ pub struct RotateAuthority {
     pub crossed: Vec<u8>,
     /// Minimum log time for which the old authority stays trusted. An operator can drop it earlier.
     pub keep_ms: u64,
-    /// The old authority is dropped after this time, even if nodes still need it.
+    /// The old CA stops being trusted after this many milliseconds, even if some nodes still use its certificates.
     pub drop_after_ms: Option<u64>,
 }
 
@@ -125,13 +125,13 @@ pub struct InitCluster {
     pub settings: SettingsRecord,
     /// The members of signer set 1, sorted by node id.
     pub signers: Vec<MemberKey>,
-    /// The number of members that must sign the next set.
+    /// How many of the `signers` must sign the next signer set.
     pub threshold: u32,
     /// SHA-256 of the first operator token. The token gets the role Super Administrator for the whole cluster.
     pub operator_token: [u8; 32],
     pub operator_token_id: TokenId,
     pub operator: PrincipalName,
-    /// The key domain of the first KEK epoch, which is active at once.
+    /// The key domain of the first KEK epoch. That epoch is active from the start.
     pub domain: KeyDomain,
     pub commitment: [u8; 32],
     pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
@@ -165,7 +165,7 @@ pub enum MemberChange {
 /// The progress of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangePhase {
-    /// The change was requested. It starts only after this note is in the log.
+    /// The membership change was requested. It starts only after this audit entry is in the log.
     Asked,
     Done,
     /// The change failed, or its outcome is unknown.
@@ -175,7 +175,8 @@ pub enum ChangePhase {
     },
 }
 
-/// A note of a membership change for the audit log. There is one before the change and one after it.
+/// Describes a Raft membership change for the audit log. Each change is logged twice: when it is requested, and with
+/// its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberNote {
     /// The node that the change is about. For a transfer, `None` lets the leader choose its successor.

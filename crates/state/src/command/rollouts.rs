@@ -21,12 +21,13 @@ pub enum RolloutAction {
 pub struct HealthReport {
     pub account: AccountId,
     pub rollout: Position,
-    /// The stage as the edge has seen it.
+    /// The rollout's stage in the edge's replica when the edge made this report.
     pub stage: u32,
     pub outcome: HealthOutcome,
 }
 
-/// A step that the leader has derived from the edges' reports, which are not part of the state.
+/// The leader's decision about a rollout's next step. It is based on reports from edges, which are not stored in the
+/// replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutDecision {
     /// Adds edges to the current stage, and restarts its soak time.

@@ -38,8 +38,8 @@ pub enum RotatorStep {
         user: String,
         error: String,
     },
-    /// Retires an old user whose credentials have no holders, as checked by the proposer. `old_since` must match the
-    /// record, which shows that the credentials were not served again after that check.
+    /// Retires an old database user, after the proposer has checked that no consumer holds its credentials. `old_since`
+    /// must match the user's record. A mismatch means that the credentials were served again after that check.
     Retire {
         user: String,
         old_since: UnixMillis,

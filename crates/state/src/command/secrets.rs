@@ -41,8 +41,9 @@ pub struct CopiedSecret {
 pub struct NewValue {
     pub secret: SecretId,
     pub value: SealedInput,
-    /// An existing version with the same plaintext, as found by the proposer. No new version is added if this version
-    /// is still current, or if it is a rollout's candidate and the command repeats the write that started the rollout.
+    /// An existing version with the same plaintext, as found by the proposer. If that version is still current, no new
+    /// version is added. Nor is one added if the command repeats the write that made that version a rollout's
+    /// candidate.
     pub same_as: Option<Version>,
     /// The version that the caller expects to replace. The command is rejected on a mismatch.
     pub expect: Option<Version>,
@@ -54,7 +55,7 @@ pub struct NewValue {
 /// Whether a new value is served immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// The value becomes current, in stages if the store has a default plan.
+    /// The value becomes current. If the store has a default rollout plan, this happens through a rollout.
     Current,
     /// The value becomes the candidate, replacing any older one, and awaits promotion.
     Candidate,
@@ -69,7 +70,7 @@ pub enum PointerMove {
     Promote,
     /// Swaps the current and previous versions. During a rollout, only drops the rollout's candidates.
     Revert,
-    /// The candidate is dropped. Since feature level 5, its value is deleted if it was never live.
+    /// The candidate is dropped. Since feature level 5, its value is also deleted if it was never the current version.
     DropCandidate,
 }
 

@@ -55,7 +55,7 @@ pub struct NewBinding {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BindingSource {
     Target(WorkerTarget),
-    /// The newest version's binding of the same name.
+    /// Copies the binding with the same name from the worker's newest version.
     Inherited,
     /// A new value for a per-Worker secret. The secret and its store are created if they are missing.
     Value {
@@ -177,7 +177,8 @@ impl WorkerUpload {
         let mut own_secrets = Vec::new();
         for binding in existing.iter().filter(|binding| !self.removed.contains(&binding.name)) {
             let kind = binding.target.kind();
-            // Always keep a per-Worker secret that another binding hides, because an upload has no way to list it.
+            // Keep only the kinds of binding that the upload requests. A per-Worker secret that is hidden by a binding
+            // of the same name is always kept, because an upload cannot refer to it.
             if !self.keep.contains(&kind) && !binding.target.is_hidden() {
                 continue;
             }

@@ -149,14 +149,14 @@ pub(super) fn decode(bytes: &[u8]) -> Result<TypedKey, KeyError> {
     if reader.rest.is_empty() { Ok(key) } else { Err(KeyError::Part { bytes: bytes.len(), part: "the end" }) }
 }
 
-/// A type that can be part of a key. Its values must sort as their bytes do.
+/// A type that can be part of a key. Its encoding must preserve the sort order of its values.
 pub(super) trait Part: Sized {
     fn write(&self, key: Writer) -> Writer;
 
     fn read(key: &mut Reader<'_>) -> Option<Self>;
 }
 
-/// Implements [`Part`] for several types, with the same two expressions for all of them.
+/// Implements [`Part`] for several types that share one `$write` expression and one `$read` expression.
 macro_rules! parts {
     ($($type:ty),+: |$part:ident, $writer:ident| $write:expr, |$reader:ident| $read:expr) => {
         $(impl Part for $type {

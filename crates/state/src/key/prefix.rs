@@ -89,7 +89,7 @@ impl Prefix {
         Self(Writer::new(Keyspace::BoundBy).part(&target).end_prefix())
     }
 
-    /// All sessions and codes of an operator token, the oldest first.
+    /// All dashboard sessions and sign-in codes of an operator token, the oldest first.
     pub fn sessions_of(token: TokenId) -> Self {
         Self(Writer::new(Keyspace::SessionOf).part(&token).end_prefix())
     }

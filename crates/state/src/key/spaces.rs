@@ -149,7 +149,7 @@ keyspaces! {
         record::WorkerVersionRecord,
     /// Each worker's visibility, and its replaced versions that are still running.
     0x12 => WorkerServing { account: AccountId, worker: WorkerName }: record::WorkerServingRecord,
-    /// The edges at which a secret's candidate is current.
+    /// The edges that serve a secret's candidate during a rollout.
     0x13 => Staged { secret: SecretId }: record::StagedRecord,
     /// The edges selected for a running rollout. Rollouts that began below feature level 9 have no such record.
     0x14 => Selection { rollout: Position }: record::SelectionRecord,
@@ -165,7 +165,7 @@ keyspaces! {
     0x23 => NodeDomains { node: NodeId }: record::DomainSet,
     /// OIDC issuers.
     0x24 => Issuer { issuer: IssuerName }: record::IssuerRecord,
-    /// Copies of the rules that map to a consumer.
+    /// Copies of the issuer rules that map to a consumer. Edges need these rules to authorize lookups.
     0x25 => LookupRule { rule: RuleRef }: record::RuleRecord,
     /// The last change to `Issuer` or `LookupRule`, one record.
     0x26 => IssuersEdition: record::IssuersEdition,
@@ -175,7 +175,7 @@ keyspaces! {
     0x2d => TimeReset: record::TimeResetRecord,
     /// Nodes with a pending key replacement request.
     0x2e => KeysRequested { node: NodeId }: (),
-    /// The consumer tokens of logins.
+    /// Short-lived consumer tokens that were issued to signed-in operators, by hash.
     0x2f => ReadToken { hash: [u8; 32] }: record::ReadTokenRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
@@ -259,7 +259,8 @@ keyspaces! {
     0xa7 => StoreDomain { store: StoreId }: KeyDomain,
     /// The key domain of an account's new stores, unless that is `global`.
     0xa8 => AccountDomain { account: AccountId }: KeyDomain,
-    /// The data keys that seal an account's new values in a key domain. Those of `global` are in the account's record.
+    /// The data keys that seal an account's new values in a key domain. For the `global` domain, the account's record
+    /// lists the keys instead.
     0xa9 => CurrentDeks { account: AccountId, domain: KeyDomain }: record::CurrentDeksRecord,
     /// The key domains that a join token gives to its edges, if it names some.
     0xaa => JoinTokenDomains { token: TokenId }: record::DomainSet,
@@ -275,13 +276,13 @@ keyspaces! {
     0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
     /// The newest backup that was saved, one record.
     0xc0 => LastBackup: record::LastBackupRecord,
-    /// The last change that outdates earlier backups, one record.
+    /// The last write that made earlier backups unsafe to restore, one record.
     0xc1 => LastOutdating: record::BackupInvalidationRecord,
-    /// Sessions in the dashboard and their codes, by hash.
+    /// Dashboard sessions and sign-in codes, by hash.
     0xc8 => Session { hash: [u8; 32] }: record::SessionRecord,
-    /// Hashes of the sessions and codes of a token, by age.
+    /// Hashes of an operator token's dashboard sessions and sign-in codes, by age.
     0xc9 => SessionOf { token: TokenId, made: LogIndex }: [u8; 32],
-    /// Sessions and codes by the time at which they expire.
+    /// Dashboard sessions and sign-in codes, by expiry time.
     0xca => SessionUntil { until: UnixMillis, hash: [u8; 32] }: (),
     /// The summary of the node registry, one record.
     0xd0 => Registry: record::RegistryRecord,
@@ -291,9 +292,9 @@ keyspaces! {
     0xd2 => NodeKey { hash: [u8; 32] }: record::NodeKeyRecord,
     /// Edges and relays that have left, and revoked ones that the registry no longer lists.
     0xd3 => FormerNode { node: NodeId }: record::FormerNodeRecord,
-    /// Departures of nodes, by the newest epoch that they knew.
+    /// Nodes that have left the cluster, grouped by the newest KEK epoch that they knew.
     0xd4 => Departures { domain: KeyDomain, epoch: types::KekEpoch }: record::DeparturesRecord,
-    /// The revoked former node that was the last to lose access to a key domain.
+    /// For each key domain, the revoked node that most recently had access. Only nodes in `FormerNode` are considered.
     0xd5 => LastRevoked { domain: KeyDomain }: record::LastRevokedRecord,
     /// All rules of issuers.
     0xd6 => Rule { rule: RuleRef }: record::RuleRecord,
@@ -307,7 +308,7 @@ keyspaces! {
     0xda => SpentToken { until: UnixMillis, hash: [u8; 32] }: (),
     /// The machines of admitted edges, each as the hash of its Kubernetes node's uid.
     0xdb => NodeMachine { node: NodeId }: [u8; 32],
-    /// The machines that may not rejoin, each with the revoked edge that ran on it.
+    /// Machines that are banned from rejoining, each with the revoked edge that ran on it.
     0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
     /// The ids and versions in the responses to cached requests.
     0xdf => RequestOutcome { owner: RequestOwner, request: RequestId }: record::OutcomeRecord,
@@ -321,7 +322,7 @@ keyspaces! {
     0xe3 => DefaultPlan { store: StoreId }: record::RolloutPlan,
     /// Secrets that ignore their store's default plan. A deleted secret keeps this while it can be undeleted.
     0xe4 => PlanExempt { secret: SecretId }: (),
-    /// When a token was rolled with a grace period, for as long as the token exists.
+    /// The time at which a token was replaced, if it was given a grace period. The record is deleted with the token.
     0xf0 => TokenRolled { token: TokenId }: UnixMillis,
     /// The last key replacement of each node.
     0xf1 => ReplacedKeys { node: NodeId }: record::ReplacedKeysRecord,
@@ -331,7 +332,7 @@ keyspaces! {
     0xf3 => Plain { secret: SecretId }: (),
     /// Who wrote the versions of a secret.
     0xf4 => Authors { secret: SecretId }: record::AuthorsRecord,
-    /// The control-only settings of issuers.
+    /// The issuer settings that only control nodes hold.
     0xf5 => IssuerOptions { issuer: IssuerName }: record::IssuerOptions,
     /// The logins that have the roles of several rules.
     0xf6 => JoinedRules { token: TokenId }: record::JoinedRules,

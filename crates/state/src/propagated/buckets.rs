@@ -52,7 +52,7 @@ fn node_hash(children: impl Iterator<Item = Hash>) -> Hash {
     hash_list("cinnabar bucket node v1", &[], children)
 }
 
-/// A bucket or a node.
+/// A part of the Merkle tree: either a bucket of records, or an inner node.
 trait Subtree: Clone {
     fn compute_hash(&self) -> Hash;
 }
@@ -107,7 +107,7 @@ impl<T: Subtree> Hashed<T> {
     }
 }
 
-/// The tree. A clone shares all of it.
+/// The whole Merkle tree. Cloning is cheap, because clones share all nodes.
 #[derive(Clone)]
 pub(super) struct Buckets(Hashed<Node<Node<Node<Records>>>>);
 
@@ -126,8 +126,8 @@ fn path(bucket: u16) -> (usize, usize, usize) {
 impl Buckets {
     /// Builds the tree over records that are sorted by key, and hashes it.
     pub(super) fn from_sorted(records: &[Content]) -> Self {
-        // Group the records by bucket. Indexes take a quarter of the memory of pointers, which matters because the
-        // allocator retains that memory after startup.
+        // Group the records by bucket. Store `u32` indexes, which are a quarter of the size of a `Content`. These lists
+        // are temporary, but the allocator keeps their memory after startup.
         let mut members = vec![Vec::new(); usize::from(BUCKETS)];
         for (index, content) in (0_u32..).zip(records) {
             members[usize::from(content.bucket())].push(index);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn lazy_and_eager_hashing_give_same_state_root() {
+    fn lazy_hashing_does_not_change_state_root() {
         let mut eager = Buckets::default();
         let mut lazy = Buckets::default();
         let mut snapshots = Vec::new();

@@ -74,7 +74,7 @@ impl ChangeTracker {
     }
 }
 
-/// The read set of a query, and the sequence number at which it ran.
+/// Which records a query read, and when. Used to check whether the query's cached result is still valid.
 #[derive(Clone, Debug)]
 pub struct Basis {
     lineage: u64,
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn cached_query_stays_valid_until_a_record_it_read_changes() {
+    fn changing_a_record_invalidates_dependent_queries() {
         let mut state = Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
         let (found, basis) = state.with_basis(|| (state.get(&key(1)).is_some(), state.get(&key(2)).is_some()));
         let basis = basis.unwrap();
@@ -144,8 +144,9 @@ mod tests {
         assert!(!before.is_unchanged_since(&later.unwrap()), "the basis is newer than the state");
     }
 
+    /// A query that scans has no `Basis` at all, and a `Basis` is not valid in an unrelated state.
     #[test]
-    fn query_result_is_not_reusable_after_scan_or_in_unrelated_state() {
+    fn scans_and_unrelated_states_prevent_caching() {
         let new_state = || Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
         let state = new_state();
         let same = new_state();

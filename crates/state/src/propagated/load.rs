@@ -1,4 +1,4 @@
-//! Builds a propagated state from all its records at once: from a snapshot, or from an edge's table.
+//! Bulk-loads the replicated records, either from a snapshot or from an edge's table on disk.
 //!
 //! The records are collected, then hashed on all cores. The map and buckets are built bottom-up, which needs no
 //! searches and leaves every node full.

@@ -98,8 +98,8 @@ impl Propagated {
             key::WorkerVersion { account, worker: worker.clone(), version };
         /// The cluster's settings; `None` in an empty state.
         settings() -> SettingsRecord = key::Settings;
-        /// The certificate authorities that nodes trust. It is `None` until the first one is replaced, or its key is
-        /// exposed. Until then, nodes trust the one that they joined with.
+        /// The CAs that nodes trust. This is `None` until the cluster's first CA is replaced or its key is exposed.
+        /// Until then, each node trusts the CA that it received when it joined.
         trust() -> TrustRecord = key::Trust;
         /// The public halves of the offline recovery key; `None` if the cluster has no such key.
         recovery() -> RecoveryRecord = key::Recovery;
@@ -134,7 +134,7 @@ impl Propagated {
         store_even_deleting(store: StoreId) -> StoreRecord = key::Store { store };
         /// A secret, even if it or its store is being deleted.
         secret_even_deleting(store: StoreId, secret: SecretId) -> SecretRecord = key::Secret { store, secret };
-        /// The edges at which a secret's candidate is current; `None` if the secret has no running rollout.
+        /// The edges that serve a secret's candidate; `None` if the secret has no running rollout.
         staged(secret: SecretId) -> StagedRecord = key::Staged { secret };
         /// The edges selected for a rollout; `None` if it has finished, or began at feature level 8.
         selection(rollout: Position) -> SelectionRecord = key::Selection { rollout };
@@ -144,7 +144,7 @@ impl Propagated {
         store_scopes(store: StoreId) -> ScopeSet = key::StoreScopes { store };
         /// The id of a store by name.
         store_id(account: AccountId, name: &StoreName) -> StoreId = key::StoreName { account, name: name.clone() };
-        /// The id of a secret by name. It is still found while the store is being deleted.
+        /// The id of a secret by name. This also finds the secrets of a store that is being deleted.
         secret_id(store: StoreId, name: &SecretName) -> SecretId = key::SecretName { store, name: name.clone() };
     }
 

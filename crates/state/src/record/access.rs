@@ -27,7 +27,7 @@ pub struct ConsumerTokenRecord {
 }
 stored!(ConsumerTokenRecord, "a consumer token record");
 
-/// Lets the logins of a member read as a consumer. Control only.
+/// Allows operators who sign in as a member to read a consumer's secrets. Only control nodes hold this record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadGrantRecord {
     pub created: UnixMillis,
@@ -52,7 +52,7 @@ pub enum BindingTarget {
     /// One secret.
     Secret {
         store: StoreId,
-        /// If the secret is deleted and its name is reused, the binding does not resolve to the new secret.
+        /// The bound secret's id. If that secret is deleted, a new secret with the same name is not bound.
         secret: SecretId,
         name: SecretName,
     },

@@ -71,8 +71,8 @@ pub struct RequestRecord {
 }
 stored!(RequestRecord, "a request record");
 
-/// The ids and versions that a response needs in addition to its [`Reply`]. They are stored for retries, because by
-/// then the names in the request may refer to other objects. Since feature level 9.
+/// The ids and versions that a response needs in addition to its [`Reply`]. They are stored so that a retry gets the
+/// same response, even if a name in the request has since been reused. Since feature level 9.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutcomeRecord {
     Secrets { account: AccountId, store: StoreId, secrets: Vec<SecretOutcome> },

@@ -1,5 +1,5 @@
-//! Records of deleted secrets and stores that can be undeleted, and of reminders. Control only. Secrets and reminders
-//! exist since feature level 3, and stores since feature level 4.
+//! Records that only control nodes hold: reminders and deleted secrets (since feature level 3), and deleted stores
+//! (since feature level 4).
 
 use serde::{Deserialize, Serialize};
 use types::{LogIndex, UnixMillis};
@@ -11,7 +11,7 @@ use crate::{Reminder, format::stored};
 /// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedRecord {
-    /// The secret as it was. It lists only the versions whose values were kept.
+    /// The secret's record at the time of deletion. It lists only the versions whose values were kept.
     pub secret: SecretRecord,
     pub reminder: Reminder,
     /// When it was deleted, in log time.
@@ -28,7 +28,7 @@ stored!(DeletedRecord, "a deleted secret record");
 /// A deleted store, stored under its account and id. It is kept as long as one of its secrets can be undeleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedStoreRecord {
-    /// The store as it was.
+    /// The store's record at the time of deletion.
     pub store: StoreRecord,
     /// When it was deleted, in log time.
     pub deleted: UnixMillis,

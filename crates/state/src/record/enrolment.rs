@@ -95,10 +95,11 @@ pub struct FormerAuthority {
     /// The former CA's certificate, in DER.
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
-    /// Its successor's certificate, cross-signed by this authority, in DER.
+    /// The certificate of the CA that replaced this one, signed with this CA's key, in DER.
     #[serde(with = "crate::packed::vec")]
     pub crossed: Vec<u8>,
-    /// The CA stays trusted until this log time even if no node needs it, because clients might.
+    /// The CA stays trusted until this log time even if no node uses it any more, because external clients may still
+    /// depend on it.
     pub keep_until: UnixMillis,
     /// The log time at which the CA is dropped even if nodes still need it. With `None`, it stays as long as a node
     /// needs it.
@@ -137,9 +138,9 @@ pub struct RecoveryRecord {
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
     /// The recovery key's Ed25519 signature over the cluster's first signer set
-    /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made when the cluster was
-    /// bootstrapped. It proves to the holder of the key that a backup comes from the key's own cluster. It is empty if
-    /// the key has signed no set.
+    /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made at bootstrap. With it, whoever
+    /// holds the recovery key can verify that a backup comes from the right cluster. Empty if no such signature was
+    /// made.
     #[serde(with = "crate::packed::vec")]
     pub first_set: Vec<u8>,
 }

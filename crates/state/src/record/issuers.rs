@@ -46,8 +46,8 @@ impl Preset {
         }
     }
 
-    /// The claims that identify a caller. Every rule must include one of them. On GitHub and GitLab the subject is not
-    /// enough, because it contains a name that anyone can register once its owner gives it up.
+    /// The claims that identify a caller. Every rule must include one of them. On GitHub and GitLab the `sub` claim is
+    /// not enough: it contains a repository name, which someone else can register after the owner gives it up.
     pub const fn identifying_claims(self) -> &'static [&'static str] {
         match self {
             Self::Generic => &["/sub", "/groups", "/roles"],
@@ -163,8 +163,8 @@ stored!(LoginRecord, "a login record");
 /// Counts a rule's logins while it has any. Deleting this record revokes them all. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleLoginsRecord {
-    /// The log index at which this record was created. Older logins are invalid, because the record that counted them
-    /// was deleted.
+    /// The log index at which this record was created. Logins from before this index are invalid: they were revoked by
+    /// deleting the rule's previous `RuleLoginsRecord`.
     pub since: LogIndex,
     /// The number of logins, including expired ones that have not been removed yet.
     pub held: u32,

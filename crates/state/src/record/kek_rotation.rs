@@ -30,7 +30,7 @@ pub struct KekRotationRecord {
     pub replaces: Vec<(KeyDomain, KekEpoch)>,
     /// True if a reseal starts when the rotation is done.
     pub reseal: bool,
-    /// The time of the first request, in log time.
+    /// When this rotation was first requested, in log time.
     pub began: UnixMillis,
 }
 stored!(KekRotationRecord, "a KEK rotation record");
@@ -41,11 +41,12 @@ impl KekRotationRecord {
     }
 }
 
-/// A reseal job, for all values or for one store. The last cluster-wide job's record is kept after it finishes. A
-/// store's record is kept only if a value could not be opened.
+/// A reseal job, for all values or for one store. The record of the latest cluster-wide job is kept after it finishes.
+/// The record of a finished per-store job is kept only if the job failed to decrypt a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealRecord {
-    /// The index of the command that started the job. Steps name it, so that a step of an earlier job is rejected.
+    /// The log index of the command that started the job. Each step carries this id, so that a step from an earlier job
+    /// can be rejected.
     pub id: LogIndex,
     /// The oldest data key era that the job accepts. It reseals values whose data key is from an earlier era, and
     /// values whose key domain differs from their store's.
@@ -65,9 +66,8 @@ pub struct ResealRecord {
 }
 stored!(ResealRecord, "a reseal record");
 
-/// Every domain that a plaintext has been sealed for, with the time of first use. Stored under the secret and value id,
-/// and only for values that were copied or changed domain. Any other value has been in its domain since its version was
-/// created.
+/// Lists every key domain in which a value was ever sealed, and since when. Stored under the secret and value id. Only
+/// values that were copied or moved to another domain have this record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginRecord {
     pub domains: Vec<(KeyDomain, UnixMillis)>,

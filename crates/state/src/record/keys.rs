@@ -20,7 +20,7 @@ pub enum KekState {
     Active,
     /// Nothing new is wrapped under the epoch. Data keys that it wraps can still be opened.
     Retired,
-    /// The epoch is gone. A node deletes the key when it applies this.
+    /// The KEK is no longer needed. Each node deletes its copy when it sees this state.
     Destroyed,
 }
 
@@ -99,7 +99,7 @@ impl DekRecord {
 pub struct CurrentDeksRecord {
     /// The current data key; `None` until the first value is written.
     pub current: Option<DekId>,
-    /// The previous data key, for sealers that have not seen the current one yet.
+    /// The previous data key. It is still accepted from control nodes that have not seen the current key yet.
     pub previous: Option<PreviousDek>,
 }
 stored!(CurrentDeksRecord, "a record of current data keys");
@@ -129,8 +129,8 @@ impl fmt::Debug for EnvelopeRecord {
 /// yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootRotationRecord {
-    /// The log time, which identifies the rotation. A counter would not work, because a restore resets it while edges
-    /// keep the old value.
+    /// The log time at which the rotation began, which also serves as its id. A counter could repeat after a restore,
+    /// and edges would then mistake a new rotation for one that they have handled.
     pub began: UnixMillis,
 }
 stored!(RootRotationRecord, "a record of the root's rotation");

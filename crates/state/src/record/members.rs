@@ -44,7 +44,8 @@ pub struct LimitsRecord {
 }
 stored!(LimitsRecord, "a limits record");
 
-/// An account's usage against the limits added in feature level 3. The cluster also has one, to count its members.
+/// An account's usage against the limits added in feature level 3. One more record of this type counts the cluster-wide
+/// members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldingsRecord {
     /// Operator tokens that reach only this account. Expired ones count until they are removed.

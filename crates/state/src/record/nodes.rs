@@ -25,8 +25,8 @@ pub struct SettingsRecord {
     pub lease_ms: u64,
     /// The quota of accounts that have none of their own.
     pub quota: Quota,
-    /// The age at which sealers replace a data key. Since feature level 8, it is [`DEK_AGE`](crate::limits::DEK_AGE) at
-    /// most.
+    /// The age at which control nodes replace a data key. Since feature level 8, it is capped at
+    /// [`DEK_AGE`](crate::limits::DEK_AGE).
     pub dek_age_max_ms: u64,
     /// Maximum number of values that a data key may seal. `apply` rejects more with
     /// [`Reseal`](crate::RejectionKind::Reseal).
@@ -88,7 +88,7 @@ pub struct NodeRecord {
     pub labels: BTreeMap<String, String>,
     /// The advertised address, `host:port`. Only control nodes have one.
     pub address: Option<String>,
-    /// The highest feature level that it has reported.
+    /// The highest feature level that the node supports, according to its last report.
     pub feature_level: FeatureLevel,
     /// When it was registered, in log time.
     pub created: UnixMillis,
@@ -125,12 +125,12 @@ pub struct SetSignature {
 pub struct SignerSetRecord {
     /// The number of the set, starting at 1.
     pub version: u32,
-    /// The number of members that must sign the next set.
+    /// How many of this set's members must sign the signer set that replaces it.
     pub threshold: u32,
     /// The members, sorted by node id.
     pub keys: Vec<MemberKey>,
-    /// Signatures by members of the previous set, at least as many as its threshold. The first set has none, because
-    /// join tokens pin it.
+    /// Signatures by members of the previous signer set, at least as many as that set's threshold. The first set needs
+    /// no signatures, because a node verifies it against its join token.
     pub signatures: Vec<SetSignature>,
 }
 stored!(SignerSetRecord, "a signer set record");

@@ -33,8 +33,8 @@ stored!(NodeKeyRecord, "a record of a node's key");
 /// the node's id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerNodeRecord {
-    /// Its last record in the registry, without its envelope key. A node that has left also loses its labels. `revoked`
-    /// is the time at which it left or was revoked.
+    /// The node's last record in the registry, without its envelope key. The labels are omitted too if the node left
+    /// gracefully. `revoked` is the time at which the node left or was revoked.
     pub node: NodeRecord,
     pub domains: DomainSet,
     /// Details of the node's graceful departure; `None` if it was revoked without having left.
@@ -44,7 +44,8 @@ stored!(FormerNodeRecord, "a record of a former node");
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
-    /// The newest epoch that the node knew in each domain, unless that epoch was replaced before the node left.
+    /// The newest KEK epoch that the node knew in each key domain. A domain is omitted if its KEK had already been
+    /// replaced when the node left.
     pub epochs: Vec<(KeyDomain, KekEpoch)>,
     /// When the node was revoked after it had left, in log time.
     pub revoked: Option<UnixMillis>,
@@ -54,15 +55,15 @@ pub struct Departure {
 /// new values until a later epoch is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeparturesRecord {
-    /// When the first of these nodes left, in log time.
+    /// When the first node that knew this KEK epoch left, in log time.
     pub first: UnixMillis,
     /// When a later epoch became active, in log time.
     pub replaced: Option<UnixMillis>,
 }
 stored!(DeparturesRecord, "a record of departures");
 
-/// Among the revoked former nodes, the last to lose access to a key domain's new values. Any value exposed to one of
-/// the others was also exposed to this node.
+/// The revoked former node that most recently had access to a key domain. It could decrypt every value that was exposed
+/// to earlier revoked nodes, so counting exposed secrets needs only this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LastRevokedRecord {
     pub until: UnixMillis,
@@ -74,7 +75,7 @@ stored!(LastRevokedRecord, "a record of the last revoked node");
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedKeysRecord {
     pub at: UnixMillis,
-    /// The last epoch of each domain that may be sealed for the previous keys.
+    /// For each key domain, the newest KEK epoch that the node's previous keys might be able to decrypt.
     pub epochs: Vec<(KeyDomain, KekEpoch)>,
     /// For a control node, the number of the issuing CA.
     pub authority: Option<u32>,

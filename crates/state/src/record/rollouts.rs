@@ -11,8 +11,8 @@ use types::{AccountId, ConsumerRef, KeyDomain, NodeId, NodeName, Position, Secre
 
 use crate::{digest::hash_parts, format::stored};
 
-/// The stages in which a new value reaches the edges. With no stages, it becomes current everywhere at once. A store's
-/// default plan is stored under the store's id.
+/// The stages in which a new value reaches the edges. With no stages, the value becomes current on all edges
+/// immediately. A store's default plan is stored under the store's id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutPlan {
     pub stages: Vec<PlanStage>,
@@ -121,8 +121,8 @@ pub struct DroppedRecord {
 }
 stored!(DroppedRecord, "a dropped candidate");
 
-/// Makes a secret's candidate current at some edges. It is stored under the secret's id while the rollout runs.
-/// Propagated.
+/// Specifies which edges serve a secret's candidate instead of its current version. Stored under the secret's id while
+/// the rollout runs, and replicated to edges.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagedRecord {
     pub account: AccountId,
@@ -161,8 +161,8 @@ impl RolloutRecord {
         self.stage_began.plus(Duration::from_millis(self.plan.soak_ms))
     }
 
-    /// Returns true if the stage has lasted longer than slow restarts can explain: twice the soak time plus a minute,
-    /// or plus a day if paused.
+    /// Returns true if the current stage is overdue. The limit is twice the soak time plus one minute. For a paused
+    /// rollout, it is twice the soak time plus one day.
     pub fn is_stuck(&self, now: UnixMillis) -> bool {
         let grace = if self.is_paused { Duration::from_hours(24) } else { Duration::from_mins(1) };
         now.since(self.soak_end()) > Duration::from_millis(self.plan.soak_ms) + grace
@@ -195,13 +195,13 @@ pub enum RolloutEnd {
         note: String,
     },
     Failed(Failures),
-    /// One of its secrets got another value.
+    /// A newer value was written to one of the rollout's secrets.
     Replaced,
-    /// One of its secrets went back to an older version.
+    /// One of the rollout's secrets was rolled back to an older version.
     RolledBack,
     /// A candidate, a secret or the store was deleted.
     Deleted,
-    /// The store was moved to another key domain, which has other edges.
+    /// The store was moved to another key domain, so different edges now serve it.
     Moved,
 }
 
@@ -211,7 +211,7 @@ impl RolloutEnd {
     }
 }
 
-/// The last report of an edge about a running rollout, stored under the ids of both.
+/// An edge's latest report about a running rollout, stored under the rollout id and the node id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutHealthRecord {
     pub stage: u32,
@@ -219,8 +219,8 @@ pub struct RolloutHealthRecord {
 }
 stored!(RolloutHealthRecord, "a trial record");
 
-/// The result that an edge reports for a rollout stage. A failure is reported at once, and the other outcomes after the
-/// soak time.
+/// The result that an edge reports for a rollout stage. A failure is reported immediately. Other outcomes are reported
+/// after the soak time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthOutcome {
     /// No consumer at this edge has had a candidate for the soak time.

@@ -1,5 +1,5 @@
-//! The state of automatic rotation for one group of secrets, such as a database's user name and password. It has no
-//! host or password.
+//! The state of automatic rotation for one group of secrets, such as a database's user name and password. These records
+//! contain neither the database's address nor any password.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use types::{Generation, NodeName, SecretId, UnixMillis, Version};
 use super::SecretRecord;
 use crate::format::stored;
 
-/// A rotator that has not published its user within this time is assumed to have crashed.
+/// How long a rotator has to publish the credentials of a new database user. After that, the rotator is assumed to have
+/// crashed.
 const PENDING_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of old users awaiting revocation, even for an urgent rotation. This bounds the record's size when the
 /// rotator can create users but not revoke them.
@@ -23,10 +24,10 @@ pub struct RotatorRecord {
     pub schedule: RotatorSchedule,
     /// The database users that the group tracks, oldest first.
     pub users: Vec<RotatedUser>,
-    /// The most recently revoked users. If one reappears, through a delayed `create` or a restored database, it is
-    /// revoked again.
+    /// The most recently revoked database users, remembered so that they can be revoked again if they reappear. That
+    /// can happen if a `create` statement is delayed, or the database is restored.
     pub revoked: Vec<String>,
-    /// Users that can log in, but are not tracked here. They are revoked only on request.
+    /// Database users that can log in, but are not in `users`. They are revoked only at an operator's request.
     pub unmanaged: Vec<String>,
     pub requested: Option<Urgency>,
     /// The number of consecutive attempts, including the latest.
@@ -55,7 +56,8 @@ pub enum Urgency {
     /// The served credentials belong to a user that is missing from the database, so the rotation skips the rollout
     /// plan.
     Repair,
-    /// The credentials have leaked, so the rotation skips the rollout plan and retires all other users at once.
+    /// The credentials have leaked. The rotation skips the rollout plan, and immediately retires every database user
+    /// except the new one.
     Leaked,
 }
 
@@ -82,13 +84,15 @@ pub struct RotatedUser {
     /// The generation in which the user was last checked. After a restore it must be checked again, because it may have
     /// been published or revoked after the backup was taken.
     pub generation: Generation,
-    /// The last node departure or restore that made the cluster lose track of some holders of this user's credentials.
+    /// Set if the list of consumers that hold this user's credentials may be incomplete. Records the latest cause: a
+    /// node left, or a backup was restored.
     pub lost_holders: Option<LostHolders>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostHolders {
-    /// The node that left or was revoked. `None` after a restore, which loses the nodes that joined since the backup.
+    /// The node that left or was revoked. `None` means that a backup was restored, which lacks any node that joined
+    /// later.
     pub node: Option<NodeName>,
     pub at: UnixMillis,
 }

@@ -17,7 +17,7 @@ pub struct AccountRecord {
     pub created: UnixMillis,
     /// The data key that new values of the key domain `global` must be sealed under; `None` before the first value.
     pub current_dek: Option<DekId>,
-    /// The previous data key, for sealers that have not seen the current one yet.
+    /// The previous data key. It is still accepted from control nodes that have not seen the current key yet.
     pub previous_dek: Option<PreviousDek>,
 }
 stored!(AccountRecord, "an account record");

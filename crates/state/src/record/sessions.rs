@@ -13,7 +13,7 @@ pub enum SessionStage {
     SignedIn,
 }
 
-/// A session or a code, stored under its SHA-256.
+/// A dashboard session or a sign-in code, stored under its SHA-256.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionRecord {
     pub stage: SessionStage,

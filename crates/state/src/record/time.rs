@@ -5,7 +5,8 @@ use types::{Position, UnixMillis};
 
 use crate::format::stored;
 
-/// The last reset of log time. Propagated, because edges must stop comparing new checkpoints with older ones.
+/// The last reset of log time. It is replicated so that edges accept new checkpoints whose timestamps are earlier than
+/// those from before the reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeResetRecord {
     /// The number of resets so far.

@@ -325,7 +325,8 @@ impl WorkerRecord {
         self.deployments.iter().take(1).flat_map(|deployment| &deployment.shares).map(|share| share.version)
     }
 
-    /// The versions that have an identity and can read their secrets, sorted by id.
+    /// The worker versions that can read their secrets, sorted by id: the deployed ones, and replaced ones that are not
+    /// yet retired.
     pub(crate) fn running(&self, serving: &WorkerServingRecord) -> BTreeSet<WorkerVersionId> {
         self.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version)).collect()
     }
@@ -357,8 +358,9 @@ impl WorkerRecord {
         versions.iter().all(|(_, version)| version.created < deployment.created).then_some(share.version)
     }
 
-    /// Checks that no version other than `newest` is deployed. A binding change builds on `newest`, so deploying it
-    /// would otherwise also release undeployed changes. A worker that was never deployed passes.
+    /// Checks that no version other than `newest` is deployed. Changing a binding deploys a modified copy of `newest`.
+    /// If an older version were serving, that would release the newer code unexpectedly. The check also passes if
+    /// nothing is deployed.
     pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Rejection> {
         if self.deployed().all(|version| version == newest) {
             return Ok(());

@@ -12,7 +12,7 @@ use super::{Arguments, template};
 /// Precedes the sentence of a rejection that concerns one binding of a worker.
 const PREFIX: &str = "[the binding {worker_binding}: ]";
 
-/// Returns the sentence of a reason, or `None` if the reason is newer than level 7.
+/// Returns the stored message text of a reason, or `None` if the reason was added after feature level 7.
 pub(super) fn write(number: u16, arguments: &Arguments) -> Option<String> {
     let (_, sentence) = SENTENCES.iter().find(|(known, _)| *known == number)?;
     Some(template::fill(PREFIX, arguments) + &template::fill(sentence, arguments))

@@ -9,8 +9,9 @@ fn list_names(template: &str) -> BTreeSet<&str> {
     template::split(template).1.map(|(name, _)| name).collect()
 }
 
+/// Each message must use all of its arguments, and must not mention a CLI command.
 #[test]
-fn rejection_messages_use_all_arguments_and_mention_no_cli_command() {
+fn rejection_messages_follow_the_wording_rules() {
     for declared in Reason::ALL {
         assert_eq!(list_names(declared.wording), declared.arguments.iter().copied().collect(), "{}", declared.name());
         assert!(
@@ -22,7 +23,7 @@ fn rejection_messages_use_all_arguments_and_mention_no_cli_command() {
 }
 
 #[test]
-fn legacy_rejection_messages_parse_back_to_their_reasons() {
+fn legacy_messages_parse_into_rejection_reasons() {
     for (number, sentence) in frozen::SENTENCES {
         let all: Arguments =
             list_names(sentence).into_iter().map(|name| (name.to_owned(), name.to_uppercase())).collect();
@@ -47,7 +48,7 @@ fn legacy_rejection_messages_parse_back_to_their_reasons() {
 fn legacy_rejection_messages_never_change() {
     let mut text: String =
         frozen::SENTENCES.iter().map(|(number, sentence)| format!("{number} {sentence}\n")).collect();
-    // The first 23 `Right`s existed at level 7.
+    // Only the first 23 variants of `Right` existed at feature level 7.
     text.extend(Right::ALL.iter().take(23).map(|right| right.name()));
     text += &format!("{:?}", [EnvelopeHolder::Node(types::NodeId::new(1)), EnvelopeHolder::Recovery]);
 
@@ -58,7 +59,7 @@ fn legacy_rejection_messages_never_change() {
 }
 
 #[test]
-fn rejection_is_encoded_as_structured_reason_from_level_8() {
+fn feature_level_8_stores_structured_rejections() {
     let rejection = Rejection::from(Reason::NoWorker { worker: "api".parse().unwrap() });
     for (level, bytes) in
         [(OLD, &b"\x00\x0dno worker api"[..]), (Feature::StoredReasons.level(), b"\x40\xa0\x06\x01\x06worker\x03api")]
@@ -72,7 +73,7 @@ fn rejection_is_encoded_as_structured_reason_from_level_8() {
 }
 
 #[test]
-fn unrecognised_rejection_can_still_be_displayed() {
+fn unknown_rejection_can_be_displayed() {
     let newer = Rejection::new(RejectionKind::Denied, 60_000, Arguments::new());
     assert_eq!(newer.reason().unwrap().0, "60000");
     assert!(newer.to_string().contains("reason 60000"));

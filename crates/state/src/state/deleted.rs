@@ -64,7 +64,7 @@ impl State {
         page(self.scan_control_after(&all, after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Deleted { store, secret }) => {
                 let record: DeletedRecord = decode(key, content)?;
-                // Secrets of a deleted store count too, if the store can be undeleted first.
+                // Include the secrets of a deleted store, if that store can itself be undeleted.
                 if record.until <= self.time
                     || (self.store(store)?.is_none()
                         && self.deleted_store_record(record.secret.account, store)?.is_none())
@@ -86,7 +86,7 @@ impl State {
         self.read_control(key::DeletedStore { account, store })
     }
 
-    /// A deleted store, with the number of its secrets that can be undeleted. This has to read all of them.
+    /// Finds a deleted store, and counts its secrets that can be undeleted. This reads the record of every such secret.
     pub fn deleted_store(&self, store: StoreId) -> Result<Option<DeletedStore>, RecordError> {
         let mut secrets = 0;
         let mut last = None;

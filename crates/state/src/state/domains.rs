@@ -60,7 +60,7 @@ impl State {
         Ok(self.read_control(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global))
     }
 
-    /// Counts the stores of each domain that has some. This reads every store.
+    /// Counts the stores in each key domain, omitting domains without stores. This reads every store.
     pub fn count_stores_by_domain(&self) -> Result<BTreeMap<KeyDomain, u64>, RecordError> {
         let mut counts = BTreeMap::new();
         for key::Store { store } in self.keys_of(&Prefix::keyspace(Keyspace::Store)) {

@@ -32,8 +32,8 @@ use crate::{
     record::{BoundTo, HealthOutcome, PlanStage, RolloutRecord, SelectionRecord},
 };
 
-/// How long a stage waits for reports from edges without known readers. Late reports still count until the stage is
-/// over.
+/// How long a new stage waits for reports from edges that have no known readers. After this time, the leader proceeds
+/// without them. A report that arrives later in the stage is still used.
 const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How one consumer on one edge uses a secret. Reports encode it as an index into [`ReaderState::ALL`].
@@ -48,8 +48,8 @@ pub enum ReaderState {
     /// The consumer fetched the candidate, and then exited or showed no sign of success.
     Unconfirmed,
     Trying,
-    /// The consumer has used the candidate for the soak time, but does not pick up new values by itself. This is not
-    /// enough evidence for a consumer that does pick them up on other edges.
+    /// The consumer has used the candidate for the soak time, but does not reload values on this edge. If the same
+    /// consumer does reload values on other edges, a promotion also needs a success on one of those.
     ProvenOnce,
     /// The consumer picks up new values by itself, and has used the candidate for the soak time.
     Proven,
@@ -102,7 +102,8 @@ pub struct RolloutEvaluation {
     pub next: Result<RolloutDecision, Obstacle>,
     /// An obstacle that will block the rollout until an operator intervenes.
     pub warning: Option<Obstacle>,
-    /// The secrets whose candidates are not yet proven to work, either for any consumer or for the listed consumers.
+    /// The secrets whose candidates are not yet proven to work. Each lists the consumers that have yet to succeed with
+    /// it. An empty list means that no consumer has succeeded.
     pub untried: BTreeMap<SecretId, BTreeSet<String>>,
     pub stages: Vec<StageCount>,
     pub edges: u32,
@@ -124,7 +125,7 @@ struct SurveyedEdge<'a> {
     order: u64,
     /// The index of the first stage that includes this edge.
     stage: Option<usize>,
-    /// Whether a stage includes this edge or may still do so.
+    /// Whether a stage has already included this edge, or a later stage could include it.
     is_in_plan: bool,
     failed_consumer: Option<String>,
     /// The edge's report for the current stage.
@@ -173,7 +174,7 @@ impl SurveyedSecret<'_> {
             .any(|other| other.is_proven() && other.consumer == consumer && other.edge.stage >= from_stage)
     }
 
-    /// Finds a consumer that picks up new values by itself, and does so only on edges for which `has_edge` is false.
+    /// Finds a consumer that reloads values automatically on some edges, none of which satisfies `has_edge`.
     fn find_follower_outside(&self, has_edge: impl Fn(&SurveyedEdge<'_>) -> bool) -> Option<&SurveyedReader<'_>> {
         let followers = self.readers.iter().filter(|reader| reader.rank() == ReaderState::Following);
         let covered: BTreeSet<_> =
@@ -262,7 +263,8 @@ impl Survey<'_> {
         Ok(RolloutDecision::Advance)
     }
 
-    /// Whether a consumer has failed, and has no other edge in that stage or a later one on which it could succeed.
+    /// Whether some consumer has failed on an edge, and cannot succeed anywhere else. Only edges in the failed edge's
+    /// stage or a later stage are considered.
     fn has_failed_everywhere(&self) -> bool {
         let mut failures = self.edges.iter().filter_map(|edge| Some((edge.stage, edge.failed_consumer.as_ref()?)));
         !self.is_gathering && failures.any(|(stage, consumer)| !self.may_still_succeed(consumer, stage))
@@ -312,8 +314,9 @@ impl Survey<'_> {
                 selected.push(reader.edge.id);
             }
 
-            // Apply the percentage to the most active readers first, then widen it to less active ones. Idle readers
-            // thus neither displace active readers nor inflate the number of active readers selected.
+            // Apply the percentage three times: to edges with `Following` readers, then including `Holding` readers,
+            // then including `Idle` readers. So the number of active readers selected does not depend on how many idle
+            // ones exist.
             let mut pool = BTreeSet::new();
             for rank in [ReaderState::Following, ReaderState::Holding, ReaderState::Idle] {
                 let ranked = secret.readers.iter().filter(|reader| reader.rank() == rank).map(|reader| reader.edge.id);
@@ -465,8 +468,8 @@ impl State {
         record: &RolloutRecord,
         edges: &'a [SurveyedEdge<'a>],
     ) -> Result<SurveyedSecret<'a>, RecordError> {
-        // Also use the stored daily record of reads. It covers readers that an edge has forgotten, and lookups served
-        // by control nodes.
+        // Also use the stored daily record of reads. It includes readers that an edge no longer tracks, and lookups
+        // served by control nodes.
         let recorded = self.readers(record.store, id)?;
 
         let mut readers = Vec::new();

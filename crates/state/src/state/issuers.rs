@@ -94,8 +94,8 @@ impl State {
         Ok(joined.rules.into_iter().map(|(rule, _)| rule).chain([login.rule.clone()]).collect())
     }
 
-    /// Lists the rules through which a revoked edge's machine could rejoin. Empty if the edge itself joined through a
-    /// rule, because only then does the revocation bar its machine.
+    /// Lists the issuer rules through which a revoked edge's machine could rejoin. The list is empty if the edge joined
+    /// through a rule. In that case the machine is known, and the revocation has banned it.
     pub fn list_rules_open_to(&self, edge: NodeId) -> Result<Vec<RuleRef>, RecordError> {
         if self.read_control(key::NodeMachine { node: edge })?.is_some() {
             return Ok(Vec::new());

@@ -74,7 +74,7 @@ impl State {
         Ok(stored.unwrap_or_else(|| OriginRecord { domains: vec![(domain.clone(), entry.created)] }))
     }
 
-    /// Counts the secrets of a store, or of all stores, with the deleted ones that are kept.
+    /// Counts the secrets of a store, or of all stores for `None`. Includes deleted secrets that are kept for undelete.
     pub(crate) fn count_secrets_even_deleted(&self, store: Option<StoreId>) -> u64 {
         let (live, deleted) = secret_prefixes(store);
         (self.scan(&live).count() + self.scan_control(&deleted).count()) as u64
@@ -118,8 +118,8 @@ impl State {
         Ok(live.or(deleted).map(|record| KeptSecret { id, record, values }))
     }
 
-    /// Finds up to `limit` unused data keys, and as many unused origins. This may scan the header of every stored
-    /// value. It does not rely on a reference count, because a wrong count would destroy values.
+    /// Finds up to `limit` unused data keys, and up to `limit` unused origin records. This may scan the header of every
+    /// stored value. A reference count would be faster, but a wrong count could delete a key that a value still needs.
     pub fn find_unused(&self, limit: usize) -> Result<Unused, RecordError> {
         let Some(settings) = self.settings()? else { return Ok(Unused::default()) };
 

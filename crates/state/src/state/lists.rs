@@ -28,7 +28,7 @@ pub struct Page<T> {
 }
 
 /// Reads a page. `item` decodes a record, or returns `None` to skip it. [`Page::next`] is never the key of a skipped
-/// record, because that would leak the key to a caller who may not see the record.
+/// record, because the caller might not have permission to see that key.
 pub(super) fn page<'a, T>(
     records: impl Iterator<Item = (&'a Key, &'a Content)>,
     limit: usize,

@@ -36,7 +36,7 @@ impl State {
         let has_head = self.applied.get() > 0;
         let head = if has_head { Some((TypedKey::Head.encode(), self.head_record().encode())) } else { None };
 
-        // Control nodes hold all values in memory, so no record is left out.
+        // The `.ok()` never drops a record: only disk reads can fail, and control nodes hold all values in memory.
         let to_owned = |(key, content): (&Key, &Content)| Some((key.clone(), content.bytes(key).ok()?));
         self.propagated.records().filter_map(to_owned).chain(head).chain(self.control.iter().filter_map(to_owned))
     }

@@ -55,9 +55,11 @@ impl Operator {
         self.member().into_iter().chain(&self.joined)
     }
 
-    /// Whether a caller may manage this token. For a token with its own roles, the caller must administer the scope of
-    /// every role. For a member's token, it must administer the member's account, or the cluster. If a login has
-    /// several members, any one suffices, so that an account's administrators can revoke every login with roles in
+    /// Whether a caller is allowed to manage this token.
+    ///
+    /// If the token has its own roles, the caller must administer the scope of every role. If it belongs to a member,
+    /// the caller must administer that member's account, or the cluster. If a login acts as several members,
+    /// administering one of them is enough. So an account's administrators can revoke every login that has roles in
     /// their account.
     pub fn is_managed_by(&self, administers: impl Fn(GrantScope) -> bool) -> bool {
         managed_within(&self.token.grants, self.member()).into_iter().all(&administers)

@@ -55,8 +55,9 @@ impl State {
         Ok(self.store(store)?.is_some_and(|record| record.name.as_str() == OWN_SECRETS_STORE))
     }
 
-    /// Returns a rejection reason if a serving worker version, or the newest one, pins this secret. A force-deleted
-    /// secret has no owner record, so secrets are also matched by their name, `WORKER--BINDING`.
+    /// Returns a rejection reason if a worker is pinned to a version of this secret. The worker's serving versions and
+    /// its newest version are checked. A force-deleted secret has no owner record, so the worker is then taken from the
+    /// secret's name, `WORKER--BINDING`.
     fn find_pin(&self, account: AccountId, secret: SecretId, name: &SecretName) -> Result<Option<Reason>, RecordError> {
         let (prefix, suffix) = name.as_str().rsplit_once("--").unwrap_or_default();
         let Some(worker) = self.secret_owner(secret)?.or(WorkerName::new(prefix).ok()) else { return Ok(None) };
@@ -76,8 +77,8 @@ impl State {
         Ok(None)
     }
 
-    /// Lists the versions of a secret that running workers use. A replaced worker version counts if it serves instead
-    /// of its successor, or if `is_running` returns true.
+    /// Lists the versions of a secret that running workers use. A replaced worker version counts as running if it still
+    /// serves because its successor fails to start, or if `is_running` returns true for it.
     pub fn list_pinned_values(
         &self,
         store: StoreId,

@@ -19,9 +19,9 @@ use crate::{
 pub struct DeletionPreview {
     /// How many secrets it would delete.
     pub secrets: usize,
-    /// How many of these could be undeleted afterwards.
+    /// How many of the newly deleted secrets could be undeleted afterwards.
     pub kept: usize,
-    /// How many secrets that can be undeleted now would be destroyed to make room.
+    /// How many previously deleted secrets would be destroyed to make room.
     pub displaced: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Node registry queries. Only the node lists get slower as the number of former nodes grows.
+//! Node registry queries. Queries that list nodes get slower as former nodes accumulate. The other queries do not.
 
 use std::collections::BTreeMap;
 
@@ -74,8 +74,8 @@ impl State {
             if last.is_some_and(|last| node > last) || items.len() > 2 * limit {
                 break;
             }
-            // Skip nodes that left gracefully. Only those can also still be in the registry, so no node is listed
-            // twice.
+            // Add only nodes that were revoked without leaving gracefully. Such a node gets a `FormerNodeRecord` when
+            // it is deleted from the registry, so it cannot be listed twice.
             let former: FormerNodeRecord = decode(key, content)?;
             if former.departure.is_none() {
                 items.push((node, former.node));
@@ -109,8 +109,8 @@ impl State {
         })
     }
 
-    /// The number of active nodes. Without the registry's summary, as below feature level 8, this includes revoked
-    /// nodes.
+    /// The number of active nodes. If the registry has no summary record, for example below feature level 8, the count
+    /// also includes revoked nodes.
     pub fn count_members(&self) -> Result<u32, RecordError> {
         match self.read_control(key::Registry)? {
             Some(registry) => Ok(registry.members),
@@ -188,8 +188,8 @@ impl State {
         self.scan_control(&Prefix::envelopes(domain, epoch)).next().is_some()
     }
 
-    /// Lists a domain's KEK epochs that departed nodes know and that are not replaced yet, each with its record of
-    /// departures.
+    /// Lists a domain's KEK epochs that still need to be replaced because a node that knew them has left. Each comes
+    /// with its `DeparturesRecord`.
     pub fn list_waiting_departures(
         &self,
         domain: &KeyDomain,
@@ -206,8 +206,9 @@ impl State {
         Ok(waiting)
     }
 
-    /// Returns the domains that a node holds or held, each with the time until which the node could open new values, or
-    /// `None` if it still can. A node that has left can do so until the next epoch.
+    /// Returns the key domains that a node holds or once held. Each comes with the time at which the node lost access
+    /// to new values, or `None` if it still has access. A node that has left keeps access until the next KEK epoch is
+    /// active.
     pub fn domains_held_until(&self, node: NodeId) -> Result<BTreeMap<KeyDomain, Option<UnixMillis>>, RecordError> {
         let Some(former) = self.former_node(node)? else {
             let revoked = self.node(node)?.and_then(|record| record.revoked);
@@ -232,7 +233,7 @@ impl State {
             .collect())
     }
 
-    /// Among the revoked former nodes, finds the last to lose access to a domain's new values.
+    /// Finds the revoked former node that most recently had access to a key domain.
     pub fn last_revoked(&self, domain: &KeyDomain) -> Result<Option<LastRevokedRecord>, RecordError> {
         self.read_control(key::LastRevoked { domain: domain.clone() })
     }

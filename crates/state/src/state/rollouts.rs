@@ -28,7 +28,8 @@ pub enum RolloutStep {
     Paused,
     Soaking,
     NoEdges,
-    /// These edges have not reported since the stage began. Each of them may have failed.
+    /// These edges have not reported since the stage began. The rollout waits, because the candidate may have failed on
+    /// them.
     Silent(Vec<NodeName>),
     /// Nobody has read a candidate at the edges of the stage.
     Unread,
@@ -119,8 +120,8 @@ impl State {
         Ok(dropped)
     }
 
-    /// Lists the dropped candidates whose retention has expired. Skips the candidates of a secret that can still be
-    /// undeleted, because they must stay hidden from lookups after an undelete.
+    /// Lists the dropped candidates whose retention has expired. Skips deleted secrets that can still be undeleted,
+    /// because their `DroppedRecord`s must keep hiding the candidates after an undelete.
     pub fn list_expired_candidates(&self, now: UnixMillis) -> Result<Vec<(StoreId, SecretId, Version)>, RecordError> {
         let mut expired = Vec::new();
         for (secret, version, DroppedRecord { store, until, .. }) in self.list_dropped()? {
@@ -161,7 +162,8 @@ impl State {
         self.keys_of::<key::Rollout>(&all).map(|key| (key.account, key.rollout)).collect()
     }
 
-    /// Whether a report would be recorded. A failure counts at any stage, and is never overwritten.
+    /// Whether an edge's health report would change the state. A failure is recorded whichever stage it refers to.
+    /// After a failure, further reports from that edge are ignored.
     pub fn is_new_health_report(&self, node: NodeId, report: &HealthReport) -> Result<bool, RecordError> {
         let HealthReport { account, rollout, stage, outcome } = report;
         let Some(record) = self.read_control(key::Rollout { account: *account, rollout: *rollout })? else {
@@ -242,8 +244,8 @@ impl State {
             count.healthy += u32::from(health.as_ref().is_some_and(|health| health.outcome == HealthOutcome::Healthy));
             survey.last_stage_has_edges |= matches.last() == Some(&true);
 
-            // Edges of earlier stages must report again. Otherwise a relay could hide that one of them has failed
-            // since.
+            // Require a report for the current stage, even from edges that were added in earlier stages. Otherwise a
+            // relay could drop an edge's failure report, and its old healthy report would still count.
             if !has_failed && health.is_none_or(|health| health.stage != reach.stage()) {
                 survey.silent.push(edge.name);
             }

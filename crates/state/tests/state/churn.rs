@@ -15,8 +15,9 @@ fn edge_churn_does_not_grow_replica() {
     join_and_leave(75);
 }
 
+/// This holds even after the node's record has been deleted from the registry.
 #[test]
-fn node_list_includes_revoked_nodes_deleted_from_registry() {
+fn revoked_nodes_stay_in_node_list() {
     let mut cluster = Cluster::bootstrap();
     for number in 3..=12 {
         cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();
@@ -45,7 +46,7 @@ fn node_list_includes_revoked_nodes_deleted_from_registry() {
 }
 
 #[test]
-fn envelopes_of_a_large_fleet_are_destroyed_in_steps() {
+fn destroying_kek_deletes_envelopes_in_batches() {
     let mut cluster = Cluster::bootstrap();
     let domain = KeyDomain::global();
     let numbers = 3..3 + ENVELOPES_MAX as u64;

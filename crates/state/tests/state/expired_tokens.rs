@@ -38,8 +38,9 @@ fn create_after_expiry(level: u32) -> Result<(), RejectionKind> {
     create(&mut fixture, &member, 1001)
 }
 
+/// This applies to a member's token limit since feature level 7.
 #[test]
-fn expired_tokens_free_member_quota_from_level_7() {
+fn expired_tokens_make_room_for_new_tokens() {
     assert_eq!(create_after_expiry(6), Err(RejectionKind::QuotaExceeded));
     assert_eq!(create_after_expiry(7), Ok(()));
 }

@@ -46,7 +46,8 @@ pub(crate) fn dek(name: &str) -> DekId {
     DekId::from_bytes(id(name))
 }
 
-/// Counts the records of sessions and sign-in codes. Each session or code has three.
+/// Counts the records of dashboard sessions and sign-in codes. Each session or code has one main record and two index
+/// records.
 pub(crate) fn count_session_records(state: &state::State) -> usize {
     use state::Keyspace::{Session, SessionOf, SessionUntil};
     state.records().filter(|(key, _)| matches!(key.keyspace(), Some(Session | SessionOf | SessionUntil))).count()

@@ -272,7 +272,7 @@ fn truncated_or_padded_command_is_rejected() {
 }
 
 #[test]
-fn newer_command_level_kind_and_format_have_distinct_errors() {
+fn decode_error_names_the_unsupported_header_field() {
     let fixture = Fixture::new();
     let bytes = fixture.command(Principal::System, None, CommandBody::Tick).encode();
     let with = |offset: usize, byte: u8| {
@@ -318,7 +318,7 @@ fn command_display_prints_only_kind_and_length() {
 }
 
 #[test]
-fn keys_of_any_length_keep_bytes_and_order() {
+fn keys_of_any_length_sort_by_bytes() {
     let keys: Vec<Key> = (0..200_usize).map(|length| Key::from_bytes(vec![7; length])).collect();
     for (length, key) in keys.iter().enumerate() {
         assert_eq!(key.as_bytes(), vec![7; length]);

@@ -48,7 +48,7 @@ fn at(generation: u32, revision: u64) -> Position {
 }
 
 #[test]
-fn new_generation_starts_above_every_edge_revision() {
+fn restored_revision_exceeds_every_edge_revision() {
     let fixture = fixture();
     let begun = begin_generation(&fixture.state, &generation_plan(), signature).unwrap();
 
@@ -90,7 +90,8 @@ fn new_generation_starts_above_every_edge_revision() {
     assert!(envelope(NEW).is_some() && envelope(NodeId::new(2)).is_some() && envelope(NodeId::new(1)).is_none());
     assert_eq!(state.account(account("main")).unwrap(), fixture.state.account(account("main")).unwrap());
 
-    // Both change sets continue the chain of the restored state. The signed statement covers the first one.
+    // A restore produces two change sets, which continue the backup's hash chain. The signed statement covers the first
+    // set.
     let [first, second] = &begun.sets;
     assert_eq!(
         (first.header.previous, first.hash, second.header.previous),
@@ -100,7 +101,7 @@ fn new_generation_starts_above_every_edge_revision() {
 }
 
 #[test]
-fn new_generation_reloads_from_records_and_accepts_commands() {
+fn restored_state_accepts_commands_after_reload() {
     let mut fixture = fixture();
     let begun = begin_generation(&fixture.state, &generation_plan(), signature).unwrap();
     let loaded = State::from_records(begun.state.records()).unwrap();
@@ -123,7 +124,7 @@ fn new_generation_reloads_from_records_and_accepts_commands() {
 }
 
 #[test]
-fn invalid_generation_plan_is_rejected_with_cause() {
+fn invalid_restore_plan_returns_specific_error() {
     let fixture = fixture();
     type Change = fn(&mut GenerationPlan);
     type Expected = fn(&GenerationError) -> bool;
@@ -180,7 +181,7 @@ fn invalid_generation_plan_is_rejected_with_cause() {
 }
 
 #[test]
-fn generation_statement_round_trips_and_signature_covers_every_byte() {
+fn signature_covers_whole_generation_statement() {
     let signed = begin_generation(&fixture().state, &generation_plan(), signature).unwrap().signed;
     let bytes = signed.encode();
     assert_eq!(bytes.len(), 242);
@@ -204,7 +205,7 @@ fn generation_statement_round_trips_and_signature_covers_every_byte() {
 }
 
 #[test]
-fn new_generation_drops_sessions_and_sign_in_codes() {
+fn restore_invalidates_all_dashboard_sessions() {
     let mut fixture = Fixture::empty();
     let mut init = crate::fixture::init();
     init.settings.feature_level = state::FEATURE_LEVEL_MAX;

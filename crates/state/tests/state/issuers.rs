@@ -36,7 +36,7 @@ fn rule_without_identifying_claim_is_rejected() {
 }
 
 #[test]
-fn duplicate_issuer_or_incompatible_replacement_is_rejected() {
+fn conflicting_issuer_settings_are_rejected() {
     let mut fixture = Fixture::with_issuers();
     let mut put = |issuer: &str, key: &str, client_id: Option<&str>| {
         let url = "https://kubernetes.default".to_owned();
@@ -63,7 +63,7 @@ fn duplicate_issuer_or_incompatible_replacement_is_rejected() {
 }
 
 #[test]
-fn edges_receive_only_rules_that_map_to_existing_consumers() {
+fn edges_receive_only_rules_for_existing_consumers() {
     let mut fixture = Fixture::with_issuers();
     let count = |fixture: &Fixture| {
         fixture.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count()
@@ -80,7 +80,7 @@ fn edges_receive_only_rules_that_map_to_existing_consumers() {
 }
 
 #[test]
-fn logins_respect_rate_and_count_limits_of_rule() {
+fn rule_limits_rate_and_number_of_logins() {
     let mut fixture = Fixture::with_issuers();
     fixture.add_rule(Preset::Github, "/repository_id", login_result(3, 2));
     assert_eq!(["a", "b", "c"].map(|name| fixture.log_in(name)), ["done", "done", "logins_too_fast"]);
@@ -156,8 +156,9 @@ fn login_cannot_create_access_that_outlives_it() {
     assert_eq!(fixture.attempt(operator("root"), roll("job")), "login_cannot_be_rolled");
 }
 
+/// Deleting the login's member, or restoring a backup, has the same effect.
 #[test]
-fn login_is_revoked_by_rule_deletion_member_deletion_or_restore() {
+fn deleting_a_rule_revokes_its_logins() {
     let mut fixture = Fixture::with_issuers();
     fixture.add_rule(Preset::Github, "/repository_id", login_result(1, 1));
     fixture.log_in("old");
@@ -181,8 +182,9 @@ fn expired_logins_leave_nothing_behind() {
     expire_logins(300);
 }
 
+/// Also checks that the machine of a revoked edge cannot rejoin.
 #[test]
-fn pod_token_is_single_use_and_rejected_for_revoked_machine() {
+fn pod_token_can_be_used_only_once() {
     let mut fixture = Fixture::with_issuers();
     fixture.add_rule(Preset::Kubernetes, "/sub", RuleResult::Edge([KeyDomain::global()].into()));
     let matched = match_rule(&fixture.state, Preset::Kubernetes);

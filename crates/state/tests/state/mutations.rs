@@ -23,7 +23,7 @@ fn each_write_takes_one_revision() {
 }
 
 #[test]
-fn each_deliberate_bug_in_apply_is_caught_by_a_test() {
+fn tests_catch_every_deliberate_bug() {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         // Skip this test while golden files are regenerated, or they would record the deliberate bugs' output.
         return;

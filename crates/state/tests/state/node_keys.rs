@@ -41,8 +41,9 @@ fn replace_both() -> Fixture {
     fixture
 }
 
+/// The rotation replaces both the current KEK epoch and the next one.
 #[test]
-fn node_key_replacement_rotates_current_and_next_kek_epoch() {
+fn replacing_node_keys_starts_kek_rotation() {
     let mut fixture = replace_both();
     fixture.root(CommandBody::RotateKek { domains: Vec::new(), reseal: false }).result.unwrap();
 
@@ -55,8 +56,9 @@ fn node_key_replacement_rotates_current_and_next_kek_epoch() {
     assert!(fixture.state.trust().unwrap().is_none());
 }
 
+/// The command must name the node's current key, and the new key must never have been used.
 #[test]
-fn node_key_replacement_requires_current_key_and_unused_new_key() {
+fn invalid_node_key_replacement_is_rejected() {
     let mut fixture = replace_both();
     assert_eq!(replace(&mut fixture, EDGE, 2, 21, None), Err(RejectionKind::Precondition));
     for used in [2, 10] {

@@ -441,7 +441,7 @@ proptest! {
     }
 
     #[test]
-    fn state_reloaded_mid_log_reaches_same_result(steps in steps(), cut in any::<prop::sample::Index>()) {
+    fn reloading_state_does_not_change_replay_result(steps in steps(), cut in any::<prop::sample::Index>()) {
         let fixture = run(&steps);
         let cut = cut.index(fixture.log.len());
         let (before, _) = replay(&fixture.log[..cut]);
@@ -454,7 +454,7 @@ proptest! {
     }
 
     #[test]
-    fn bucket_hashes_cover_every_record_and_match_state_root(steps in steps()) {
+    fn bucket_hashes_cover_every_replicated_record(steps in steps()) {
         let fixture = run(&steps);
         let state = fixture.state.propagated();
         let hashes = state.bucket_hashes();
@@ -471,7 +471,7 @@ proptest! {
     }
 
     #[test]
-    fn change_set_with_flipped_bit_is_rejected_atomically(
+    fn follower_rejects_change_set_with_flipped_bit(
         steps in steps(),
         at in any::<prop::sample::Index>(),
         bit in 0..8_u8

@@ -152,7 +152,7 @@ fn accept_rejects_oversized_change_set() {
 }
 
 #[test]
-fn empty_follower_accepts_first_change_set_of_any_generation() {
+fn empty_follower_can_start_in_any_generation() {
     let fixture = Fixture::new();
     let mut set = fixture.sets[0].as_ref().clone();
     set.header.position.generation = Generation::new(7);
@@ -167,7 +167,7 @@ fn empty_follower_accepts_first_change_set_of_any_generation() {
 }
 
 #[test]
-fn command_from_newer_feature_level_halts_without_changing_state() {
+fn unsupported_feature_level_halts_the_node() {
     let mut fixture = Fixture::new();
     let before: Vec<_> = fixture.state.records().collect();
     let index = LogIndex::new(2);
@@ -178,12 +178,12 @@ fn command_from_newer_feature_level_halts_without_changing_state() {
     newer.level = level;
     assert_eq!(fixture.state.apply(index, &newer).unwrap_err(), Halt::Level { index, level, known });
 
-    // A raise that skips a feature level is rejected without a halt, because a node need not support a level to reject
-    // it.
+    // A command that raises the feature level by more than one is rejected. The node does not halt, even if it does not
+    // support the requested level.
     let raise = |to| fixture.command(operator("root"), None, CommandBody::RaiseFeatureLevel { to });
     assert_eq!(fixture.state.check_level(index, &raise(level), known), Ok(()));
 
-    // A node capped at a lower level halts at the same command as an older build.
+    // A node that is limited to a lower feature level halts at the same command as an older build would.
     let older = FeatureLevel::new(1);
     let edit = CommandBody::EditQuota { account: account("acme"), stores: None, secrets: Some(1), value_bytes: None };
     let second = FeatureLevel::new(2);
@@ -210,7 +210,7 @@ pub(crate) fn apply_out_of_order_halts() {
 }
 
 #[test]
-fn apply_on_a_corrupt_record_halts() {
+fn corrupt_record_halts_the_node() {
     let (fixture, _) = chain();
     let corrupt = TypedKey::Usage { account: account("acme") }.encode();
     let records = fixture
@@ -226,7 +226,7 @@ fn apply_on_a_corrupt_record_halts() {
 }
 
 #[test]
-fn command_that_overflows_change_set_is_rejected_atomically() {
+fn command_producing_oversized_change_set_is_rejected() {
     let mut fixture = chain().0;
     fixture.root(CommandBody::MintDek {
         account: account("acme"),
@@ -305,7 +305,7 @@ fn request_cache_evicts_oldest_first() {
     fixture.root(CommandBody::RevokeOperatorToken { token: token("none") });
     assert_eq!(fixture.state.totals().unwrap().requests, REQUESTS_MAX);
 
-    // The first request is forgotten, so its id can be used again. The third one is still remembered.
+    // The first request was evicted from the cache, so its id can be used again. The third request is still cached.
     let again = |fixture: &mut Fixture, n| {
         fixture.apply(operator("root"), Some(name(n, "b")), taken()).result.unwrap_err().kind
     };
@@ -327,7 +327,7 @@ fn not_found_rejection_is_not_cached() {
 }
 
 #[test]
-fn write_beyond_data_key_usage_limit_requires_reseal() {
+fn data_key_usage_limit_is_enforced() {
     let mut fixture = Fixture::empty();
     let mut init = super::fixture::init();
     init.settings.dek_uses_max = 2;
@@ -362,7 +362,7 @@ fn write_beyond_data_key_usage_limit_requires_reseal() {
 }
 
 #[test]
-fn consumer_at_binding_limit_is_deleted_in_one_change_set() {
+fn deleting_largest_consumer_fits_one_change_set() {
     let mut fixture = chain().0;
     let acme = account("acme");
     let main = store("main");
@@ -406,7 +406,7 @@ fn state_is_send_and_sync() {
 }
 
 #[test]
-fn new_kek_epoch_is_rejected_when_key_ring_is_full() {
+fn full_key_ring_prevents_new_kek_epoch() {
     let mut fixture = Fixture::new();
     let domain = types::KeyDomain::global;
     let mut step = |epoch: u32, step| {
@@ -431,7 +431,7 @@ fn new_kek_epoch_is_rejected_when_key_ring_is_full() {
 }
 
 #[test]
-fn reseal_finishes_only_after_unused_data_keys_are_deleted() {
+fn reseal_deletes_unused_data_keys_before_finishing() {
     let mut fixture = Fixture::empty();
     let mut bootstrap = super::fixture::init();
     let acme = account("acme");

@@ -152,8 +152,9 @@ fn read_end(fixture: &Fixture, rollout: Position) -> RolloutEnd {
     fixture.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
 }
 
+/// Every edge that serves the candidate must have reported.
 #[test]
-fn rollout_advances_once_all_reached_edges_report_and_stage_is_healthy() {
+fn rollout_advances_after_edges_report_healthy() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, plan(&[canary(), share(50)]));
     assert_eq!(PAIR.map(|name| list_reached(&fixture, name)), [vec![2], vec![2]]);
@@ -202,7 +203,7 @@ fn rollout_advances_once_all_reached_edges_report_and_stage_is_healthy() {
 }
 
 #[test]
-fn failure_threshold_drops_all_candidates_and_audits_cause() {
+fn reaching_failure_threshold_drops_all_candidates() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, RolloutPlan { failures: 2, ..plan(&[share(100)]) });
     fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
@@ -235,8 +236,9 @@ fn rollout_fails_when_every_edge_of_a_stage_fails() {
     assert!(matches!(read_end(&fixture, id), RolloutEnd::Failed(_)));
 }
 
+/// The same secret always gets the same edges. Another secret gets different ones.
 #[test]
-fn percentage_stage_selects_exact_and_stable_edge_set_for_each_secret() {
+fn percentage_stage_selects_exact_share_of_edges() {
     let mut fixture = bootstrap();
     let mut choose = |name: &str, percent: u8| -> BTreeSet<u64> {
         start(&mut fixture, &[name], plan(&[share(percent)]));
@@ -251,7 +253,7 @@ fn percentage_stage_selects_exact_and_stable_edge_set_for_each_secret() {
 }
 
 #[test]
-fn percentage_stage_selects_new_edge_when_its_edge_leaves() {
+fn rollout_replaces_selected_edge_that_leaves_cluster() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, RolloutPlan { silent_edges: 1, ..plan(&[share(10), share(30)]) });
 
@@ -275,7 +277,7 @@ fn percentage_stage_selects_new_edge_when_its_edge_leaves() {
 }
 
 #[test]
-fn changing_one_secret_ends_the_rollout_for_all_its_secrets() {
+fn changing_one_secret_ends_multi_secret_rollout() {
     let account = account("acme");
     let store = store("main");
     let secret = secret("CERT");
@@ -349,7 +351,7 @@ fn changing_one_secret_ends_the_rollout_for_all_its_secrets() {
 }
 
 #[test]
-fn conditional_write_during_rollout_must_expect_candidate_version() {
+fn conditional_write_compares_against_rollout_candidate() {
     let mut fixture = bootstrap();
     let mut write = |same_as: Option<u64>, expect: u64, plan: RolloutPlan| {
         let same_as = same_as.map(Version::new);
@@ -394,8 +396,9 @@ fn conditional_write_during_rollout_must_expect_candidate_version() {
     assert_eq!(write(Some(1), 3, at_once()), (None, None));
 }
 
+/// The worst case deletes the maximum number of secrets, and thereby ends a rollout of the maximum size.
 #[test]
-fn largest_deletion_ends_all_rollouts_of_a_store_in_one_change_set() {
+fn worst_case_deletion_fits_one_change_set() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let account = account("acme");
     let store = store("main");
@@ -421,7 +424,7 @@ fn largest_deletion_ends_all_rollouts_of_a_store_in_one_change_set() {
 }
 
 #[test]
-fn default_plan_applies_to_current_values_written_without_a_plan() {
+fn write_without_rollout_plan_uses_store_default() {
     let mut fixture = bootstrap();
     let account = account("acme");
     let store = store("main");
@@ -454,8 +457,9 @@ fn default_plan_applies_to_current_values_written_without_a_plan() {
     assert_eq!(read_versions(&fixture, "CERT").0, 4);
 }
 
+/// The backup was taken during the rollout, so restoring it would resume the rollout.
 #[test]
-fn aborting_rollout_outdates_backup_taken_while_it_ran() {
+fn aborting_rollout_marks_backup_as_outdated() {
     for is_saved in [false, true] {
         let mut fixture = bootstrap();
         let id = start(&mut fixture, &PAIR, plan(&[canary()]));
@@ -501,7 +505,7 @@ fn secret_deleted_during_rollout_loses_its_candidate() {
 }
 
 #[test]
-fn bad_plan_is_rejected() {
+fn invalid_rollout_plan_is_rejected() {
     let mut fixture = bootstrap();
     let unknown = PlanStage::Label { key: "canary".into(), value: "yes".into() };
     for (bad, reason) in [

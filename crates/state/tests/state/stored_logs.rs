@@ -71,7 +71,7 @@ fn outcome(log: &[Command]) -> String {
 }
 
 #[test]
-fn stored_logs_replay_to_same_responses_and_hashes() {
+fn replaying_stored_logs_gives_the_recorded_results() {
     let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures"))
         .unwrap()
         .map(|entry| entry.unwrap().path());

@@ -73,7 +73,7 @@ fn run_ahead() -> Fixture {
 }
 
 #[test]
-fn time_reset_restores_only_tokens_expired_by_clock_skew() {
+fn time_reset_revives_only_prematurely_expired_tokens() {
     let mut fixture = run_ahead();
     for name in ["expired", "revoked", "rolled-before"] {
         assert!(fixture.apply(operator(name), None, RESET).result.is_err(), "{name}");
@@ -99,8 +99,9 @@ fn time_reset_restores_only_tokens_expired_by_clock_skew() {
     assert_eq!(written.versions[0].created, NOW, "a later revocation must count this value as exposed");
 }
 
+/// The stale commands are one with a timestamp from before the reset, and a retry of the reset itself.
 #[test]
-fn log_time_ignores_pre_reset_timestamps_and_retried_reset() {
+fn stale_commands_do_not_move_log_time() {
     let mut fixture = run_ahead();
     let id = Some(request("one", "reset"));
     let first = fixture.apply(operator("root"), id, RESET).result.unwrap();
@@ -112,7 +113,7 @@ fn log_time_ignores_pre_reset_timestamps_and_retried_reset() {
 }
 
 #[test]
-fn time_reset_corrects_large_state_in_several_commands() {
+fn large_time_reset_takes_several_commands() {
     let fixture = run_ahead();
     let mut state = fixture.state.clone();
     let mut index = fixture.log.len() as u64;

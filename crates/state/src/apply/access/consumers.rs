@@ -200,10 +200,10 @@ pub(crate) fn bind(
     Ok(ReplyBody::Bound { target })
 }
 
-/// Checks that the caller may create a binding that shadows a secret of a store that the consumer has bound.
+/// Checks the extra permission that is needed when a new binding hides a secret of a bound store.
 ///
-/// Programs get a bound store's secrets as variables, and a binding with the same name takes precedence. The binding
-/// effectively replaces the secret, so it requires the permission to unbind in the secret's store.
+/// For example, a consumer has bound a whole store that contains `DB_URL`. A new binding named `DB_URL` takes
+/// precedence over that secret. So the caller needs the permission to unbind in that store.
 fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef, name: &BindingName) -> Verdict<()> {
     let variable = name.as_str().replace('$', "_");
     let is_shadowed =

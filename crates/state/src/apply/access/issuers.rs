@@ -59,7 +59,8 @@ pub(crate) fn put(
     }
 
     let reply = write_issuer(view, issuer, settings, published);
-    // Enable these options by default only for a new issuer. For an existing issuer, they could widen access.
+    // Enable `AllRules` and `Userinfo` by default only for a new issuer. Enabling them for an existing issuer could
+    // give its users more access.
     if has_options && settings.client_id.is_some() && view.state.issuer(issuer)?.is_none() {
         issuer_options::edit(view, issuer, &[IssuerEdit::AllRules(true), IssuerEdit::Userinfo(true)])?;
     }
@@ -82,7 +83,8 @@ fn write_issuer(
 }
 
 /// Stores the public keys that a node has fetched from an issuer. `modified` is the issuer record's timestamp when the
-/// fetch began. It must still match, so that a slow fetch cannot undo a later change.
+/// fetch began. The keys are stored only if the record still has that timestamp, so that a slow fetch cannot undo a
+/// later change.
 pub(crate) fn note_keys(
     view: &mut View<'_>,
     issuer: &IssuerName,
@@ -169,7 +171,8 @@ pub(crate) fn delete_rule(view: &mut View<'_>, rule: &RuleRef) -> Verdict<ReplyB
     Ok(ReplyBody::IssuersChanged)
 }
 
-/// Removes the matching rules. [`RULES_MAX`] ensures that they fit into one change set.
+/// Removes the rules that `should_remove` selects. There are at most [`RULES_MAX`] rules, so the removal fits into one
+/// change set.
 pub(crate) fn remove_rules(
     view: &mut View<'_>,
     should_remove: impl Fn(&RuleRef, &RuleResult) -> bool,

@@ -137,8 +137,9 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Prevents a login from creating access that outlives the login. A login may not create any operator token, because
-/// even a short-lived token could create another. For the same reason, it may not add issuers, rules or control nodes.
+/// Prevents a login from creating access that outlives the login. A login is not allowed to create any operator token,
+/// because even a short-lived token could create a long-lived one. Adding issuers, rules or control nodes is forbidden
+/// for the same reason.
 pub(crate) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
     let reject_login = |reason: Reason| if view.has(key::Login { token: caller }) { reject(reason) } else { Ok(()) };
     let expires: Option<UnixMillis> = match body {

@@ -20,8 +20,8 @@ pub(crate) fn revoke_own(view: &mut View<'_>, identity: &Identity) -> Verdict<Re
     }
 }
 
-/// Revokes all logins of a user. Logins are matched by issuer and subject, to include those from before the user was
-/// renamed.
+/// Revokes all logins of a user. Logins are matched by the JWT's issuer and subject, so logins under the user's former
+/// name are revoked too.
 pub(crate) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdict<ReplyBody> {
     let mut logins = Vec::new();
     let mut matched = BTreeSet::new();

@@ -112,7 +112,7 @@ pub(crate) fn find_member(view: &View<'_>, member: &MemberRef) -> Verdict<Member
     view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
 }
 
-/// Rejects a change that leaves no token that can administer the cluster.
+/// Rejects a change after which no token could administer the cluster.
 fn check_administrator_left(view: &View<'_>, before: &[types::TokenId]) -> Verdict<()> {
     if !before.is_empty() && operators::list_administrators(view)?.is_empty() {
         return reject(Reason::NoAdministratorLeft);

@@ -14,7 +14,8 @@ use crate::{
 
 pub(crate) const RECOVERY_GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
 
-/// The fields of a new operator token that are supplied by the command, even when it replaces an existing token.
+/// The fields of a new operator token that always come from the command. They are never copied from a token that is
+/// being replaced.
 pub(crate) struct NewToken {
     pub(crate) token: TokenId,
     pub(crate) hash: [u8; 32],
@@ -232,7 +233,7 @@ pub(crate) fn roll(
     Ok(ReplyBody::OperatorTokenRolled { token: new.token, check })
 }
 
-/// Rejects a token that does not exist, or whose existence must be hidden from the caller.
+/// Returns the rejection for an unknown token. It is also used for a token that the caller is not allowed to see.
 pub(crate) fn reject_unknown_token<T>(token: TokenId) -> Verdict<T> {
     reject(Reason::NoToken { token })
 }

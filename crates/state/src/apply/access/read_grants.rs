@@ -29,7 +29,7 @@ impl State {
         self.read_control(make_key(consumer, member))
     }
 
-    /// Lists the grants of one consumer or of all, including expired ones.
+    /// Lists the read grants of `consumer`, or of all consumers for `None`. Expired grants are included.
     pub fn list_read_grants(&self, consumer: Option<&ConsumerRef>) -> Vec<(ConsumerRef, MemberRef)> {
         let prefix = consumer.map_or_else(|| Prefix::keyspace(Keyspace::ReadGrant), Prefix::read_grants);
         self.keys_of(&prefix).map(|key::ReadGrant { consumer, member }| (consumer, member)).collect()
@@ -61,7 +61,8 @@ pub(crate) fn create(
     match find_active(view, consumer, member)? {
         None => view.put(make_key(consumer, member), &ReadGrantRecord { created: view.time, expires }),
         Some(same) if same.expires == expires => {}
-        // Reject a change of expiry. After a restore, revocations are replayed, but a shortened expiry would be lost.
+        // Reject a change to an existing grant's expiry. The operator must revoke the grant first, because a revocation
+        // is replayed after a restore, whereas a shortened expiry would be lost.
         Some(_) => return reject(Reason::ReadGrantExists { consumer: consumer.clone(), member: member.name.clone() }),
     }
     Ok(ReplyBody::ReadGrantChanged { member: member.clone() })
@@ -88,7 +89,7 @@ pub(crate) fn create_token(
         return reject(Reason::ReadNeedsLogin);
     };
 
-    // Use the first of the login's members that has an active grant.
+    // A login that matched several rules acts as several members. Use the first member with an active read grant.
     let mut granted = operator
         .members()
         .filter_map(|member| Some(find_active(view, consumer, member).transpose()?.map(|grant| (member, grant))));
@@ -129,7 +130,7 @@ fn evict_tokens(view: &mut View<'_>, login: TokenId) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Deletes the tokens whose login or grant this command has revoked.
+/// Deletes each read token that depends on a login or a read grant that this command has revoked.
 pub(crate) fn remove_revoked_tokens(view: &mut View<'_>) -> Result<(), Halt> {
     for (key, ReadTokenRecord { token, member, .. }) in list_tokens(view)? {
         let has_login = match view.read(key::Login { token: token.token_id })? {

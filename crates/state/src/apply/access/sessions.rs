@@ -45,7 +45,7 @@ pub(crate) fn end(view: &mut View<'_>, identity: &Identity, session: [u8; 32]) -
     Ok(ReplyBody::SessionEnded)
 }
 
-/// Removes all sessions and codes of a token.
+/// Removes all dashboard sessions and sign-in codes of a token.
 pub(crate) fn remove_all(view: &mut View<'_>, token: TokenId) -> Result<(), Halt> {
     for (hash, _) in list_of_token(view, token)? {
         remove(view, hash)?;
@@ -72,8 +72,8 @@ fn require_token(identity: &Identity) -> Verdict<&OperatorTokenRecord> {
     }
 }
 
-/// Stores a session or a sign-in code, and returns its expiry. If the token is at its limit, the oldest one is evicted,
-/// so that abandoned sessions cannot lock anybody out.
+/// Stores a session or a sign-in code, and returns its expiry. If the token already has the maximum number, its oldest
+/// session or code is evicted. So abandoned sessions cannot prevent a new sign-in.
 fn insert(
     view: &mut View<'_>,
     token: &OperatorTokenRecord,
@@ -112,7 +112,7 @@ pub(crate) fn remove(view: &mut View<'_>, hash: [u8; 32]) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Lists the sessions and codes that a token had before this command and still has, the oldest first.
+/// Lists a token's sessions and sign-in codes, oldest first. Omits any that the current command has added or removed.
 fn list_of_token(view: &View<'_>, token: TokenId) -> Result<Vec<([u8; 32], SessionRecord)>, Halt> {
     let mut found = Vec::new();
     for key in view.state.keys_of::<key::SessionOf>(&Prefix::sessions_of(token)) {

@@ -117,7 +117,7 @@ fn put_current(view: &mut View<'_>, account: AccountId, domain: KeyDomain, deks:
     Ok(())
 }
 
-/// Returns the record with `new` as the current data key, and retires the keys that may no longer seal.
+/// Returns the record with `new` as the current data key. Retires older keys that are no longer allowed to seal values.
 fn replace_current(
     view: &mut View<'_>,
     account: AccountId,
@@ -162,8 +162,8 @@ fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RejectionKind) -> Verdi
     }
 }
 
-/// Updates the use counts of KEK epochs when wrap `old` is replaced by `new`, for a data key that belongs to no
-/// account.
+/// Updates the use counts of KEK epochs when the wrapped key `old` is replaced by `new`. This is for data keys that do
+/// not belong to an account.
 pub(crate) fn replace_wrap(view: &mut View<'_>, old: Option<&WrappedDek>, new: Option<&WrappedDek>) -> Verdict<()> {
     if let Some(new) = new {
         check_wrap(view, new, RejectionKind::Reseal)?;

@@ -1,5 +1,5 @@
-//! Key domains, since feature level 8. A store belongs to one domain, and an edge holds the domains that its join token
-//! named.
+//! Key domains, since feature level 8. Each store belongs to one domain. An edge receives the keys of the domains that
+//! were listed in its join token.
 //!
 //! A domain exists as soon as it has an epoch. `global` is the default for stores, accounts and edges, and needs no
 //! record.

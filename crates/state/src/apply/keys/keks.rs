@@ -32,13 +32,13 @@ pub(crate) fn step_epoch(
         KekStep::Activate => {
             let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
             if view.supports(Feature::KekRotation)? {
-                // Reject the epoch if a node revocation has activated a later one meanwhile, because the revoked node
-                // may know the announced KEK.
+                // Reject the activation if a later epoch is already active. That happens when a node was revoked after
+                // this epoch was announced, and the revoked node may know this epoch's KEK.
                 if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n > epoch) {
                     return reject(Reason::EpochOvertaken { epoch, domain: domain.clone() });
                 }
-                // Stop sealing with the existing data keys. Anyone with the old KEK knows them, even after they are
-                // rewrapped.
+                // Stop sealing with the existing data keys. Anyone who had the old KEK could have unwrapped them, and
+                // rewrapping does not change the keys themselves.
                 deks::begin_era(view)?;
             }
             activate(view, record)?;
@@ -100,7 +100,8 @@ pub(crate) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     }
 }
 
-/// Counts the epochs of all domains that are not destroyed. They must all fit into a node's key ring.
+/// Counts the KEK epochs that have not been destroyed, across all key domains. These epochs must fit into a node's key
+/// ring.
 fn count_open_epochs(view: &View<'_>) -> Verdict<usize> {
     let mut open = 0;
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::keyspace(Keyspace::KekEpoch)) {

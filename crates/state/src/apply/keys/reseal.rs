@@ -19,8 +19,8 @@ use crate::{
     record::{ResealRecord, SecretRecord, ValueRecord},
 };
 
-/// Starts the cluster-wide reseal job. If that job is already running, it continues, or starts over if keys were
-/// replaced since it began.
+/// Starts the cluster-wide reseal job. A job that is already running is left to continue. If data keys were replaced
+/// since that job began, it restarts from the beginning instead.
 pub(crate) fn start(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let era = view.settings()?.dek_era;
     if !view.read(key::Reseal { store: None })?.is_some_and(|job| job.ended.is_none() && job.era == era) {
@@ -50,7 +50,7 @@ fn put_new_job(view: &mut View<'_>, store: Option<StoreId>, era: u32) {
     view.put(key::Reseal { store }, &job);
 }
 
-/// Finds the job, and checks that it has not advanced since the proposer read it.
+/// Finds the reseal job, and checks that its cursor has not moved since the proposer read it.
 fn find_job(view: &View<'_>, progress: ResealCursor) -> Verdict<ResealRecord> {
     match view.read(key::Reseal { store: progress.job })? {
         Some(job) if job.id == progress.id && job.cursor == progress.cursor && job.ended.is_none() => Ok(job),
@@ -76,7 +76,8 @@ pub(crate) fn step(view: &mut View<'_>, step: &ResealStep) -> Verdict<ReplyBody>
     Ok(ReplyBody::ResealStepped)
 }
 
-/// Replaces the live and deleted copies of a sealed value. Returns false if it is gone or was already replaced.
+/// Replaces a sealed value, both in the live secret and in the copy kept for undelete. Returns false if the value no
+/// longer exists or was already replaced.
 fn replace_value(view: &mut View<'_>, step: &ResealStep, resealed: &ResealedValue) -> Verdict<bool> {
     let secret = resealed.secret;
     let new = &resealed.value;
@@ -131,8 +132,8 @@ pub(crate) fn finish(view: &mut View<'_>, progress: ResealCursor) -> Verdict<Rep
     }
 
     if progress.job.is_none() {
-        // Delete earlier per-store jobs. They were kept to report unreadable values, which the cluster-wide job has now
-        // counted again.
+        // Delete the per-store reseal jobs that ended before this job began. Their records were kept only to report
+        // unreadable values, and the cluster-wide job has now counted those values again.
         for (store, other) in view.state.reseals()? {
             if other.ended.is_some_and(|ended| ended <= job.began) {
                 view.delete(key::Reseal { store });
@@ -149,7 +150,7 @@ pub(crate) fn finish(view: &mut View<'_>, progress: ResealCursor) -> Verdict<Rep
     Ok(deleted)
 }
 
-/// Deletes a bounded number of unused data keys, and of origin records whose values are gone.
+/// Deletes a bounded number of unused data keys. Also deletes the origin records of values that no longer exist.
 pub(crate) fn delete_unused(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let unused = view.state.find_unused(ITEMS_MAX)?;
     for dek in &unused.deks {

@@ -37,7 +37,8 @@ pub(crate) fn retire_root_key(view: &mut View<'_>) -> Verdict<ReplyBody> {
     Ok(ReplyBody::RootKeyRetired)
 }
 
-/// Checks that no epoch needs a root key file: the recovery key and every control node can open each of them.
+/// Checks that the recovery key and every control node have an envelope for each KEK epoch, so that no root key file is
+/// needed.
 fn check_other_envelopes(view: &View<'_>) -> Verdict<()> {
     let controls: Vec<_> = view.state.control_nodes()?.into_iter().map(|(node, _)| node).collect();
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::keyspace(Keyspace::KekEpoch)) {

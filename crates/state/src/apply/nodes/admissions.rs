@@ -13,7 +13,8 @@ use crate::{
     record::{NodeRole, RuleResult},
 };
 
-/// Like [`enrolment::enrol`], but with a pod token. `enrol.token` is the hash of its `jti`.
+/// Like [`enrolment::enrol`], but with a Kubernetes pod token. `enrol.token` is the hash of the pod token's id (the
+/// `jti` claim).
 pub(crate) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let node = enrol.node.id;
     let machine = admission.machine;

@@ -16,15 +16,16 @@ use crate::{
 /// Maximum number of node names listed in a rejection.
 const NAMED_MAX: usize = 8;
 
-/// Reads the trusted CAs and the issuing one. If there is no trust record yet, derives it from the first CA.
+/// Reads the list of trusted CAs, and the CA that issues certificates. If no list is stored yet, only the cluster's
+/// first CA is trusted.
 fn read_authorities(view: &View<'_>) -> Verdict<(TrustRecord, AuthorityRecord)> {
     let authority = view.authority()?;
     let trust = view.read(key::Trust)?.unwrap_or_else(|| TrustRecord::first(authority.certificate.clone()));
     Ok((trust, authority))
 }
 
-/// Switches to a new CA. The proposer has created and verified the certificates, so this checks only the recipients of
-/// the encrypted key.
+/// Switches to a new CA. The proposer has already verified the certificates. This function checks who receives an
+/// encrypted copy of the CA's private key.
 pub(crate) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAuthority) -> Verdict<ReplyBody> {
     view.settings()?;
     let (mut trust, before) = read_authorities(view)?;
@@ -93,8 +94,8 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
     Ok(())
 }
 
-/// Revokes all join tokens, because they pin the old CA. An attacker with its key could impersonate the cluster and
-/// steal the token from a joining node.
+/// Revokes all join tokens, because they tell a joining node to trust the old CA. An attacker with the old CA's key
+/// could impersonate the cluster and steal the node's token.
 fn revoke_join_tokens(view: &mut View<'_>) -> Verdict<()> {
     for key in view.state.keys_of::<key::JoinToken>(&Prefix::keyspace(Keyspace::JoinToken)) {
         if let Some(token) = view.read(key.clone())?
@@ -165,7 +166,8 @@ pub(crate) fn note_certificate(view: &mut View<'_>, node: NodeId, authority: u32
     Ok(ReplyBody::CertificateNoted)
 }
 
-/// Records that a joining node's certificate is from the issuing CA. The first CA needs no record.
+/// Records that the current CA issued a joining node's certificate. Without such a record, a certificate is assumed to
+/// come from the cluster's first CA.
 pub(crate) fn note_joined_node(view: &mut View<'_>, node: NodeId) -> Verdict<()> {
     if let Some(trust) = view.read(key::Trust)? {
         view.put(key::Certified { node }, &CertifiedRecord { authority: trust.issuing });
@@ -173,7 +175,7 @@ pub(crate) fn note_joined_node(view: &mut View<'_>, node: NodeId) -> Verdict<()>
     Ok(())
 }
 
-/// Marks the authority as exposed, because a revoked node could open its key. It must then be replaced.
+/// Marks the CA as exposed, because a revoked node could decrypt the CA's private key. The CA must then be replaced.
 pub(crate) fn mark_exposed(view: &mut View<'_>) -> Verdict<()> {
     let (mut trust, _) = read_authorities(view)?;
     trust.exposed = Some(view.time);

@@ -46,7 +46,8 @@ pub(crate) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
     rotators::note_departure(view, &record)?;
     view.delete(key::Certified { node });
 
-    // In each domain, mark the node's newest epoch for replacement, unless it is already superseded.
+    // The node knows a KEK in each of its key domains. Schedule that KEK for replacement, unless a newer one is already
+    // active.
     let mut epochs = Vec::new();
     for (domain, newest) in nodes::drop_envelopes(view, node).into_iter().collect::<BTreeMap<_, _>>() {
         if view.state.active_kek_epoch(&domain)?.is_some_and(|active| active.n <= newest) {
@@ -72,7 +73,7 @@ fn put_former(view: &mut View<'_>, node: NodeId, record: NodeRecord, departure: 
     Ok(())
 }
 
-/// Records that `active` has replaced the older epochs that departed nodes still know.
+/// Records that KEK epoch `active` has replaced the older epochs, which are known to nodes that have left the cluster.
 pub(crate) fn note_replacement(view: &mut View<'_>, domain: &KeyDomain, active: KekEpoch) -> Result<(), Halt> {
     for (epoch, departures) in view.state.list_waiting_departures(domain)? {
         if epoch < active {
@@ -85,7 +86,8 @@ pub(crate) fn note_replacement(view: &mut View<'_>, domain: &KeyDomain, active: 
     Ok(())
 }
 
-/// Revokes a node that has left. Replaces its epochs now, if the leader has not done so yet.
+/// Revokes a node that has already left the cluster. Replaces the KEKs that the node knew, if the leader has not done
+/// so yet.
 pub(crate) fn revoke(
     view: &mut View<'_>,
     node: NodeId,
@@ -107,7 +109,8 @@ pub(crate) fn revoke(
     Ok(ReplyBody::NodeRevoked)
 }
 
-/// Indexes a revoked node, so that counting exposed secrets needs no scan of all former nodes.
+/// Records, for each key domain, until when a revoked node could decrypt new values. Exposed secrets can then be
+/// counted without scanning all former nodes.
 fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
     for (domain, until) in view.state.domains_held_until(node)? {
         let key = key::LastRevoked { domain };

@@ -195,7 +195,7 @@ fn share_authority(view: &mut View<'_>, node: NodeId, envelope: &EnvelopeRecord)
     put_authority(view, authority)
 }
 
-/// Deletes a node's envelope of the authority's key. Returns whether it had one.
+/// Deletes a node's encrypted copy of the CA's private key. Returns whether the node had a copy.
 pub(crate) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Verdict<bool> {
     let Some(mut authority) = view.read(key::Authority)? else { return Ok(false) };
     if authority.envelope(EnvelopeHolder::Node(node)).is_none() {

@@ -1,8 +1,8 @@
 //! Replaces the registered keys of a node that stays in the cluster, since feature level 9.
 //!
-//! Existing envelopes do not change, because the node keeps its previous keys to open them. Their contents count as
-//! exposed, so the same command starts a KEK rotation. CA rotation is left to an operator, because external clients
-//! must be updated for it.
+//! Existing envelopes do not change, because the node keeps its previous keys to open them. Anyone who stole those keys
+//! could read the KEKs too, so the same command starts a KEK rotation. CA rotation is left to an operator, because
+//! external clients must be given the new CA.
 
 use types::NodeId;
 

@@ -70,7 +70,8 @@ fn check_by_scan(view: &View<'_>, node: &NewNode) -> Verdict<()> {
     Ok(())
 }
 
-/// Builds the indexes unless they are complete, and returns the summary. Call this before the command changes a node.
+/// Builds the node indexes if they are missing, and returns the registry's summary record. Call this before the command
+/// changes a node.
 pub(crate) fn complete_indexes(view: &mut View<'_>) -> Result<RegistryRecord, Halt> {
     if let Some(registry) = view.read(key::Registry)? {
         return Ok(registry);

@@ -1,5 +1,5 @@
-//! Retains dropped candidates for the undelete window, because they may be the only copy of a value: some providers
-//! show a new API key only once.
+//! When a rollout ends without promoting its candidates, they are *dropped*. Their values are retained for the undelete
+//! window, because there may be no other copy: some providers show a new API key only once.
 //!
 //! Such a candidate stays among its secret's versions, so reseals, exposure reports and `Destroy` treat it like any
 //! other. A [`DroppedRecord`] hides it from lookups. That record may outlive its version until the next purge, which is

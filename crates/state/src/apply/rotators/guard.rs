@@ -14,8 +14,8 @@ use crate::{
     record::SecretRecord,
 };
 
-/// Rejects writing, copying or deleting a rotated secret. A copy or a deleted secret would keep a password beyond its
-/// revocation, and a deploy could write an old one back.
+/// Rejects writing, copying or deleting an automatically rotated secret. A copy, including the one kept for undelete,
+/// would still hold the password after it is revoked. A write could bring back an old password.
 pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
     use CommandBody::*;
 
@@ -41,7 +41,8 @@ pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
     reject(Reason::SecretIsRotated { secret: find_secret(view, SecretRef { account, store, secret })?.name })
 }
 
-/// Moves a secret's version pointers. If the secret is in a rotation group, the group's other secrets move with it.
+/// Changes which version of a secret is current, previous or the candidate. The other secrets of its rotation group, if
+/// any, are changed to match.
 pub(crate) fn move_pointer(
     view: &mut View<'_>,
     at: SecretRef,

@@ -1,4 +1,5 @@
-//! Records who wrote each version. The audit log does too, but it is pruned, and few people may read it.
+//! Records who wrote each version. The audit log also has this information, but its old entries are pruned, and few
+//! operators are allowed to read it.
 
 use types::SecretId;
 

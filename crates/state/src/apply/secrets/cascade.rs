@@ -98,9 +98,11 @@ pub(crate) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, Secr
 struct BlockingBindings {
     bindings: List,
     more: Optional<usize>,
-    /// The listed consumers that are replaced worker versions, and will release their bindings automatically.
+    /// The consumers in `bindings` that are old worker versions and are shutting down. Their bindings will be removed
+    /// automatically.
     draining: List,
-    /// The listed consumers that are replaced worker versions, but still serve because their successor fails to start.
+    /// The consumers in `bindings` that are old worker versions and still serve requests, because the new version fails
+    /// to start.
     standing_in: List,
 }
 
@@ -161,7 +163,8 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
                 }
             }
 
-            // If the store cannot be undeleted, neither can its deleted secrets, so destroy them.
+            // If the store cannot be undeleted, also destroy the copies that were kept of its previously deleted
+            // secrets.
             if !is_kept {
                 for secret in first_secrets(view, &Prefix::deleted(store)) {
                     let changes = deleted::destroy(view, store, secret)?;
@@ -177,8 +180,8 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
         }
         JobKind::ClearSecrets { store, mut secrets } => {
             let mut done = 0;
-            // Skip a secret that is no longer marked as deleting: it was removed with its store, and has since been
-            // undeleted.
+            // Skip a secret that is no longer marked as deleting. That happens if the deletion of its store removed the
+            // secret first, and an operator then undeleted it.
             while let Some(secret) = secrets.get(done)
                 && (!is_marked(view, store, *secret)? || remove_secret(view, store, *secret, None, &mut budget)?)
             {
@@ -191,8 +194,8 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
     Ok(kind.map(|kind| JobRecord { account: record.account, kind }))
 }
 
-/// Lists the first live or deleted secrets under a prefix. The list is capped, but is long enough to fill a deletion
-/// step, because removing each secret takes several changes.
+/// Lists the first secrets under a prefix, whether live or deleted. The list is capped, because one step of a deletion
+/// job can remove only a limited number of secrets.
 fn first_secrets(view: &View<'_>, prefix: &Prefix) -> Vec<SecretId> {
     let secrets = view.state.keys(prefix).filter_map(|key| match key {
         TypedKey::Secret { secret, .. } | TypedKey::Deleted { secret, .. } => Some(secret),
@@ -206,8 +209,8 @@ fn is_marked(view: &View<'_>, store: StoreId, secret: SecretId) -> Result<bool, 
     Ok(view.read(key::Secret { store, secret })?.is_some_and(|record| record.deleting))
 }
 
-/// Removes a secret with all its versions, if `budget` has enough changes left. Returns whether the secret is gone. If
-/// it was not marked as deleting, `trash` keeps a copy.
+/// Removes a secret with all its versions, if `budget` has enough changes left. Returns whether the secret is gone. A
+/// secret that was not yet marked as deleting is copied to `trash`, so that it can be undeleted.
 fn remove_secret(
     view: &mut View<'_>,
     store: StoreId,
@@ -237,7 +240,8 @@ fn remove_secret(
     Ok(true)
 }
 
-/// Frees a secret's name and quota, ends its rollout, and removes its reminder and its readers. `trash` keeps a copy.
+/// Frees a secret's name and quota, ends its rollout, and removes its reminder and its list of readers. If `trash` is
+/// given, a copy is kept there for undelete.
 fn release_secret(
     view: &mut View<'_>,
     at: SecretRef,

@@ -1,4 +1,4 @@
-//! Copies secrets. The proposer has encrypted each value again for its copy.
+//! Copies secrets. The node that proposes the command has already re-encrypted each value for the new secret.
 //!
 //! In another store, other operators may bind the copy, and other edges may decrypt it. Copying across stores therefore
 //! requires the permission to bind the source, and to manage key domains if the domains differ.
@@ -46,8 +46,9 @@ pub(crate) fn copy_across(
             return reject(Reason::CopyNeedsScope { secret: source.name });
         }
 
-        // A gateway-only secret also requires the permission to manage the source. Binding such a secret does not
-        // reveal it, but an Admin of the target store could reveal the copy by adding a scope.
+        // If a secret has only the gateway scope, the permission to bind it does not reveal its value. But an Admin of
+        // the target store could reveal a copy by adding another scope. So also require the permission to manage the
+        // source.
         if scopes.iter().eq([Scope::of_kind(ConsumerKind::Gateway)])
             && gate::permit(identity, Right::ManageSecrets, GrantScope::Store(account, from)).is_err()
         {
@@ -59,8 +60,8 @@ pub(crate) fn copy_across(
     secrets::create(view, account, store, &copies, new_dek)
 }
 
-/// Carries over to the copy whether its source is a plain variable, and which key domains the value was ever sealed
-/// for. Returns the source's record.
+/// Gives a copied secret two properties of its source: whether it is a plain variable, and the key domains in which its
+/// value was ever sealed. Returns the source's record.
 fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item: &NewSecret) -> Verdict<SecretRecord> {
     let record = find_secret(view, source)?;
     let Some(entry) = record.version(source_version) else {

@@ -1,9 +1,10 @@
 //! Keeps deleted secrets and stores for a while, undeletes them, and destroys them.
 //!
-//! A deleted secret disappears from edges and consumers at once. Control nodes keep copies of its record and its sealed
-//! values, and put them back to undelete it. A reseal covers these copies too. They can still be opened after any
-//! rotation, because their data keys are kept, and a KEK epoch is destroyed only when it wraps none of them. If a
-//! revoked node could open the values, the secret is listed as exposed again.
+//! A deleted secret disappears from edges and consumers immediately. Control nodes keep copies of its record and its
+//! sealed values, and put them back to undelete it.
+//!
+//! The copies stay readable after a key rotation, because their data keys are kept and reseals include them. If a
+//! revoked node could decrypt the values, the undeleted secret is listed as exposed again.
 //!
 //! Retention is limited in log time, and by the number of secrets and bytes per account. The oldest secrets are
 //! destroyed first.
@@ -28,9 +29,9 @@ use crate::{
 /// Keeps copies of the secrets that one command deletes, so that they can be undeleted.
 pub(crate) struct Trash {
     account: AccountId,
-    /// The limits of the account; `None` if nothing is kept.
+    /// The account's undelete limits; `None` if deleted secrets are not kept.
     limits: Option<Limits>,
-    /// The eviction cursor: the last of the account's older copies that was visited.
+    /// The key of the last deleted secret that eviction has visited. The next eviction continues after this key.
     after: Option<Key>,
     /// The secrets that this command has kept, the oldest first.
     kept: VecDeque<(StoreId, SecretId)>,
@@ -130,7 +131,7 @@ pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
     Ok(record.secret.versions.len() + 3)
 }
 
-/// Deletes a secret's settings, once the secret neither exists nor can be undeleted.
+/// Deletes a secret's settings. Does nothing while the secret exists or can still be undeleted.
 pub(crate) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretId) {
     if !view.has(key::Secret { store, secret }) && !view.has(key::Deleted { store, secret }) {
         view.delete(key::PlanExempt { secret });
@@ -164,7 +165,8 @@ pub(crate) fn forget_store(view: &mut View<'_>, account: AccountId, store: Store
     }
 }
 
-/// Deletes the record of a store whose secrets are removed. Its scopes are kept if it can be undeleted.
+/// Deletes a store's record, after all of its secrets have been removed. If the store can be undeleted, its scopes are
+/// kept.
 pub(crate) fn remove_store(view: &mut View<'_>, account: AccountId, store: StoreId) -> Result<(), Halt> {
     if let Some(scopes) = view.read(key::StoreScopes { store })? {
         view.delete(key::StoreScopes { store });
@@ -266,7 +268,8 @@ pub(crate) fn destroy_secret_or_version(
 ) -> Verdict<ReplyBody> {
     let Some(version) = version else {
         if let Err(missing) = find_deleted(view, at) {
-            // A secret must be deleted first, because destroying it cannot be undone.
+            // Reject destroying a live secret. As a safeguard, the operator must delete it first, because destruction
+            // cannot be undone.
             let record = find_secret(view, at).map_err(|_| missing)?;
             return reject(Reason::SecretNotDeleted { secret: record.name.clone() });
         }

@@ -41,7 +41,8 @@ pub(crate) fn apply_edits(
                 record.scopes = *scopes;
             }
             SecretEdit::AddScopes(added) => {
-                // If no scope is new, a secret that inherits its store's scopes keeps inheriting them.
+                // Write the scopes only if one of them is new. Writing them stops the secret from inheriting its
+                // store's scopes.
                 let scopes = view.scopes_of(record)?;
                 if scopes.with(*added) != scopes {
                     record.scopes = scopes.with(*added).into();

@@ -55,7 +55,8 @@ fn check_lost_access(view: &View<'_>, store: StoreId, removed: &[(SecretId, Scop
 }
 
 impl State {
-    /// Hashes the set of consumers that lose access if each secret loses these scopes. Returns 0 if there are none.
+    /// Hashes the set of consumers that would lose access if the scopes in `removed` were taken from their secrets.
+    /// Returns 0 if no consumer would lose access.
     pub fn tag_lost_access(&self, store: StoreId, removed: &[(SecretId, ScopeSet)]) -> u64 {
         let all_removed = removed.iter().fold(ScopeSet::default(), |all, (_, scopes)| all.with(*scopes));
         let secrets = removed.iter().map(|(secret, scopes)| (BoundTo::Secret(*secret), *scopes));

@@ -9,7 +9,8 @@ use crate::{
     record::{ReadersRecord, ReadersSinceRecord},
 };
 
-/// Stores the time at which read tracking began, because a secret without recorded readers may have been read earlier.
+/// Stores the time at which read tracking began. A secret without recorded readers is only known to be unread since
+/// that time.
 pub(crate) fn begin_recording(view: &mut View<'_>) {
     let since = view.time;
     view.put(key::ReadersSince, &ReadersSinceRecord { since });
@@ -38,7 +39,7 @@ pub(crate) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
     Ok(ReplyBody::ReadsNoted)
 }
 
-/// Forgets the readers of a secret that is deleted.
+/// Deletes the list of consumers that have read a secret. Called when the secret is deleted.
 pub(crate) fn forget(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef) {
     let key = key::Readers { store, secret };
     if view.has(key.clone()) {

@@ -90,8 +90,8 @@ fn restore_identities(
     Ok(ReplyBody::WorkerDeployed)
 }
 
-/// Deploys worker versions, but rejects a deployment that would undo a change to per-Worker secrets. Only an older
-/// version can undo such a change, because newer versions inherit it.
+/// Deploys worker versions, but rejects a deployment that would undo a change to per-Worker secrets. That would happen
+/// if the version was uploaded before the secret was changed.
 pub(crate) fn deploy_keeping_secrets(
     view: &mut View<'_>,
     identity: &Identity,
@@ -169,8 +169,9 @@ fn replace_versions(
     Ok(WorkerServingRecord { replaced: retained.into_iter().map(|(replaced, _)| replaced).collect(), ..serving_before })
 }
 
-/// Records which replaced versions still serve on some runner, and removes the `retired` ones. A version that is still
-/// draining is kept: it may have been redeployed and replaced again since the leader decided to retire it.
+/// Records which replaced worker versions still serve on some runner, and removes the `retired` ones. A version in
+/// `retired` is kept if its drain period has not ended. That happens if it was deployed and replaced again after the
+/// leader proposed this command.
 pub(crate) fn retire(
     view: &mut View<'_>,
     at: WorkerRef<'_>,

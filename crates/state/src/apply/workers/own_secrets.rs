@@ -29,8 +29,8 @@ use crate::{
 /// The own secrets that some worker versions refer to, each with the referenced versions of its value.
 type NamedValues = BTreeMap<(StoreId, SecretId), BTreeSet<Version>>;
 
-/// Rejects a direct write to a per-Worker secret, because the worker would keep using its pinned value. Applies since
-/// feature level 9. At level 8, the proposer runs this check instead.
+/// Rejects a direct write to a per-Worker secret. A worker version is pinned to one version of the secret, so it would
+/// not see the new value. This check applies since feature level 9. At feature level 8, the proposer runs it instead.
 pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
     match view.state.check_own_secret_write(body)? {
         Some(reason) if view.supports(Feature::OwnedSecretGuard)? => reject(reason),
@@ -38,7 +38,7 @@ pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
     }
 }
 
-/// Stores the new values of an upload, and puts their versions into `content`.
+/// Stores the new secret values of a worker upload, and records their version numbers in `content`.
 pub(crate) fn store_values(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
@@ -89,8 +89,8 @@ pub(crate) fn store_values(
     Ok(())
 }
 
-/// Creates the store for own secrets if it is missing. If its id is not the one that the proposer expected, the value
-/// must be sealed again.
+/// Creates the store for per-Worker secrets if it is missing. If that store already exists with an id other than
+/// `store`, the proposer must seal the value again.
 fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verdict<()> {
     let name = StoreName::new(OWN_SECRETS_STORE)
         .map_err(|_| Halt::Broken { what: "the store for Worker secrets has an invalid name" })?;
@@ -140,7 +140,8 @@ pub(crate) fn check_counts(kept: &Versions) -> Verdict<()> {
     Ok(())
 }
 
-/// Removes the own secrets that only `dropped` versions use, and old values that no `kept` version uses.
+/// Removes the per-Worker secrets that only the `dropped` worker versions use. Also removes old secret values that none
+/// of the `kept` worker versions uses.
 pub(crate) fn remove_unused(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
@@ -186,7 +187,8 @@ fn is_bound_by_others(view: &View<'_>, at: WorkerRef<'_>, secret: SecretId) -> b
     view.state.bound_by(BoundTo::Secret(secret)).iter().any(|(consumer, _)| !is_own_version(consumer))
 }
 
-/// Deletes up to `budget` unused values that are older than the newest one in `named`.
+/// Deletes up to `budget` unused versions of a per-Worker secret. `named` lists the versions in use, and anything newer
+/// than all of those is kept.
 fn drop_values(
     view: &mut View<'_>,
     at: SecretRef,
@@ -209,7 +211,7 @@ fn drop_values(
     view.put(key::Secret { store: at.store, secret: at.secret }, &record);
 }
 
-/// Sums the stored bytes of the values that these versions use.
+/// Sums the stored bytes of the per-Worker secret values that the worker versions in `kept` use.
 pub(crate) fn measure_values(view: &View<'_>, kept: &Versions) -> Result<u64, Halt> {
     let mut bytes = 0;
     for ((store, secret), named) in list_named_values(kept) {

@@ -133,8 +133,8 @@ fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) ->
         check_secrets_exist(view, content)?;
     }
 
-    // Check as the worker's consumer, so that errors name the worker. A version gets its own consumer only once it
-    // runs.
+    // Run the checks for a consumer with the worker's name, so that errors mention the worker. The new version has no
+    // consumer of its own until it is deployed.
     let consumer = ConsumerRef::worker(at.account, at.worker);
     for binding in &content.bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
@@ -166,7 +166,8 @@ pub(crate) fn name_binding_in_rejection(name: &str, stop: Stop) -> Stop {
     }
 }
 
-/// Checks that no secret of a version was deleted, and no value of an own secret destroyed.
+/// Checks that every secret that a worker version binds still exists. For a per-Worker secret, the pinned value must
+/// exist too.
 pub(crate) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> Verdict<()> {
     for binding in &content.bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
@@ -231,7 +232,8 @@ fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Ver
     Ok(())
 }
 
-/// Sums the sizes of the modules and values that these versions use. Shared ones count once.
+/// Sums the sizes of the modules and secret values that the worker versions in `kept` use. A module or value is counted
+/// once, even if several versions use it.
 fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, Halt> {
     let modules: BTreeSet<_> = kept
         .iter()

@@ -29,7 +29,7 @@ impl Fixture {
 }
 
 #[test]
-fn existing_issuer_gains_no_options_from_upgrade_or_replacement() {
+fn new_default_options_do_not_affect_existing_issuers() {
     let mut fixture = Fixture::bootstrapped_at(8);
     fixture.put_issuer("old", Preset::Generic, Some("app"));
     assert_eq!(
@@ -55,7 +55,7 @@ fn existing_issuer_gains_no_options_from_upgrade_or_replacement() {
 }
 
 #[test]
-fn rule_needs_an_exact_claim_that_callers_cannot_choose() {
+fn rules_that_outsiders_could_match_are_rejected() {
     let mut fixture = Fixture::with_issuers();
     fixture.put_issuer("people", Preset::Generic, Some("app"));
     fixture.put_issuer("buildkite", Preset::Generic, None);

@@ -55,8 +55,9 @@ fn read_token_expires_with_its_login_or_grant() {
     }
 }
 
+/// Restoring a backup deletes read tokens too.
 #[test]
-fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
+fn revoking_access_deletes_dependent_read_tokens() {
     let rule = rule_ref(Preset::Github);
     for (revocation, grants_left) in [
         (CommandBody::RevokeReadGrant { consumer: shop(), member: member() }, 0),
@@ -87,7 +88,7 @@ fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
 }
 
 #[test]
-fn read_token_beyond_limit_evicts_an_older_token() {
+fn exceeding_read_token_limit_evicts_older_token() {
     let mut fixture = Fixture::with_login();
     fixture.root(grant(None)).result.unwrap();
 

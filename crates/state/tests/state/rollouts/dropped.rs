@@ -25,7 +25,7 @@ fn delete_and_undelete(fixture: &mut Fixture, name: &str) {
 }
 
 #[test]
-fn rollout_retry_includes_all_secrets_unchanged_since_first_attempt() {
+fn rollout_retry_skips_secrets_with_newer_values() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     start(&mut fixture, &PAIR, plan(&[canary()]));
     delete_and_undelete(&mut fixture, "KEY");
@@ -43,7 +43,7 @@ fn rollout_retry_includes_all_secrets_unchanged_since_first_attempt() {
 }
 
 #[test]
-fn purge_destroys_candidates_that_are_still_dropped_at_expiry() {
+fn dropped_candidates_are_destroyed_after_retention_period() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let id = start(&mut fixture, &PAIR, plan(&[canary()]));
     fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();

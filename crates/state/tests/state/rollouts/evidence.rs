@@ -79,7 +79,7 @@ impl RolloutFixture {
 }
 
 #[test]
-fn percentage_stage_selects_from_live_edges_that_have_readers() {
+fn rollout_selects_live_edges_with_readers() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10), share(20), share(50)]));
     test.set(&[5, 6, 7, 8], "KEY", Following);
     test.dead = vec![8];
@@ -101,8 +101,9 @@ fn percentage_stage_selects_from_live_edges_that_have_readers() {
     assert_eq!((test.step(), read_end(&test.fixture, test.id)), (Ok(Advance), RolloutEnd::Completed));
 }
 
+/// Secrets that are known to be unused are exempt.
 #[test]
-fn promotion_requires_successful_reader_for_every_secret_in_use() {
+fn promotion_requires_one_successful_reader_per_secret() {
     let mut test = RolloutFixture::start(&PAIR, plan(&[canary()]));
     assert!(matches!(test.step(), Err(Obstacle::NoReader(..))), "nothing is promoted without any evidence");
 
@@ -124,7 +125,7 @@ fn promotion_requires_successful_reader_for_every_secret_in_use() {
 }
 
 #[test]
-fn stage_stops_waiting_for_passive_holder_once_a_reloading_reader_appears() {
+fn rollout_prefers_readers_that_reload_values() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10)]));
     test.set(&[2, 3, 4, 5], "KEY", Holding);
     assert!(matches!(test.step(), Err(Obstacle::Reader(.., Holding))) && test.evaluate().warning.is_some());
@@ -133,8 +134,9 @@ fn stage_stops_waiting_for_passive_holder_once_a_reloading_reader_appears() {
     assert_eq!((test.step(), test.select()), (Ok(Advance), vec![9]));
 }
 
+/// The plan must allow this, through its `silent_edges` setting.
 #[test]
-fn dead_selected_edge_is_replaced_when_plan_allows_silent_edges() {
+fn rollout_can_replace_an_unresponsive_edge() {
     for silent_edges in [0, 1] {
         let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { silent_edges, ..plan(&[share(25)]) });
         test.set(&[3, 4, 5], "KEY", Following);
@@ -147,8 +149,9 @@ fn dead_selected_edge_is_replaced_when_plan_allows_silent_edges() {
     }
 }
 
+/// The consumer that failed must succeed on another edge. Otherwise the rollout is rolled back.
 #[test]
-fn rollout_tolerates_failure_when_same_consumer_succeeds_on_another_edge() {
+fn rollout_can_tolerate_one_failed_edge() {
     for (other, decision) in [("worker/web", Advance), ("worker/other", RollBack)] {
         let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { failures: 2, ..plan(&[share(100)]) });
         test.readers = [((3, "KEY", "worker/web"), Proven), ((4, "KEY", other), Proven)].into();
@@ -162,7 +165,7 @@ fn rollout_tolerates_failure_when_same_consumer_succeeds_on_another_edge() {
 }
 
 #[test]
-fn running_rollout_keeps_old_rules_after_feature_level_is_raised() {
+fn raising_feature_level_leaves_running_rollout_unchanged() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, plan(&[canary(), share(100)]));
     for node in (1..=11).map(NodeId::new) {
@@ -182,7 +185,7 @@ fn running_rollout_keeps_old_rules_after_feature_level_is_raised() {
 }
 
 #[test]
-fn promotion_requires_success_of_every_consumer_that_reloads_values() {
+fn promotion_waits_for_all_consumers_that_reload() {
     let start = |stages: &[PlanStage]| {
         let mut test = RolloutFixture::start(&["KEY"], plan(stages));
         test.readers = [((2, "KEY", "worker/web"), Proven), ((4, "KEY", "worker/pay"), Following)].into();
@@ -194,8 +197,10 @@ fn promotion_requires_success_of_every_consumer_that_reloads_values() {
     assert_eq!((test.step(), test.step(), test.select()), (Ok(Advance), Ok(Advance), vec![4]));
 }
 
+/// A consumer reads the candidate once on edge 2, but reloads values continuously on edge 4. The rollout must test edge
+/// 4 too.
 #[test]
-fn reloading_reader_is_still_selected_after_one_off_read_on_canary() {
+fn rollout_tests_an_edge_where_consumer_reloads() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10)]));
     test.set(&[2], "KEY", ProvenOnce);
     test.set(&[4], "KEY", Following);

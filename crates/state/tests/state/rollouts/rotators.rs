@@ -53,7 +53,7 @@ impl Model {
         let values: Vec<_> = self.read_record().secrets.into_iter().map(|id| (id, seal(&mut self.fixture))).collect();
         self.named_users.extend(values.iter().map(|(_, value)| (value.value_id, user.clone())));
 
-        // The last step is what a rotator sends when the response to `Publish` is lost.
+        // End with `Abandon`, to simulate a rotator that never received the response to `Publish`.
         vec![
             Action::Send(RotatorStep::Begin { user: user.clone() }),
             Action::Create(user.clone()),
@@ -208,7 +208,7 @@ fn served_credentials_never_belong_to_a_revoked_user() {
 }
 
 #[test]
-fn routine_rotation_stops_while_eight_old_users_await_revocation() {
+fn too_many_unrevoked_users_pause_scheduled_rotation() {
     let mut model = Model::new(0);
     for (is_leaked, users) in (2..=9).chain([9]).map(|users| (false, users)).chain([(true, 9)]) {
         model.fixture.root(change(RotatorChange::Rotate { is_leaked }));
@@ -221,7 +221,7 @@ fn routine_rotation_stops_while_eight_old_users_await_revocation() {
 }
 
 #[test]
-fn node_removal_is_recorded_on_users_whose_credentials_it_may_have_served() {
+fn removing_node_marks_holder_lists_as_incomplete() {
     let mut model = Model::new(0);
     let remove = |model: &mut Model, node| {
         model.fixture.root(CommandBody::RemoveNode { node: NodeId::new(node) }).result.unwrap();
@@ -242,7 +242,7 @@ fn node_removal_is_recorded_on_users_whose_credentials_it_may_have_served() {
 }
 
 #[test]
-fn retiring_database_user_of_another_rotation_group_is_rejected() {
+fn cannot_retire_user_of_another_rotation_group() {
     let mut model = Model::new(0);
     let account = account("acme");
     let store = store("main");
