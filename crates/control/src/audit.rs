@@ -8,7 +8,7 @@
 //! **Invariants**
 //! 1. One scan of the log reads a bounded number of stored bytes. The caller continues with the returned cursor.
 //! 2. An entry about something beyond the caller's reach is neither shown nor counted.
-//! 3. The disk is read off the async threads, and by a bounded number of callers at once.
+//! 3. Disk reads run on blocking threads, and the number of concurrent readers is bounded.
 
 pub(crate) mod cuts;
 pub(crate) mod filter;
@@ -79,7 +79,8 @@ async fn read_log_with_permit<T: Send + 'static>(
     result.map_err(|error| unread(&error))
 }
 
-/// Returns the log, ready for a search by time.
+/// Returns the audit log, after informing it of any reset of cluster time. A search by time needs this, because a reset
+/// leaves timestamps out of order.
 pub(crate) fn prepare_log(core: &Core) -> Arc<AuditLog> {
     if let Ok(Some(reset)) = core.consensus.local_state().time_reset() {
         core.audit.log.note_time_reset(reset.peak);

@@ -39,7 +39,7 @@ pub(crate) struct Core {
     pub(crate) audit: Audit,
     /// Connections to other control nodes.
     pub(crate) transport: Transport,
-    /// Signals, by being cancelled, that the node has started serving the public API.
+    /// Used as a one-time signal: the token is cancelled when the node starts serving the public API.
     pub(crate) opened: CancellationToken,
     pub(crate) ring: Arc<KeyRing>,
     pub(crate) node_keys: keeper::NodeKeys,
@@ -144,7 +144,8 @@ impl Core {
         self.tasks.spawn(name, Box::pin(task));
     }
 
-    /// Returns the runner for leader-only jobs. If several nodes ran them, they would only add duplicates to the log.
+    /// Returns a job scheduler whose jobs run only while this node is the leader. This keeps several nodes from
+    /// proposing the same commands.
     pub(crate) fn leader_jobs(self: &Arc<Self>) -> Jobs {
         let core = self.clone();
         self.jobs.only_while(move || core.is_leader())

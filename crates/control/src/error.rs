@@ -190,8 +190,8 @@ mod tests {
 
     use super::*;
 
-    /// Keeps the manual's list of error reasons current. Its diff also shows reviewers if a released reason was
-    /// changed.
+    /// Compares the manual's list of error reasons with the code. Any change to a released reason therefore shows up in
+    /// the manual's diff.
     #[test]
     fn documented_error_reasons_match_the_code() {
         let list = |arguments: &[&str]| arguments.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");

@@ -1,5 +1,5 @@
-//! The key service of a control node. It chooses the data key that seals a value, opens the key epochs (KEKs) that this
-//! node may use, and gives edges the envelopes from which they open theirs.
+//! The key service of a control node. It chooses the data key that encrypts each value, loads the KEKs that this node
+//! can use, and sends each edge its envelopes.
 
 pub(crate) mod client_secrets;
 pub(crate) mod epochs;
@@ -112,7 +112,7 @@ impl SealingKey {
         Ok(Self { account, domain: domain.clone(), id: minted.id, epoch, wrapped, new_dek: Some(new) })
     }
 
-    /// Seals one value for one secret. From here on there is only ciphertext.
+    /// Encrypts one value for one secret. All later steps of the write handle only the ciphertext.
     pub(crate) fn seal(
         &self,
         core: &Core,
@@ -181,8 +181,8 @@ pub(crate) fn find_missing_epoch(core: &Core, state: &State) -> Result<Option<Ke
         .find(|epoch| epoch.state == KekState::Active && !core.ring.has_epoch(&epoch.domain, epoch.n)))
 }
 
-/// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If an active
-/// epoch is then still missing, the node is locked.
+/// Loads into the key ring every KEK that can be unwrapped with `root` or with this node's own key. If an active KEK is
+/// still missing afterwards, the node is locked.
 pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(), UnlockError> {
     let ring = &core.ring;
     let state = &core.consensus.local_state();

@@ -18,7 +18,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_audit_paging_has_no_empty_page_between_distant_events() {
+async fn heavy_sparse_audit_search_returns_no_empty_pages() {
     const SECRETS: usize = 1000;
     let fixture = Fixture::new();
     let node = fixture.start().await;
@@ -101,6 +101,6 @@ async fn heavy_audit_paging_has_no_empty_page_between_distant_events() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_edges_leaving_fleet_of_12_000_cause_one_key_rotation() {
+async fn heavy_departures_from_large_fleet_cause_one_key_rotation() {
     share_one_epoch(12_000).await;
 }

@@ -47,8 +47,8 @@ const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
 pub(crate) enum Access {
     /// Callers with a valid token or a control node's certificate, once this node is up. The request gets a [`Call`].
     Callers,
-    /// Browsers with a valid session or token, and those that sign in, once this node is up. The request gets a
-    /// [`Call`].
+    /// Browsers with a valid session or token, and browsers that are signing in. They are admitted once this node is
+    /// up. The request gets a [`Call`].
     Browsers,
     /// Nodes whose key is in the registry, once this node is up. The request gets a [`CallingNode`].
     Nodes,
@@ -117,8 +117,8 @@ fn is_node_call(path: &str) -> bool {
     call.is_some_and(|(service, method)| NODE_SERVICES.contains(&service) && (service, method) != ("Enrol", "Recover"))
 }
 
-/// Returns the parsed call if this node already knows the caller. Nearly all calls take this fast path, which hashes
-/// and looks up the token only once.
+/// Returns the parsed call if this node already knows the caller. This is the fast path, which nearly all calls take.
+/// It hashes and looks up the token only once.
 fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Option<Call> {
     if !matches!(access, Access::Callers) || !core.is_open() {
         return None;
@@ -221,7 +221,7 @@ pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) ->
     }
 
     let result = Caller::identify(&core.consensus.local_state(), call, core.now()).map(drop);
-    // Audit the rejection of an expired token, whose owner is known. Rejections of unknown callers are not audited.
+    // An expired token has a known owner, so its rejection is audited. Rejections of unknown callers are not.
     result.inspect_err(|error| audit::note_rejection(core, call, "door", error))
 }
 

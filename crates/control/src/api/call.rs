@@ -1,5 +1,5 @@
-//! A [`Call`] is the context of a request: its credential, origin, deadline and response label. All of these are known
-//! before any state is read.
+//! A [`Call`] describes a request: its credential, its origin, its deadline, and the label that identifies it in logs
+//! and responses. Building a `Call` is the first step of every request.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::{api::need::Need, core::Core, error::ApiError};
 
-/// The maximum size of a client's request label. A longer one is replaced.
+/// The maximum length of the label that a client may give its request. The node replaces a longer label with its own.
 pub(crate) const LABEL_BYTES_MAX: usize = 64;
 
 /// The credential that a caller presented, not yet checked against the state.
@@ -69,8 +69,8 @@ pub(crate) struct Call {
     pub(crate) handed_over: bool,
     /// The details that the operation records for the audit log. Shared by clones of the call and its `Caller`.
     pub(crate) trace: Arc<Mutex<Trace>>,
-    /// Whether the request is known not to be a retry. If so, any response already recorded for its request id belongs
-    /// to a different request.
+    /// True if the request is known to be a first attempt, not a retry. A response that is already recorded under the
+    /// same request id must then belong to a different request.
     pub(crate) first_try: bool,
     /// Whether the call resets cluster time. If so, token expiry is checked against the clock alone, because cluster
     /// time may be wrongly ahead.
@@ -84,8 +84,8 @@ pub(crate) struct Call {
 pub(crate) struct Trace {
     /// The scope that the call targets, or that contains its target.
     pub(crate) reach: Option<GrantScope>,
-    /// Whether the call was proposed as a command or forwarded. Either is audited separately, so this node writes no
-    /// audit note for the call.
+    /// True if the call was proposed as a Raft command or forwarded to another node. The command or the other node then
+    /// audits the call, so this node writes no audit note.
     pub(crate) audited_elsewhere: bool,
 }
 
@@ -160,7 +160,7 @@ impl Call {
         self.browser?.session
     }
 
-    /// Returns the request id if this call may be a retry, that is, unless it is known to be the first attempt.
+    /// Returns the request id, or `None` if this call is known not to be a retry.
     pub(crate) fn retried_request_id(&self) -> Option<RequestId> {
         if self.first_try {
             return None;

@@ -1,5 +1,5 @@
-//! Authenticates and authorizes callers, on a state that is fresh enough for the response. Only [`Caller::identify`]
-//! creates a [`Caller`], so holding one proves that the caller was authenticated.
+//! Authenticates and authorizes callers. Only [`Caller::identify`] creates a [`Caller`], so holding a `Caller` proves
+//! that authentication succeeded.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -104,8 +104,8 @@ impl Caller {
         })
     }
 
-    /// Denies a token whose only role is `backup` before its operation starts. Most operations look up their target
-    /// first, and assume that every role may read metadata.
+    /// Restricts a token whose only role is `backup`, before the operation starts. That role cannot read metadata, but
+    /// most operations assume that every role can, and look up their target before they check permissions.
     fn confine_backup(rights: &Rights, call: &Call) -> Result<(), ApiError> {
         let is_backup_only =
             !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
@@ -185,7 +185,7 @@ impl Caller {
         self.rights.permission()
     }
 
-    /// Returns true if role, reach and permission allow `right` on `target`.
+    /// Returns true if the caller has the permission `right` on `target`.
     pub(crate) fn may(&self, right: Right, target: GrantScope) -> bool {
         match self.identity {
             CallerIdentity::Operator { .. } => self.rights.allows(right, target),
@@ -306,9 +306,9 @@ impl Core {
             }
 
             match find_in(&self.consensus.local_state()) {
-                // The local state may be stale, so retry on the newest state unless the request itself is invalid. An
-                // unknown token may have been created since. A known token may have been revoked, and the error must
-                // not tell its owner what exists.
+                // The local state may be stale, so retry on the newest state. For example, an unknown token may have
+                // just been created. Or the token may have just been revoked, and then the error must not reveal which
+                // objects exist. An invalid request is not retried.
                 Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
                     find_in(&self.newest_state_for(call).await?)
                 }
@@ -326,7 +326,7 @@ impl Core {
         })
     }
 
-    /// Runs `read` on the newest state, then drops the state, which would otherwise keep overwritten records in memory.
+    /// Runs `read` on the newest state and then drops the state. Holding a state keeps overwritten records in memory.
     pub(crate) fn read<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,

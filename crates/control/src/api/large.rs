@@ -22,7 +22,7 @@ use crate::{
     operations::workers,
 };
 
-/// The maximum number of large uploads in memory at once.
+/// The maximum number of large uploads in memory at the same time.
 pub(crate) const UPLOADS_MAX: usize = 4;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_UPLOAD: &str = "/cinnabar.v1.Workers/Upload";

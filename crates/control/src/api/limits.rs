@@ -6,7 +6,7 @@
 //! **Invariants**
 //! 1. Requests with unknown tokens never cause a request with a known token to be rejected.
 //! 2. The tables are bounded. A full table evicts the half of its keys that have used the least of their limit. The
-//!    total limit for all addresses still holds then.
+//!    limit on the total from all addresses is not affected by eviction.
 //! 3. Every rejection includes a retry delay.
 
 use std::{
@@ -31,8 +31,8 @@ use wire::ErrorKind;
 
 use crate::error::ApiError;
 
-/// The maximum number of tracked tokens, at 64 bytes each. It exceeds the number of tokens that write within any few
-/// seconds.
+/// The maximum number of tokens whose write rate is tracked, at 64 bytes each. Fewer tokens than this are expected to
+/// write within a few seconds.
 const TOKENS_MAX: usize = 16_384;
 /// The maximum number of tracked addresses that sent unknown tokens.
 const ADDRESSES_MAX: usize = 16_384;
@@ -49,13 +49,14 @@ pub(crate) struct RateLimits {
 
 /// The maximum number of concurrent leader queries on behalf of callers with unknown tokens.
 const CATCH_UPS_MAX: usize = 64;
-/// How often unknown signing keys may trigger a fetch of an issuer's keys. Any client can use up a fetch, so the wait
-/// for the next one must be well below a lookup's default timeout.
+/// How often JWTs with an unknown signing key can make this node fetch an issuer's keys. Any client can use up this
+/// allowance, and a valid JWT must then wait for the next fetch. The interval must therefore be well below a lookup's
+/// default timeout.
 const KEY_FETCHES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(6).unwrap();
-/// At most this many sign-ins wait for a provider at once.
+/// The maximum number of sign-ins that wait for an OIDC provider at the same time.
 const SIGN_INS_MAX: usize = 32;
 
-/// Exports the counters that alerts watch as zero. Prometheus detects an increase only if it has an earlier sample.
+/// Initializes the counters used by alerts to zero. Prometheus detects an increase only if it has an earlier sample.
 fn register_counters() {
     for limit in ["writes", "failed_logins", "failed_logins_in_all"] {
         metrics::counter!("cinnabar_control_rate_limited_total", "limit" => limit).increment(0);
@@ -100,7 +101,8 @@ impl RateLimits {
         )
     }
 
-    /// Serializes the issuer key fetches that unknown keys trigger.
+    /// Waits for a permit to fetch an issuer's keys for a JWT with an unknown signing key. One such fetch runs at a
+    /// time.
     pub(crate) async fn acquire_key_fetch_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.key_fetch_lock.acquire().await.ok()
     }
@@ -212,8 +214,8 @@ impl<K: Ord + Clone> StateStore for Buckets<K> {
     }
 }
 
-/// Evicts the half of the keys with the emptiest buckets. An evicted key restarts with an empty bucket, so these keys
-/// gain the least. The scan runs only once per half table of new keys, so its amortized cost is constant.
+/// Evicts the half of the keys that have used the least of their limit. Eviction resets a key's usage to zero, which
+/// matters least for these keys. The table must refill before the next eviction, so the amortized cost is constant.
 fn evict_half<K: Ord>(cells: &mut BTreeMap<K, Nanos>) {
     let mut times: Vec<Nanos> = cells.values().copied().collect();
     let middle = times.len() / 2;
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn write_limit_is_per_token_and_refills_after_retry_delay() {
+    fn write_rate_limit_is_per_token() {
         let (limits, clock) = limits(Rates { writes_per_second: 10, writes_burst: 5, ..Rates::default() });
         let one = [1; 32];
         let other = [2; 32];

@@ -10,14 +10,14 @@ use state::Right;
 /// What an operation requires of its caller. An account that is hidden from the caller is always "not found".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// This permission on the target.
+    /// The caller needs the given permission on the operation's target.
     Of(Right),
-    /// This permission cluster-wide.
+    /// The caller needs the given permission cluster-wide.
     Everywhere(Right),
-    /// This permission in at least one scope. The caller sees only the scopes in which it has the permission. If there
-    /// are none, the call is denied before its target is looked up.
+    /// The caller needs the given permission in at least one scope, and sees only the scopes in which it has it. A
+    /// caller that has it nowhere is denied before the target is looked up.
     Somewhere(Right),
-    /// The first permission to see the target, and the second to change it.
+    /// The caller needs the first permission to see the target, and the second to change it.
     OfSeen(Right, Right),
     /// A valid token. The caller sees what is within its reach.
     Known,

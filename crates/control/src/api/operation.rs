@@ -65,7 +65,8 @@ pub struct Declaration {
 /// How a write operation depends on the cluster's keys.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct KeyUse {
-    /// The message carries a secret's value, so only a keyed hash of it may be remembered.
+    /// The message contains a secret's value, so the fingerprint that is stored to recognise retries must be a keyed
+    /// hash.
     pub(crate) holds_value: bool,
     /// A node that lacks the keys forwards the message to one that has them.
     pub(crate) needs_keys: bool,
@@ -117,7 +118,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         Self { declaration: Declaration { name, need, changes: true }, ..Self::read(name, need, function) }
     }
 
-    /// Declares another form of this read, with the same name and permission. REST, for example, uses numbered pages.
+    /// Declares a read operation with the same name and permission as `self`, but different message types. For example,
+    /// REST needs variants of list operations that use page numbers.
     pub(crate) const fn variant<N: Send, S: Send>(&self, function: &'static dyn Function<N, S>) -> Operation<N, S> {
         assert!(!self.declaration.changes, "only a read has variants");
         Operation {
@@ -265,7 +267,7 @@ async fn dispatch_change<M: Change, R: Message + Default>(
 
     // Forward the write if this node lacks the keys. A call is forwarded at most once, so it cannot loop.
     let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(core) {
-        // Send the id along, so that the other node recognises a retry as this one would.
+        // Include the request id, so that the receiving node can recognise a retry.
         *message.request_id() = id.map(|id| id.to_string()).unwrap_or_default();
         hand_over(core.clone(), call, name, message).boxed()
     } else {

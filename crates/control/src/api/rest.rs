@@ -93,7 +93,7 @@ fn build_routes() -> OpenApiRouter<Arc<Core>> {
         .merge(workers::build_routes())
 }
 
-/// Serves requests under [`ROOT`], and all others that match no gRPC service.
+/// Builds the REST router. It serves paths under [`ROOT`], and any request that matches no gRPC service.
 pub(crate) fn router(core: &Arc<Core>) -> Router {
     let (routes, api) = build_routes().split_for_parts();
     let api = openapi::complete_description(api);

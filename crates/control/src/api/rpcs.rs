@@ -57,9 +57,9 @@ mod tests {
         }
     }
 
-    /// Skips the operations on sessions, logins and read tokens, which write without needing a permission.
+    /// This test skips operations on sessions, logins and read tokens, because they write without needing a permission.
     #[test]
-    fn operations_that_need_edit_permission_are_declared_as_writes() {
+    fn edit_permission_implies_a_write_operation() {
         let needs_right = |name: &str| {
             !name.starts_with("sessions.")
                 && !name.starts_with("logins.")

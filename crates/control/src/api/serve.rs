@@ -1,4 +1,5 @@
-//! Serves all gRPC services and REST on one port, behind the admission layer. The framed feed shares that port.
+//! Serves all gRPC services and REST on one port, behind the admission layer. The replication stream's own framed
+//! protocol uses the same port.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -37,11 +38,12 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The grace period for open connections at shutdown. After it they are closed, even if a client keeps a stream open.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
-/// The keepalive interval and timeout. A dead connection must be closed quickly, because receipts wait for its edge
-/// until that edge has reconnected elsewhere.
+/// The keepalive interval and timeout. It is short, because an edge on a dead connection receives no writes until it
+/// reconnects. Until then, clients that wait for a write to reach every edge are blocked.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// The maximum size of a join or login request: twice the size of a certificate request, two keys and a signed token.
+/// The maximum size of a join or login request. It is twice what a certificate request, two keys and a signed token
+/// need together.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
 
 /// Builds the public API, without the admission layer.

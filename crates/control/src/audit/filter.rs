@@ -31,7 +31,7 @@ impl Visibility {
         self.covers(GrantScope::Cluster)
     }
 
-    /// Returns true if the caller may still see all that `other` covers.
+    /// Returns true if `self` covers every scope that `other` covers.
     pub(crate) fn includes(&self, other: &Self) -> bool {
         other.0.iter().all(|scope| self.covers(*scope))
     }
@@ -56,9 +56,10 @@ pub(crate) fn reach(entry: &AuditEntry) -> GrantScope {
     narrowest_scope(entry_account(entry), entry.target.store)
 }
 
-/// Returns the account that an entry is about: the target account, else the member's home account, else the account of
-/// the granted or revoked role. The home account is needed below feature level 4, where an entry about a member token
-/// names no other account.
+/// Returns the account that an entry is about. In order of preference, this is the target account, the member's home
+/// account, or the account of the granted or revoked role.
+///
+/// Below feature level 4, an entry about a member's token names only the home account.
 fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
     let detail = entry.detail.as_ref();
     let home = detail.and_then(|detail| detail.member.as_ref()).and_then(|member| member.account);

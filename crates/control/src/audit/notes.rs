@@ -47,8 +47,8 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// A note with only reads is written after this many intervals, which is one minute.
 const READ_NOTE_INTERVALS: u32 = 60;
 
-/// Maps an error to the kind of rejection that a note records. Only errors about a caller's access are recorded: an
-/// action was denied, or its target may be hidden.
+/// Maps an error to the kind of rejection that an audit note records. Returns `None` for errors that are unrelated to
+/// the caller's access.
 const fn noted_rejection(kind: ErrorKind) -> Option<RejectionKind> {
     match kind {
         ErrorKind::Denied => Some(RejectionKind::Denied),
@@ -73,12 +73,12 @@ fn principal(core: &Core, call: &Call) -> Option<NotedPrincipal> {
     }
 }
 
-/// Notes a successful call, unless it proposed a command.
+/// Counts a successful call for the next audit note. Skips a call that proposed a command, which has its own entry.
 pub(crate) fn note_read(core: &Core, call: &Call, operation: &'static str) {
     count_call(core, call, operation, None);
 }
 
-/// Notes a rejection, unless the call proposed a command, which has its own entry.
+/// Counts a rejected call for the next audit note. Skips a call that proposed a command, which has its own entry.
 pub(crate) fn note_rejection(core: &Core, call: &Call, operation: &'static str, error: &PublicError) {
     if let Some(kind) = noted_rejection(error.kind)
         && !mutation::is_on(Mutation::RefusalUnnoted)
@@ -91,8 +91,8 @@ pub(crate) fn note_rejection(core: &Core, call: &Call, operation: &'static str, 
     }
 }
 
-/// Records in a note that the recovery key unlocked this node's keys. A dedicated command would not work: it would need
-/// a quorum during startup, and a higher feature level than keepers do.
+/// Writes an audit note that this node was unlocked with the recovery key. A note is used because a dedicated Raft
+/// command would need a quorum during startup, and would not exist at every feature level that supports keepers.
 pub(crate) fn note_start_by_recovery_key(core: &Core) {
     let row = RowKey {
         principal: NotedPrincipal::Node { node: core.node },
@@ -140,7 +140,7 @@ pub(crate) struct Spool {
     reader: LogReader,
     /// The hash of the newest note, which the next note links to.
     newest: Hash,
-    /// The number of calls in dropped notes, which the next note reports.
+    /// The number of calls in notes that were dropped from the spool. The next note reports this number.
     dropped: u64,
 }
 
@@ -234,7 +234,7 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
         }
     }
 
-    // Spool the remaining counts, to be proposed after the next start.
+    // Write the remaining call counts to the spool. They are proposed when the node next starts.
     if let Some((rows, left_out)) = core.audit.notes.take(true)
         && let Err(error) = spool.add(rows, left_out).await
     {

@@ -16,7 +16,7 @@ use crate::{core::Core, error::ApiError};
 /// The maximum number of reads in a report.
 const REPORTED_MAX: usize = 1000;
 
-/// Checks a node's report, and notes its reads.
+/// Validates a node's report of which secrets were read, and records the reads.
 pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Result<(), ApiError> {
     if report.reads.len() > REPORTED_MAX {
         return Err(FieldError::new("reads", format!("has more than {REPORTED_MAX} entries")).into());
@@ -25,7 +25,7 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Resu
     note_all(core, reads).await
 }
 
-/// Proposes the reads that the state does not know yet.
+/// Proposes a command that records `reads`, leaving out the ones that the state already has.
 pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<(), ApiError> {
     let new = {
         let state = core.consensus.local_state();

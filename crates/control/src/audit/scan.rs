@@ -22,7 +22,7 @@ pub(crate) struct Span {
     pub(crate) since: Option<UnixMillis>,
     /// Entries before this time.
     pub(crate) before: Option<UnixMillis>,
-    /// The scan starts with the entry after this one, in the direction of the scan.
+    /// The sequence number at which the previous scan stopped. This scan starts with the next entry in its direction.
     pub(crate) cursor: Option<u64>,
     pub(crate) newest_first: bool,
     /// At most this many items are returned.

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn search_continues_until_enough_items_or_end_of_log() {
+    fn search_continues_until_it_has_enough_items() {
         let now = Duration::ZERO;
         let mut one = search(1, 10);
         assert_eq!(one.add_page(page(&[], Some(90)), now).unwrap(), None);

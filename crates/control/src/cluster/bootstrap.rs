@@ -264,8 +264,9 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
     Ok(())
 }
 
-/// Whether a key replacement can explain a key mismatch. The configuration may still list an old key, and this node's
-/// certificate may have a key that is not registered yet.
+/// Whether `node` might have replaced its keys, so that a mismatch with the registry is expected. After a replacement,
+/// the configuration can still list the old key. During one, this node's certificate can have a key that is not yet
+/// registered.
 fn has_replaced_keys(core: &Core, node: NodeId) -> bool {
     node == core.node || matches!(core.consensus.local_state().replaced_keys(node), Ok(Some(_)))
 }

@@ -56,7 +56,8 @@ const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 const PUBLISH_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE_PER_EDGE: Duration = Duration::from_millis(15);
-/// A scan reads all secrets. The pause after a scan is its duration times this factor, and at least [`SCAN_INTERVAL`].
+/// The pause after a scan of all secrets, as a multiple of the scan's duration. The pause is at least
+/// [`SCAN_INTERVAL`].
 const SCAN_PAUSE_FACTOR: u32 = 100;
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// A `doctor` request rescans all secrets only if the last scan took no longer than this.
@@ -64,8 +65,8 @@ const QUICK_SCAN_MAX: Duration = Duration::from_millis(250);
 /// Secret counts are capped at this value, because a higher one would not be more useful.
 const COUNTED_MAX: usize = 10_000;
 
-/// The kinds of finding for a control node that is not keeping up with the Raft log. The doctor logs them, because Raft
-/// does not.
+/// The findings that mean a control node is not keeping up with the Raft log. This module writes them to the node's
+/// log, because the Raft library does not report these problems.
 const LAGGING: [FindingKind; 3] =
     [FindingKind::ControlDiverged, FindingKind::ControlWentBack, FindingKind::ControlBehind];
 
@@ -202,8 +203,8 @@ impl ConditionSource {
     }
 }
 
-/// Periodically reports this node's condition to its peers. Reporting begins during startup, because a node that has
-/// lost log entries never finishes starting.
+/// Periodically reports this node's condition to its peers. Reporting does not wait for startup to finish, so peers
+/// also learn about a node that is stuck starting, for example after losing log entries.
 async fn report_condition(source: Arc<ConditionSource>) {
     let core = &source.core;
     let mut sampler = Sampler::default();

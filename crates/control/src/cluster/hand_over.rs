@@ -1,5 +1,5 @@
-//! Forwards a request that this node cannot execute to another control node. This applies to writes whose keys it
-//! lacks, to its own removal from the cluster, and to scope edits that only the leader can serialise.
+//! Forwards a request that this node cannot execute to another control node. Three kinds of request are forwarded: a
+//! write for which this node lacks the keys, the removal of this node, and a scope edit that must run on the leader.
 //!
 //! The whole request goes to the other node over mutual TLS, including the plaintext, and the response comes back. The
 //! caller is checked twice. This node checks it first. The other node gets only the hash of the caller's token, looks
@@ -37,7 +37,7 @@ use crate::{
 /// The maximum number of bytes that forwarding adds to a request.
 const ENVELOPE_BYTES_MAX: usize = 4096;
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
-/// How long the response waits for this node to apply the write, so that the caller can read it here.
+/// How long this node waits to apply a forwarded write before it responds, so that the caller can read the write here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why forwarding to one node, or to all nodes, failed.

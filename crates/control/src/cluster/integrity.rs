@@ -1,7 +1,7 @@
 //! The control node's part in surviving a lost or diverged Raft log. `consensus` detects both, and does the repair.
 //!
-//! The log holds the addresses and keys of the other control nodes, which a repair needs. So a copy of them is kept
-//! with the node's keys.
+//! A repair needs the addresses and keys of the other control nodes. These normally come from the Raft log, so this
+//! module saves a second copy next to the node's keys.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -31,8 +31,8 @@ pub(crate) fn build_options(config: &ControlConfig, node: NodeId, saved: &Peers,
 
     IntegrityOptions {
         marker_file: config.node.data_dir.join(IDENTITY_DIR).join(MARKER_FILE),
-        // Audit entries imply that a Raft log should exist. The exception is a node restored from a backup, which is
-        // recognised by having no peers yet.
+        // A node with audit entries should also have a Raft log. The exception is a node that was just restored from a
+        // backup. Such a node has no peers yet.
         expects_log: next_audit_entry > 0 && others.clone().next().is_some(),
         peers: others.map(|peer| (peer.node, peer.address.clone())).collect(),
         scrub_interval: config.voters.scrub_every,
@@ -51,7 +51,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     core.jobs.watch(Job::new("check_divergence", CHECK_INTERVAL), move || distrust_diverged_peers(&watched));
 }
 
-/// Excludes the edges of diverged control nodes from receipts.
+/// Stops trusting the edge acknowledgements that are reported by control nodes whose data has diverged.
 pub(crate) fn distrust_diverged_peers(core: &Core) {
     let mut faults = core.consensus.status().peer_faults;
     faults.retain(|_, fault| matches!(fault, DataFault::Diverged(_) | DataFault::Mismatch { .. }));

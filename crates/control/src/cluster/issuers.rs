@@ -141,15 +141,15 @@ pub(crate) async fn verify_with_newest_keys(
     };
     drop(state);
 
-    // Fetch in a separate task, so that a caller who disconnects cannot cancel the one fetch that the rate limit
-    // allows.
+    // Fetch in a separate task, so that the fetch finishes even if the caller disconnects. The rate limit would not
+    // allow an immediate second attempt.
     run_detached(core, "fetch keys", fetch_for_unknown_key(core.clone(), issuers).boxed()).await?;
     let state = core.newest_state().await?;
     Ok((verify_on(&state, text)?, state))
 }
 
 async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Result<(), ApiError> {
-    // After a key rotation, many requests arrive together. They wait here for the first one's fetch.
+    // When an issuer rotates its keys, many requests arrive together. One fetches the keys while the others wait here.
     let _guard = core.limits.acquire_key_fetch_permit().await;
     for issuer in &issuers {
         let record = core.consensus.local_state().issuer(issuer)?;
@@ -162,7 +162,7 @@ async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Res
     Ok(())
 }
 
-/// Fetches these issuers' keys in the background, because the whole fleet may request keys at once.
+/// Fetches the issuers' keys in the background, because every edge can request them at the same time.
 pub(crate) fn request_keys(core: &Arc<Core>, issuers: impl IntoIterator<Item = IssuerName>) {
     for issuer in issuers {
         if let Ok(Some(record)) = core.consensus.local_state().issuer(&issuer)

@@ -16,7 +16,8 @@ use crate::core::Core;
 
 /// Check this often whether a silent control node is still a member.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits a walk up the relay tree, because reports of different ages can form a cycle.
+/// The maximum number of steps when following a node's chain of upstream relays. Without a limit the walk could loop
+/// forever, because an outdated report can make two relays appear to be each other's upstream.
 pub(crate) const DEPTH_MAX: usize = 64;
 
 impl Core {
@@ -76,9 +77,9 @@ impl Core {
         counted.map(|row| row.durable).min().flatten()
     }
 
-    /// Does the same as [`Core::live_everywhere`], but returns none as soon as it finds an edge that lacks the change
-    /// at `changed`. Right after a write, nearly every edge is behind. So the cost of a write does not grow with the
-    /// number of edges.
+    /// Like [`Core::live_everywhere`], but returns `None` at the first edge that has not reached the position
+    /// `changed`. Right after a write nearly every edge is behind, so this early exit keeps writes cheap in a large
+    /// fleet.
     pub(crate) fn live_since(&self, state: &State, changed: Position, domain: Option<&KeyDomain>) -> Option<Position> {
         match self.publisher.acks().find_behind(changed, |node| counts_for_receipts(state, node, domain)) {
             Some(_) => None,

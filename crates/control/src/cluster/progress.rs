@@ -60,8 +60,9 @@ mod tests {
 
     use super::*;
 
+    /// The probe fails only while the other voters form a quorum.
     #[test]
-    fn hung_disk_fails_liveness_probe_when_other_voters_have_quorum() {
+    fn hung_disk_fails_the_liveness_probe() {
         let long = Duration::from_secs(100);
         let stalled = Health { idle_for: long, ..Health::default() };
         let probe = |health: Health| {

@@ -14,10 +14,12 @@ use crate::{cluster::usage, core::Core, error::ApiError, keys};
 
 /// The polling interval, which bounds the delay between a reported failure and its rollback.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// A check may read a large registry for each rollout. The pause after a check is its duration times this factor.
+/// The pause after checking the rollouts, as a multiple of the time that the check took. A check can be slow, because
+/// it can read the whole registry for each rollout.
 const PAUSE_FACTOR: u32 = 4;
 
-/// Failed rollouts have their own job, so that a rollback never waits for slow checks of the others.
+/// Starts two jobs: one rolls back failed rollouts, and one advances healthy rollouts. They are separate so that a
+/// rollback never waits for a slow check of a healthy rollout.
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     for (name, have_failed) in [("roll_back", true), ("advance_rollouts", false)] {
         let job = Job { backoff: Backoff::new(INTERVAL, Duration::from_secs(1)), ..Job::new(name, INTERVAL) };
@@ -52,7 +54,8 @@ async fn propose_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcom
     let mut result =
         Ok(Outcome::RunAgainIn(INTERVAL.max(core.clock.monotonic().saturating_sub(started) * PAUSE_FACTOR)));
     for step in steps {
-        // A failed step must not block the others. A precondition error means that the rollout changed concurrently.
+        // If one rollout's step fails, continue with the other rollouts. A precondition error only means that the
+        // rollout changed concurrently.
         if let Err(error) = core.propose_own(step).await
             && error.kind != ErrorKind::Precondition
         {

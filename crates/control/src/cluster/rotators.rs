@@ -137,8 +137,8 @@ impl<'a> Rotation<'a> {
             name: name.to_owned(),
             state: v1::UserState::Unmanaged.into(),
             waiting_for: vec!["an operator to retire it".to_owned()],
-            // Before the first rotation, the unmanaged user is simply the application's own, so do not report it as
-            // blocked.
+            // Before the first rotation, the application is expected to use a user that the rotator does not manage. Do
+            // not report that user as blocked.
             blocked: self.record.users.iter().all(|user| user.name != ORIGINAL_USER),
             ..Default::default()
         }
@@ -154,7 +154,8 @@ impl<'a> Rotation<'a> {
         let mut blockers = self.find_holders(user, passed_deadline)?;
         self.add_lost_holders(user, passed_deadline, &mut blockers);
 
-        // The overlap starts when the rotator first sees that the user is old.
+        // A replaced user stays valid for the overlap period, counted from when the rotator first saw that it was
+        // replaced.
         let mut waits = Vec::new();
         let overlap = Duration::from_millis(schedule.overlap_ms);
         match age {
@@ -181,7 +182,8 @@ impl<'a> Rotation<'a> {
 
     /// Finds the holders of the user's credentials on registered nodes, and the nodes with incomplete reports.
     fn find_holders(&self, user: &RotatedUser, passed_deadline: Option<Duration>) -> Result<Blockers, RecordError> {
-        // Once the deadline has passed, possible holders block the retirement only on nodes that went silent recently.
+        // After the operator's deadline, a holder that might have exited blocks the retirement only if its node went
+        // silent recently.
         let newly_silent = match (user.old_since, passed_deadline) {
             (Some(since), Some(deadline)) => Some(list_newly_silent(self.core, self.state, since, deadline)?),
             _ => None,
@@ -190,7 +192,8 @@ impl<'a> Rotation<'a> {
 
         let mut blockers = Blockers::default();
         for ((&secret, record), version) in self.record.secrets.iter().zip(&self.secrets).zip(&user.versions) {
-            // Any version from before the first rotation may contain the original user.
+            // Search all versions for the original user, because any version from before the first rotation can contain
+            // its credentials.
             let request = v1::ListHoldersRequest {
                 version: if user.name == ORIGINAL_USER { 0 } else { version.get() },
                 ..Default::default()

@@ -23,7 +23,7 @@ use wire::{
 
 use crate::{core::Core, error::ApiError};
 
-/// A runner is forgotten after this long without a report.
+/// A runner's last report is discarded after this long.
 const REPORT_TTL: Duration = Duration::from_secs(16);
 
 const RETIRE_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ const RUNNERS_PER_EDGE_MAX: usize = 16;
 const VERSIONS_MAX: usize = 20_000;
 const REASON_BYTES_MAX: usize = 1000;
 
-/// The last report of each runner, by its edge and its user.
+/// The last report of each runner, keyed by the edge's id and the runner's Unix user id.
 #[derive(Default)]
 pub(crate) struct Runners(Mutex<BTreeMap<(NodeId, u32), Arc<Report>>>);
 
@@ -131,7 +131,7 @@ pub(crate) async fn publish_report(
 ) -> Result<RunnerReported, ApiError> {
     let report = RunnerReport { edge: edge.get(), ..report };
     store_report(core, &report)?;
-    // A control node that misses this report gets the next one.
+    // Forwarding is best effort, because the runner reports again within seconds.
     core.forward_report(|channel| async { RunnersClient::new(channel).report(report.clone()).await.is_ok() }).await;
     Ok(RunnerReported {})
 }
@@ -157,7 +157,7 @@ pub(crate) fn store_report(core: &Core, report: &RunnerReport) -> Result<RunnerR
     Ok(RunnerReported {})
 }
 
-/// Forgets silent runners, and retires replaced versions while this node leads.
+/// Starts the jobs that discard expired runner reports and, on the leader, retire replaced Worker versions.
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     // The job is delayed, because a node that has just started lacks reports from some runners.
     let core = core.clone();
@@ -209,8 +209,8 @@ fn plan_retirement(
     let mut has_changed = false;
 
     for (index, old) in replaced.iter().enumerate() {
-        // Record an old version as still served only after half the drain time, because it keeps serving briefly after
-        // every deploy.
+        // After every deploy, runners briefly keep serving the old version. That is normal, so record the version as
+        // still served only once half of `WORKER_DRAIN` has passed.
         let is_late = old.since.plus(WORKER_DRAIN / 2) <= now;
         let is_still_served = if reports.is_empty() {
             old.is_still_served

@@ -29,7 +29,7 @@ use crate::{core::Core, error::ApiError};
 
 /// The maximum size of a message that contains a script.
 pub(crate) const MESSAGE_BYTES_MAX: usize = state::limits::WORKER_VERSION_BYTES_MAX as usize + 4096;
-/// Files are compared with the state at this interval.
+/// How often the node checks for script files that are missing or no longer referenced.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How long unreferenced files are kept.
 const UNUSED_RETENTION: Duration = Duration::from_secs(3600);

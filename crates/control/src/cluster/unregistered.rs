@@ -1,5 +1,6 @@
-//! Tracks nodes that subscribe with a certificate of this cluster but are not in the registry. They joined after the
-//! backup from which the cluster was restored. They still serve the lost history, so `fleet` shows them.
+//! Tracks nodes that have a certificate of this cluster but are not in the registry. This happens after a restore, to
+//! nodes that joined after the backup was taken. They still serve data from before the restore, so `cinnabar fleet`
+//! lists them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,7 +9,8 @@ use state::State;
 use types::{NodeId, UnixMillis};
 use wire::v1;
 
-/// How long a node is shown after its last call. Once the former CA is dropped, its calls fail at the TLS handshake.
+/// How long an unregistered node is listed after its last call. Its calls stop arriving once the cluster no longer
+/// trusts the CA that issued its certificate.
 const SHOWN_FOR: Duration = Duration::from_secs(3600);
 const NODES_MAX: usize = 1000;
 

@@ -44,8 +44,8 @@ pub(crate) fn evaluate_rollout(
     state.evaluate_rollout(id, record, &Evidence { is_recovering, edges }, now)
 }
 
-/// Stores a node's report and forwards it to the peers. Fails if the report has rollout evidence and does not reach the
-/// leader, which advances the rollouts.
+/// Stores a node's report and forwards it to the other control nodes. A report about a rollout must reach the leader,
+/// which advances rollouts. If it does not, this returns an error.
 pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> Result<(), ApiError> {
     let report = UsageReport { node: node.get(), ..report };
     store_locally(core, report.clone())?;
@@ -66,7 +66,7 @@ pub(crate) fn store_locally(core: &Core, mut report: UsageReport) -> Result<(), 
     if let Some(evidence) = report.evidence.take() {
         usage.evidence.insert(&report, parse_evidence(evidence)?, now);
 
-        // Track since when rollout reports have been arriving without a long gap.
+        // Track the start of the current streak of rollout reports. A long gap between reports starts a new streak.
         let mut streak = usage.streak.lock();
         let since = match *streak {
             Some(current) if now < current.last + EXPIRY_MARGIN => current.since,

@@ -7,7 +7,8 @@ use state::EdgeEvidence;
 use types::{NodeId, Position};
 use wire::internal::{HoldersReport, UsageReport};
 
-/// A report expires after two of its intervals plus this margin, which lets an edge fail over to another upstream.
+/// A report expires after twice its sender's reporting interval, plus this margin. The margin gives an edge time to
+/// fail over to another upstream.
 pub(super) const EXPIRY_MARGIN: Duration = Duration::from_secs(12);
 
 #[derive(Default)]

@@ -111,7 +111,8 @@ impl Exchange {
         })
     }
 
-    /// Builds a message from the subscriber reports after version `after`. Also returns the last version included.
+    /// Builds a message with the rows of the acknowledgement table that changed after table version `after`. Also
+    /// returns the highest table version in the message.
     fn build_report(&self, after: u64) -> (internal::WatermarksReply, u64) {
         let (reports, version) = self.acks.own_reports(after, ROWS_MAX);
         let own = (self.own)();
@@ -160,8 +161,8 @@ impl Exchange {
 
             match reported.wanted {
                 Some(wanted) => self.acks.want_for_other(wanted.into()),
-                // An older release does not report which position it is waiting for, so assume its latest applied
-                // position.
+                // A peer on an older release does not report which position it wants edges to acknowledge. Assume that
+                // it wants its latest applied position.
                 None => self.acks.want_sparingly(status.applied),
             }
 

@@ -121,7 +121,7 @@ async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds
     complete_envelopes(core, served).await?;
 
     *complete = inventory;
-    // On the leader, scanning only the new nodes does not postpone the next full scan.
+    // Restart the countdown to the next full scan. The leader skips this if it scanned only newly joined nodes.
     if served.is_none() || !is_leader {
         *rounds = 0;
     }

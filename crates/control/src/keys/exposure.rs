@@ -130,8 +130,8 @@ fn list_exposed_versions(
     Ok(versions)
 }
 
-/// Counts the secrets with a value in use that a revoked node could decrypt, up to `limit`. Each is attributed to the
-/// most recently revoked such node. Nodes that left voluntarily are ignored.
+/// Counts the secrets, up to `limit`, that still use a value that a revoked node could decrypt. If several revoked
+/// nodes could decrypt a value, it is counted for the one revoked last. Nodes that left voluntarily are ignored.
 pub(crate) fn count_exposed(
     state: &State,
     runners: &Runners,

@@ -20,7 +20,7 @@ use crate::{audit, core::Core, error::ApiError, keys::run_blocking};
 
 /// An overview lists this many edges for each kind of problem.
 const TROUBLED_SHOWN_MAX: u32 = 10;
-/// An overview lists all nodes of a cluster that has at most this many.
+/// If the cluster has at most this many nodes, the keeper overview lists every node.
 const FEW_NODES: usize = 20;
 /// Caps the list of all nodes, so that it fits into one reply.
 const NODES_SHOWN_MAX: usize = 10_000;
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_overview_counts_all_nodes_and_lists_few_per_problem() {
+    fn large_cluster_overview_truncates_the_node_list() {
         let edge = |node_id| v1::NodeKeepers {
             node_id,
             role: v1::NodeRole::Edge.into(),
@@ -212,8 +212,9 @@ mod tests {
         assert_eq!(summarize(nodes, true).nodes.len(), 1001);
     }
 
+    /// An edge that has no keeper and was seen recently might be adopting its first keeper.
     #[test]
-    fn root_rotation_waits_for_recently_seen_edge_without_keeper() {
+    fn root_rotation_waits_for_recently_seen_edges() {
         let lags = |seconds: Option<u64>| is_lagging(&KeeperReport::default(), 1, seconds.map(Duration::from_secs));
         assert_eq!([Some(0), Some(2), Some(60), None].map(lags), [true, true, false, false]);
     }

@@ -76,7 +76,7 @@ pub(super) async fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> 
     Ok(list_lacking(state, &epoch.domain, epoch.n, None, 1).await?.is_empty())
 }
 
-/// Returns a node with its envelope key, or `None` if the node may not hold this domain's keys.
+/// Returns a node with its envelope key, or `None` if the node is not allowed to hold this domain's keys.
 fn find_node(state: &State, node: NodeId, domain: &KeyDomain) -> Result<Option<Addressee>, RecordError> {
     let Some(record) = state.node(node)?.filter(|record| record.revoked.is_none()) else { return Ok(None) };
     if record.role != NodeRole::Control && !state.domains_of_node(node)?.contains(domain) {

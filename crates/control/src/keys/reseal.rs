@@ -31,7 +31,8 @@ const SECRETS_AT_A_TIME: u32 = 2_000;
 /// Proposes the next step of an unfinished reseal. Returns false if there is none.
 pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
-    // A per-store job has priority, because the edges of the store's new domain are waiting for it.
+    // A reseal of a single store goes first. That store is moving to another key domain, whose edges are waiting for
+    // its values.
     let Some((within, job)) = state.reseals()?.into_iter().rfind(|(_, job)| job.ended.is_none()) else {
         return Ok(false);
     };

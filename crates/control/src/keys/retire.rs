@@ -27,11 +27,12 @@ use crate::{
 /// How long an epoch must be active before data keys are rewrapped under it. This gives the control nodes time to load
 /// its KEK.
 const SETTLED_MS: u64 = 5_000;
-/// With more undestroyed epochs than this, retired ones are destroyed early, even if retried requests may still need
-/// them.
+/// If more than this many key epochs exist undestroyed, retired epochs are destroyed early. Normally a retired epoch is
+/// kept for a while, because its KEK is needed to recognise retried requests.
 const CROWDED: usize = OPEN_EPOCHS_MAX / 2;
-/// A retired epoch is destroyed early if the newer retired epochs have more envelopes than this (60 MB). The limit
-/// matters for a fleet with churn, which retires an epoch every hour, each with an envelope for every node.
+/// Limits the envelopes that are stored for retired key epochs, to about 60 MB. Beyond the limit, the oldest retired
+/// epochs are destroyed early. This matters if edges leave often: an epoch is then retired every hour, and each has an
+/// envelope for every node.
 const RETIRED_ENVELOPES_MAX: u64 = 50_000;
 /// A command has at most this many data keys, which take about 100 KiB.
 const KEYS_AT_A_TIME: usize = 500;

@@ -17,8 +17,9 @@ use crate::{
     operations::write::convert_check_result,
 };
 
-/// Opens this node's root key file, so that an epoch can be sealed for it. Returns `None` if it is missing or retired,
-/// or if a control node has replaced its keys, because the file may have leaked with the old ones.
+/// Opens this node's root key file, in order to wrap a KEK with it. Returns `None` if the root key is missing or
+/// retired. Also returns `None` once any control node has replaced its private keys, because the root key could have
+/// leaked together with that node's old keys.
 pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
     let is_unexposed =
         state.control_nodes().ok()?.iter().all(|(node, _)| matches!(state.replaced_keys(*node), Ok(None)));

@@ -27,9 +27,10 @@ use crate::{
     keys::{self, epochs::ENVELOPES_AT_A_TIME, recipients, retire},
 };
 
-/// An epoch is announced for this long before it becomes active. By then, the control nodes have opened it.
+/// The delay between announcing a key epoch and activating it. It gives the control nodes time to load the new KEK.
 const ANNOUNCED_MS: u64 = 2_000;
-/// Multiplied by the number of nodes, this is the minimum interval between epochs caused by node key replacements.
+/// Replacing a node's keys triggers a new key epoch. Such epochs are spaced apart by this duration times the number of
+/// nodes.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 
 /// Proposes the next step of a KEK rotation. Returns false if there is nothing to do now.
@@ -80,8 +81,8 @@ async fn advance_announced(
     Ok(None)
 }
 
-/// Announces a new epoch after edges have left a domain. All departures within the batch window of the first one share
-/// that epoch.
+/// Announces a new key epoch after edges have left a domain. One epoch covers all edges that leave within
+/// `DEPARTURE_BATCH_WINDOW` of the first.
 async fn follow_departures(
     core: &Core,
     state: &State,
@@ -122,14 +123,15 @@ async fn continue_rotation(
     for (domain, replaces) in &rotation.replaces {
         let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
 
-        // Throttle epochs caused by node key replacements. While a whole fleet replaces its keys, each new epoch is
-        // outdated at once, and costs an envelope for every node.
+        // Replacing a node's keys triggers a new epoch, which costs an envelope for every node. Throttle these epochs,
+        // so that a fleet-wide key replacement does not create one per node.
         let pause = PAUSE_PER_NODE.saturating_mul(state.count_members()?).min(DEPARTURE_BATCH_WINDOW);
         if newest.is_some_and(|newest| newest.n < *replaces && keys::now(core, state) < newest.created.plus(pause)) {
             continue;
         }
 
-        // Announce no epoch while too many are undestroyed, because the remaining capacity is reserved for revocations.
+        // A node can hold only a limited number of epochs. Announce none while there are many, so that a revocation
+        // always has room for its new epoch.
         if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced)
             && !retire::is_crowded(epochs)
         {
@@ -165,8 +167,8 @@ pub(crate) fn list_due_times(
     let settings = state.key_settings()?;
     let Some(interval_ms) = settings.kek_every_ms else { return Ok(Vec::new()) };
 
-    // If rotations include a reseal, count from the last reseal. Otherwise the epochs that departures and revocations
-    // create would keep postponing it.
+    // If each rotation includes a reseal, measure the interval from the last reseal. Departures and revocations create
+    // new KEKs without resealing, so measuring from the newest KEK could postpone the reseal forever.
     let resealed = if settings.reseal_after_rotation { find_last_reseal(state)? } else { None };
     let find_due = |epoch: &KekEpochRecord| {
         let since = resealed.map_or(epoch.created, |resealed| resealed.min(epoch.created));

@@ -153,8 +153,8 @@ fn initial_settings(core: &Core, config: &NewCluster) -> SettingsRecord {
     SettingsRecord {
         edge_offline_max_ms: config.edge_offline_max.duration().map(|duration| duration.as_millis() as u64),
         lease_ms: config.lease.as_millis() as u64,
-        // This is the only node at bootstrap, so use its highest level. The feed checks the level of edges that join
-        // later.
+        // Start at the highest feature level that this node supports, because it is the only node so far. Edges that
+        // join later have their feature level checked when they subscribe.
         feature_level: core.level_max,
         ..SettingsRecord::defaults(core.cluster)
     }
@@ -206,8 +206,8 @@ fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     integrity::start_jobs(core, config);
 }
 
-/// Lists the `[cluster]` settings that the configuration sets to a non-default value which is not in effect. Each comes
-/// with the value that the cluster actually uses.
+/// Lists the `[cluster]` settings in the configuration file that are ignored because the cluster has a different value.
+/// Returns each name with the cluster's value. Settings left at their default are skipped.
 fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<(&'static str, String)> {
     let defaults = NewCluster::default();
     let keys = [
@@ -230,8 +230,8 @@ fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<
     ignored
 }
 
-/// Lets the recovery key decrypt this node's key file. This has to wait for the state, because a node that has just
-/// joined or adopted a keeper has no other source for the public recovery key.
+/// Makes this node's key file decryptable with the recovery key. Call this after the replicated state is loaded,
+/// because a node that has just joined or adopted a keeper can get the public recovery key only from there.
 async fn add_recovery_slot(core: &Core) {
     let add = async || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let Some(recovery) = core.consensus.local_state().recovery()? else { return Ok(()) };
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changed_cluster_settings_are_reported_as_ignored() {
+    fn ignored_settings_warning_skips_default_values() {
         let settings =
             SettingsRecord { lease_ms: 5000, ..SettingsRecord::defaults(types::ClusterId::from_bytes([1; 16])) };
         let config = NewCluster { edge_offline_max: "30d".parse().unwrap(), ..NewCluster::default() };

@@ -19,12 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// confirmed.
 const SKEWED_CHECKS_MIN: u32 = 3;
 
-/// Cluster time is reported as ahead of the clocks only from this difference. A smaller one disappears before anyone
-/// could react.
+/// The smallest amount by which cluster time must be ahead of the clocks to be reported. A smaller difference
+/// disappears before anyone could react.
 const LEAD_MIN: Duration = Duration::from_secs(5);
 
 impl Core {
-    /// Returns how far cluster time is ahead of the clocks. Edges get no checkpoints meanwhile.
+    /// Returns how far cluster time is ahead of the clocks. While it is ahead, edges receive no checkpoints.
     pub(crate) fn measure_time_lead(&self, state: &State) -> Option<Duration> {
         Some(state.last_time().since(self.now())).filter(|lead| *lead >= LEAD_MIN)
     }

@@ -13,7 +13,7 @@
 //! 3. A control node that applies its own revocation serves nothing more.
 //!
 //! **Concurrency**: the task that applies commands calls [`Lookups::applied`] and [`Lookups::ticked`], so these return
-//! at once.
+//! without blocking.
 //!
 //! **Failure**: a locked node returns "unavailable". A listener error is logged, and stops only that listener.
 //!

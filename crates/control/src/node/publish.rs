@@ -36,7 +36,7 @@ impl Applied for AppliedFanOut {
             observer.applied(state.position());
         }
 
-        // Record which secrets are now pending.
+        // Record which secrets changed. Their status is `pending` until every edge has the change.
         for set in sets {
             self.recent.applied(set);
         }

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use state::{ChangeSet, TypedKey};
 use types::{Position, SecretId};
 
-/// The maximum number of tracked secrets. Beyond it the oldest change is evicted, and all untracked secrets count as
-/// changed at its position.
+/// The maximum number of tracked secrets. When it is exceeded, the oldest change is evicted. Every untracked secret is
+/// then assumed to have last changed at the evicted change's position.
 const SECRETS_MAX: usize = 16_384;
 
 #[derive(Default)]

@@ -114,7 +114,8 @@ impl Control {
 
         // Serve health checks first.
         let readiness = Readiness::new();
-        // This check comes first, so that the node never looks ready while the others are being added.
+        // Register the `serving` check first. It starts as not ready, so `/readyz` fails while the other checks are
+        // still being registered.
         let serving = readiness.check("serving");
         let health = serve_health(config.listen.health, readiness.clone(), metrics, &tasks).await?;
 
@@ -320,7 +321,7 @@ impl Control {
         self.core.lookups.as_ref()?.address.get().copied()
     }
 
-    /// Returns the rules for lookups, which can be replaced.
+    /// Returns the access rules for lookups. The caller can replace them while the node runs.
     pub fn rules(&self) -> &lookup_server::Rules {
         &self.rules
     }

@@ -149,7 +149,7 @@ async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) ->
         undelete_bytes: message.undelete_bytes_max,
     };
 
-    // Feature levels below 3 support only these three limits.
+    // Below feature level 3, only the limits on stores, secrets and value size can be changed.
     let is_quota_only = edit == LimitsEdit { stores, secrets, value_bytes, ..LimitsEdit::default() };
     if message.all_accounts && target.is_some() {
         return Err(parse::FieldError::new("account", "cannot be combined with all_accounts").into());

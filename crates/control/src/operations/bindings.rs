@@ -37,7 +37,7 @@ enum BindTarget {
 pub(crate) static BIND: Operation<v1::BindRequest, v1::BindReply> =
     Operation::change("bindings.bind", Need::Of(CommandKind::Bind.right()), &bind);
 
-/// Lets a consumer read a secret or a store. A lookup needs two permissions: this binding and the secret's scope.
+/// Binds a consumer to a secret or a store. A lookup succeeds only if the secret also has the consumer's scope.
 async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v1::BindReply, ApiError> {
     let consumer_target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;

@@ -64,7 +64,7 @@ impl Conditions {
             search: Search::new(&search),
             unused: unused_for_ms.map(|ms| UnusedSince::new(state, core.now(), ms)).transpose()?,
             due_by: message.due_within_ms.map(|ms| UnixMillis::new(core.now().get().saturating_add(ms))),
-            // No secret has a malformed name, so such a name finds nothing.
+            // A malformed name is not an error here. It simply matches no secret.
             names: if message.names.is_empty() {
                 None
             } else {

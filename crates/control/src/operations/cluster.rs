@@ -117,8 +117,8 @@ async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> R
     };
 
     let was_signer = signers::remove_signer(core, call, node).await?;
-    // Treat a forwarded removal of a non-member as a success. A node forwards its own removal only while it believes
-    // that it is a member, so an earlier attempt must have succeeded and its response was lost.
+    // If the request was forwarded, "not a member" counts as success. The node being removed forwards the request only
+    // while it believes that it is a member. So an earlier attempt must have removed it, and the response was lost.
     let is_done = was_signer || call.handed_over;
     match rejected {
         Some(error) if !is_done => Err(from_change_error(error)),
@@ -138,7 +138,7 @@ async fn members(
     call: Call,
     _: v1::ClusterMembersRequest,
 ) -> Result<v1::ClusterMembersReply, ApiError> {
-    // Use this node's own view: the command is needed most when there is no quorum.
+    // Do not require a quorum, because operators need `cluster status` most when there is none.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
 

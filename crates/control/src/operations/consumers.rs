@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// Finds the consumer. Rejects callers who may not manage the consumers of its account.
+/// Finds the consumer. Denies a caller that lacks permission to manage consumers in that account.
 fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let consumer = resolve::consumer(state, caller, target)?;
     caller.require(GrantScope::Account(consumer.account))?;

@@ -19,7 +19,7 @@ pub(crate) static DIAGNOSE: Operation<v1::DiagnoseRequest, v1::DiagnoseReply> =
     Operation::read("doctor.diagnose", Need::Everywhere(Right::ReadCluster), &diagnose).polled();
 
 async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result<v1::DiagnoseReply, ApiError> {
-    // Use this node's own view: the command is needed most when there is no quorum.
+    // Do not require a quorum, because operators need `doctor` most when there is none.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
 

@@ -136,7 +136,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     // Only an administrator may make this node call a URL.
     let existing = core.require_everywhere(&call).await?.1.issuer(&issuer)?;
 
-    // Replay a retry's response before calling the provider, which may be down by now.
+    // If this request is a retry, return the recorded response without calling the provider, which might be down by
+    // now.
     if let Some(reply) = core.first_response(&call).await? {
         return show_created(&core, &issuer, &reply);
     }
@@ -149,8 +150,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
         (IssuerKeys { keys, endpoints: None }, Vec::new())
     };
 
-    // Request `email`, so that people are shown by their address. An existing issuer without that scope keeps its
-    // claims unchanged.
+    // Add the OIDC scope `email`, so that people are shown by their email address. Do not add it to an existing issuer,
+    // because that would change the claims in its tokens.
     let email = "email".to_owned();
     if settings.client_id.is_some()
         && supported_scopes.contains(&email)

@@ -34,7 +34,8 @@ pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =
     Operation::read("keys.status", Need::Everywhere(Right::ReadCluster), &status).polled();
 
 async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, ApiError> {
-    // By default, use this node's own view: a failed keeper may be the reason that there is no quorum.
+    // By default, do not require a quorum. The operator might be looking for the failed keeper that caused the quorum
+    // loss.
     let (caller, state) =
         if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
     caller.require(GrantScope::Cluster)?;

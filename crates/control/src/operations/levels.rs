@@ -25,7 +25,7 @@ use crate::{
 /// A rejection names at most this many nodes.
 const NAMED_MAX: usize = 8;
 
-/// Lists the level that each node supports. Revoked nodes are left out.
+/// Lists the highest feature level that each node supports. Revoked nodes are left out.
 fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, ApiError> {
     let rows: BTreeMap<NodeId, feed::AckRow> =
         core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
@@ -38,8 +38,8 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
         }
 
         let row = if record.role == NodeRole::Control { None } else { rows.get(&node) };
-        // Prefer the level that the node reported on its stream, which is more recent than the registry's. Ignore the
-        // default level, which means that the node has not reported one.
+        // Prefer the feature level that the node reported on its replication stream, because the registry's may be
+        // outdated. A default value means that the node has not reported one.
         let reported = row.map(|row| row.level).filter(|level| *level > FeatureLevel::default());
         levels.push(v1::NodeFeatureLevel {
             node_id: node.get(),
@@ -53,7 +53,7 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
     Ok(levels)
 }
 
-/// Lists the reasons why the cluster cannot move to level `to` yet.
+/// Lists the reasons why the cluster cannot move to the feature level `to` yet.
 fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) -> Vec<String> {
     let mut blockers = Vec::new();
     if to > core.level_max {
@@ -102,7 +102,7 @@ pub(crate) static RAISE: Operation<v1::RaiseLevelRequest, v1::RaiseLevelReply> =
 
 async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, ApiError> {
     let plan = |state: &State, caller: &Caller| {
-        // Check the caller first, because the blockers contain names of nodes.
+        // Authorize the caller first, because the error about outdated nodes reveals node names.
         caller.require(GrantScope::Cluster)?;
 
         let in_force = state.feature_level()?;

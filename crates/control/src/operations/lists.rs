@@ -290,7 +290,7 @@ pub(super) async fn bindings(
 
     let snapshot = state.clone();
     let list = move || select_bindings(&snapshot, &caller, &owner, &query.window);
-    // A consumer has only a few bindings, so list them inline.
+    // One consumer has few bindings, so listing them needs no blocking thread.
     let mut page = if consumer.is_some() { list() } else { run_scan(list).await }?;
     super::exclusions::add_exclusions(&state, &mut page.items).await?;
     Ok(page)
@@ -426,7 +426,7 @@ fn sort_secrets(core: &Core, state: &State, query: &SortQuery, limit: usize) -> 
         total += 1;
 
         let key = match order {
-            // The exact match comes first in both directions.
+            // An exact name match comes first, whether the order is ascending or descending.
             Order::Name => SortKey::Number(u64::from((exact.as_deref() == Some(record.name.as_str())) == *descending)),
             Order::Comment => SortKey::Text(record.comment.as_str().to_owned()),
             Order::Created => SortKey::Number(record.created.get()),

@@ -243,8 +243,8 @@ async fn log_out(core: Arc<Core>, call: Call, _: v1::LogOutRequest) -> Result<v1
     commit_revocation(&core, &call, CommandBody::LogOut).await
 }
 
-/// Commits a revocation of logins after a dry run. The dry run keeps an unknown name, which may be a pasted token, out
-/// of the audit log.
+/// Revokes logins. A dry run first rejects an unknown name without writing it to the audit log, because the user might
+/// have pasted a token instead of a name.
 async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Result<v1::RevokeLoginsReply, ApiError> {
     let plan =
         |state: &State, caller: &Caller| write::rehearse_command(core, state, caller, &body).map(|()| body.clone());

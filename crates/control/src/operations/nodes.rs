@@ -185,7 +185,8 @@ async fn create_join_token(
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
     let domains =
         message.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?;
-    // The default domain needs no record, so it is accepted at every feature level.
+    // Detect a token that names only the default key domain. Such a token needs no domain record, so it works at every
+    // feature level.
     let is_default = domains.is_empty() || role == NodeRole::Edge && domains.iter().all(KeyDomain::is_global);
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME_MS } else { message.expires_in_ms };

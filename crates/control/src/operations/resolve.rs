@@ -349,8 +349,9 @@ mod tests {
         }
     }
 
+    /// Both cause the same error and the same state reads.
     #[test]
-    fn hidden_and_missing_resources_cause_same_error_and_same_state_reads() {
+    fn hidden_resource_is_indistinguishable_from_missing_resource() {
         let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
         fixture.apply(operator, CommandBody::CreateAccount { account: OTHER_ACCOUNT, name: "others".parse().unwrap() });
@@ -424,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn account_name_lookup_reads_only_callers_accounts() {
+    fn resolving_account_name_ignores_hidden_accounts() {
         let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
         let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(OWN_ACCOUNT) }];

@@ -59,7 +59,8 @@ pub(crate) struct CountedRequest {
     pub(crate) what: Vec<String>,
     /// True if the client has sent the request before.
     pub(crate) again: bool,
-    /// The effect that must still hold for the first response to be replayed.
+    /// What the request does to the state. A retry gets the recorded response only if this effect has not been undone
+    /// since.
     pub(crate) effect: Effect,
 }
 
@@ -207,7 +208,8 @@ fn recorded_at(record: &RequestRecord) -> UnixMillis {
     UnixMillis::new(record.expires.get().saturating_sub(to_millis(REQUEST_AGE)))
 }
 
-/// Returns true if the effect of a recorded request still holds. A rejected request has none, so it is evaluated again.
+/// Whether a recorded request's effect is still in place. Returns false for a rejected request, which had no effect, so
+/// that its retry runs again.
 fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, ApiError> {
     let Ok(reply) = &record.result else { return Ok(false) };
 

@@ -95,7 +95,8 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) 
             secret: secret.id,
             change,
         };
-        // Dry-run the command to keep an unknown user name, which may be a pasted password, out of the audit log.
+        // The user name might be a password pasted by mistake. A dry run rejects an unknown name before it reaches the
+        // audit log.
         write::rehearse_command(&core, state, caller, &body).map(|()| body)
     };
 

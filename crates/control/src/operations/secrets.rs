@@ -243,8 +243,8 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
 
     let find = |state: &State, caller: &Caller| write.find_target(&core, state, caller);
     let plan = |state: &State, writer: Principal, target: &ValueTarget| write.plan(&core, state, writer, target);
-    // Confirm an unchanged value on the newest state, because a stale node may have missed a newer value that this
-    // write must replace.
+    // If the value looks unchanged, compare it again on the newest state. This node might have missed a newer value,
+    // which this write must replace.
     let needs_newest = |target: &ValueTarget| target.same_as.is_some();
     let (target, reply) = commit_confirmed(&core, &call, find, needs_newest, plan).await?;
 
@@ -339,7 +339,8 @@ impl ValueWrite {
         let location = SecretLocation { store, secret, name: &found.record.name };
         let value = key.seal(core, location, value_id, &self.value)?;
 
-        // At feature levels without rollouts, every value becomes current at once, so an empty plan is redundant.
+        // An empty plan means "skip the rollout". Drop it at feature levels without rollouts, where every value becomes
+        // current immediately anyway.
         let has_rollouts = state.supports(Feature::Rollouts)?;
         let rollout_plan = self.rollout_plan.as_ref().filter(|plan| has_rollouts || !plan.stages.is_empty());
 

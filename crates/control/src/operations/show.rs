@@ -359,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn create_response_uses_request_fields_until_write_is_applied() {
+    fn unapplied_secret_is_described_from_its_request() {
         let name = "DB".parse().unwrap();
         let comment = Comment::new("of the shop").unwrap();
         let new =

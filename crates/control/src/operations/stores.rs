@@ -74,8 +74,8 @@ async fn create(
     Ok(v1::CreateStoreReply { store: Some(created), receipt: Some(reply.position.into()) })
 }
 
-/// Check this many times whether a deleted store is cleared. That is 10 seconds in all, enough to clear tens of
-/// thousands of secrets.
+/// How many times an undelete polls for the background job to finish emptying the deleted store. The polls take 10
+/// seconds in total, which is enough for tens of thousands of secrets.
 const CLEAR_POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -129,7 +129,8 @@ pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenRe
     Ok(shown)
 }
 
-/// A token's reach may extend beyond its roles, so hide the names of accounts and stores that the caller cannot see.
+/// Converts a token's reach to its API message. The reach can include an account or store that the caller cannot see,
+/// so such names are left out.
 fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Result<v1::TokenReach, ApiError> {
     let mut shown = show_reach(state, scope)?;
     if scope.account().is_some_and(|account| !caller.sees_account(account)) {
@@ -246,7 +247,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
         let reach = reach.iter().map(|reach| reach.resolve(state, caller, home)).collect::<Result<Vec<_>, _>>()?;
 
         Ok(match holder {
-            // Prefer the older command, which every feature level supports.
+            // An unrestricted token needs only `CreateOperatorToken`, which works at every feature level.
             TokenHolder::Own { name, grants } if permission == Permission::Edit && reach.is_empty() => {
                 CommandBody::CreateOperatorToken { token: id, hash, name, grants, expires }
             }
@@ -305,7 +306,7 @@ async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<Tok
     }
 }
 
-/// Rejects an unknown token id. `apply` returns the same error for tokens that the caller may not see.
+/// Rejects an unknown token id. `apply` returns the same error for a token that is hidden from the caller.
 fn check_exists(state: &State, token: TokenId) -> Result<(), ApiError> {
     let found = state.operator_by_id(token)?;
     found.map(drop).ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("no token {token}")))

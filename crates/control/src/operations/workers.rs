@@ -65,7 +65,7 @@ fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(
 pub(crate) static ADMIT: Operation<String, ()> =
     Operation::read("workers.admit", Need::Of(CommandKind::UploadWorker.right()), &check_deployer);
 
-/// Rejects callers who may not deploy workers, before anything else is done for them.
+/// Denies a caller that lacks permission to deploy Workers. Runs before any other work on the request.
 async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), ApiError> {
     let account = AccountTarget::parse_optional("account", account)?;
     let check = |state: &State, caller: &Caller| {

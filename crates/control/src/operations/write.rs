@@ -263,7 +263,7 @@ impl Core {
             needed = needed.max(Feature::Modifiers.level());
         }
 
-        // The level may have just been raised, so check the newest state before rejecting.
+        // The feature level may have just been raised, so check the newest state before rejecting.
         let mut state = self.consensus.local_state();
         if state.feature_level()? < needed {
             state = self.newest_state().await?;

@@ -31,8 +31,9 @@ async fn token(client: &Client, name: &str, role: &str, account: &str, store: &s
         .unwrap()
 }
 
+/// Also checks that the audit log contains no secret values.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_log_is_filtered_and_paginated_and_holds_no_values() {
+async fn audit_log_supports_filters_and_pagination() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -146,7 +147,7 @@ async fn audit_log_is_filtered_and_paginated_and_holds_no_values() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_log_requires_super_administrator_and_respects_reach() {
+async fn reading_audit_log_requires_super_administrator_role() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -283,7 +284,7 @@ async fn grant_changes_are_audited_under_their_account() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_export_is_hash_chained_and_states_whether_it_is_complete() {
+async fn audit_export_forms_a_hash_chain() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -364,7 +365,8 @@ async fn flood_of_unknown_tokens_adds_no_log_entries() {
     }
     assert!(outcomes.contains("unauthenticated"), "{outcomes:?}");
 
-    // Reject a known caller as a barrier: once that is audited, any entries about the flood would be too.
+    // Send a request that is audited. Once its entry appears, any entries caused by the earlier flood must have
+    // appeared too.
     rejected(
         node.client(&known.token)
             .create_account(v1::CreateAccountRequest { name: "x".into(), ..Default::default() })
@@ -395,7 +397,7 @@ async fn flood_of_unknown_tokens_adds_no_log_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejections_and_reads_of_known_principals_are_summarised_in_notes() {
+async fn audit_notes_summarise_reads_and_rejections() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();

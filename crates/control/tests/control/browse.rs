@@ -51,7 +51,7 @@ async fn browse_returns_one_sorted_page_and_total_count() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn store_comparison_and_allowed_operations_are_limited_to_caller_reach() {
+async fn dashboard_queries_respect_the_token_reach() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

@@ -156,7 +156,7 @@ async fn undeleted_store_keeps_its_id_and_restorable_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delete_preview_counts_recoverable_secrets_and_those_evicted_by_quota() {
+async fn delete_preview_counts_which_secrets_stay_recoverable() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

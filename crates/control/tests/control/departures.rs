@@ -10,14 +10,15 @@ use wire::{ErrorKind, v1};
 use self::support::{MINUTE, advance_time, find_active_epoch, register_edges, remove, share_one_epoch};
 use crate::harness::{Cluster, rejected, until};
 
+/// Edges that leave within an hour cause only one rotation, even if the control node restarts meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edges_leaving_within_an_hour_cause_one_key_rotation_despite_restart() {
+async fn many_edge_departures_cause_one_key_rotation() {
     // Use so many edges that their envelopes do not fit into one command.
     share_one_epoch(300).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_rotation_after_edge_leaves_does_not_postpone_scheduled_reseal() {
+async fn edge_departure_does_not_postpone_scheduled_reseal() {
     let cluster = Cluster::new(1).await;
     register_edges(&cluster, 3).await;
     let node = cluster.start(1).await;

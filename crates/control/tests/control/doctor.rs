@@ -27,7 +27,7 @@ async fn list_cases(client: &Client, kind: FindingKind) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_reports_expiring_tokens_and_last_admin_token() {
+async fn doctor_reports_tokens_that_expire_soon() {
     let fixture = Fixture::new();
     let clock = clock_behind(Duration::from_millis(25 * DAY_MS));
     let node = fixture.node(

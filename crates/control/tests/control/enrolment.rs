@@ -133,7 +133,7 @@ impl Operator<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_joins_with_token_and_retry_is_idempotent() {
+async fn joining_with_a_token_is_idempotent() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
@@ -259,7 +259,7 @@ async fn joined_control_node_becomes_signer_and_receives_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renewal_requires_registered_key_and_unrevoked_node() {
+async fn certificate_renewal_requires_an_active_registration() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
@@ -320,7 +320,7 @@ async fn node_revocation_rotates_keys_and_lists_exposed_secrets() {
     assert_eq!(operator.revoke("edge-1").await.unwrap_err().kind, ErrorKind::Precondition);
     assert_eq!(operator.revoke("edge-9").await.unwrap_err().kind, ErrorKind::NotFound);
 
-    // New values are sealed under keys that the revoked node never had. This control node has them at once.
+    // New values are sealed under keys that the revoked node never had. This control node can use them immediately.
     client.set_value(set("A", "a2")).await.unwrap();
     client.create_secrets(create(vec![item("C", "c1")])).await.unwrap();
     assert_eq!(names(operator.exposure("2").await), [row("A", &[1], false), row("B", &[1], true)]);
@@ -392,10 +392,10 @@ async fn node_revocation_also_revokes_its_join_token() {
     node.stop().await;
 }
 
-/// Each revocation adds a key epoch, and only a limited number may exist at once. So the cluster must destroy old
-/// epochs automatically.
+/// Each revocation adds a key epoch, and the number of epochs is limited. So the cluster must destroy old epochs
+/// automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_revocation_succeeds_after_key_epoch_limit_is_reached() {
+async fn key_epoch_limit_does_not_block_revocations() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
@@ -485,8 +485,9 @@ async fn recovery_key_creates_emergency_token() {
     node.stop().await;
 }
 
+/// The new edge must also have the same labels as the edge that it replaces.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replacing_silent_edge_requires_replace_flag_and_same_labels() {
+async fn replacing_a_silent_edge_requires_the_replace_flag() {
     const LATER: Duration = Duration::from_secs(11 * 60);
     let cluster = Cluster::new(1).await;
     cluster.register_edges(&[2]).await;
@@ -517,7 +518,7 @@ async fn replacing_silent_edge_requires_replace_flag_and_same_labels() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pod_replaces_silent_edge_despite_added_labels() {
+async fn labels_do_not_block_replacing_a_kubernetes_edge() {
     const LATER: Duration = Duration::from_secs(11 * 60);
     const URL: &str = "https://kubernetes.example";
     let cluster = Cluster::new(1).await;

@@ -5,7 +5,7 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus,
 use crate::harness::{Fixture, until};
 
 #[tokio::test]
-async fn grpc_health_status_changes_when_node_becomes_ready_or_unready() {
+async fn grpc_health_status_follows_node_readiness() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     until("the node is ready", async || node.control.readiness().is_ready().then_some(())).await;

@@ -182,7 +182,7 @@ async fn log_in(client: &Client, token: String) -> Result<v1::LoginReply, Client
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pipeline_login_is_audited_and_survives_issuer_key_rotation() {
+async fn pipeline_login_works_after_issuer_rotates_keys() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
@@ -217,7 +217,7 @@ async fn pipeline_login_is_audited_and_survives_issuer_key_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn same_value_from_later_run_of_same_job_adds_no_version() {
+async fn pipeline_rerun_with_unchanged_value_adds_no_version() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
@@ -235,7 +235,7 @@ async fn same_value_from_later_run_of_same_job_adds_no_version() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn last_known_keys_stay_valid_while_provider_is_down() {
+async fn issuer_keys_stay_valid_during_provider_outage() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
@@ -262,8 +262,9 @@ async fn last_known_keys_stay_valid_while_provider_is_down() {
     node.stop().await;
 }
 
+/// Also checks that the doctor reports a failed refresh.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn issuer_keys_refresh_in_background_and_doctor_reports_failure() {
+async fn issuer_keys_are_refreshed_in_the_background() {
     let cluster = Cluster::new(1).await;
     let provider = Provider::start().await;
     let node = cluster.start(1).await;
@@ -324,7 +325,7 @@ async fn sign_in_requires_matching_verifier_and_nonce() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tls_provider_is_trusted_only_with_its_ca() {
+async fn provider_certificate_must_match_the_configured_ca() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let provider = Provider::start_behind_tls(&fixture.pki.node(EDGE).unwrap()).await;
@@ -341,8 +342,9 @@ async fn tls_provider_is_trusted_only_with_its_ca() {
     node.stop().await;
 }
 
+/// A key that the provider no longer publishes is revoked, even if the provider's new key set is unusable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn withdrawn_issuer_key_is_revoked_even_if_new_key_set_is_unusable() {
+async fn withdrawn_issuer_key_is_always_revoked() {
     let cluster = Cluster::new(1).await;
     let provider = Provider::start().await;
     let node = cluster.start(1).await;

@@ -33,8 +33,9 @@ fn quota(stores: Option<u64>, secrets: Option<u64>) -> v1::SetQuotaRequest {
     v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: stores, secrets_max: secrets, ..Default::default() }
 }
 
+/// Once the feature level is raised, an older build no longer starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn raising_level_requires_support_and_locks_out_older_builds() {
+async fn raising_feature_level_requires_upgraded_nodes() {
     let fixture = Fixture::new();
     let node = fixture.node(start_older_build(fixture.config()).await.unwrap());
     let client = node.operator();
@@ -47,7 +48,8 @@ async fn raising_level_requires_support_and_locks_out_older_builds() {
     );
     node.stop().await;
 
-    // Upgrade the node. Once it has reported its new level, the level can be raised once.
+    // Upgrade the node. The cluster's feature level can be raised after the node has reported that it supports the new
+    // one.
     let node = fixture.start().await;
     let client = node.operator();
     let mut shown = levels(&client).await;
@@ -94,7 +96,7 @@ async fn concurrent_quota_changes_are_all_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejection_reason_is_audited_from_level_8() {
+async fn rejection_reason_is_audited_since_feature_level_8() {
     for (level, stored) in [(7, ""), (8, "store_not_empty")] {
         let fixture = Fixture::new();
         let options = ControlOptions {

@@ -105,8 +105,9 @@ async fn start_rejects_locked_data_dir_and_mismatched_certificate() {
     drop(other);
 }
 
+/// A locked node still serves metadata.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_with_wrong_keys_is_locked_but_serves_metadata() {
+async fn node_with_wrong_keys_starts_locked() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -265,7 +266,7 @@ async fn receipt_stays_pending_until_an_edge_reports() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutdown_aborts_waiting_calls_and_streams_within_deadline() {
+async fn shutdown_aborts_pending_calls_in_time() {
     let fixture = Fixture::new();
     let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();

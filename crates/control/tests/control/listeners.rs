@@ -133,8 +133,9 @@ async fn unauthenticated_call_is_rejected_before_body_is_read() {
     node.stop().await;
 }
 
+/// Also checks that an authenticated caller can use gRPC reflection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_is_public_and_reflection_serves_authenticated_callers() {
+async fn health_service_needs_no_authentication() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
 
@@ -280,7 +281,7 @@ async fn show_by_id(node: &Node<'_>, id: &str) -> Result<v1::Secret, client::Cli
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn secret_id_without_store_is_never_resolved_as_name() {
+async fn secret_id_is_not_mistaken_for_a_name() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -321,8 +322,9 @@ async fn secret_id_without_store_is_never_resolved_as_name() {
     node.stop().await;
 }
 
+/// A connection marked `nodes_only` is denied both the public API and Raft.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_only_connection_is_denied_public_api_and_raft() {
+async fn restricted_relay_connection_cannot_call_public_api() {
     use runtime::tls::{ClientTls, Expect};
     use tower::ServiceExt;
 

@@ -130,7 +130,7 @@ async fn create_binding(client: &client::Client) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn control_node_lookup_position_never_goes_back_after_restart() {
+async fn lookups_never_return_older_data_after_restart() {
     let fixture = Fixture::new();
     let node = fixture.start_with(config(&fixture)).await;
     let client = node.operator();
@@ -177,7 +177,7 @@ async fn control_node_lookup_position_never_goes_back_after_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn control_node_without_ticks_enforces_staleness_limits() {
+async fn control_node_lookups_enforce_staleness_limits() {
     let fixture = Fixture::new();
     let test_clock = TestClock::new();
     let options = ControlOptions {

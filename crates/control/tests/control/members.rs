@@ -40,8 +40,9 @@ fn names(list: &v1::ListMembersReply) -> Vec<&str> {
     list.members.iter().map(|member| member.name.as_str()).collect()
 }
 
+/// Each token's own permission and reach still limit what it can do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_roles_apply_to_its_tokens_within_permission_and_reach() {
+async fn tokens_inherit_the_roles_of_their_member() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -57,7 +58,8 @@ async fn member_roles_apply_to_its_tokens_within_permission_and_reach() {
         client_with_new_token(&node, &operator, token_request(ann.clone(), "", &[(ACCOUNT, "side")])).await;
     rejected(edits.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::Denied);
 
-    // The member gets another role. All its tokens have it at once, within their own limits.
+    // Grant the member another role. Each of its tokens gains the role immediately, within the token's permission and
+    // reach.
     operator.grant_role(grant(ann.clone(), role("admin", ACCOUNT, ""))).await.unwrap();
     edits.create_secrets(create(vec![item("A", "a")])).await.unwrap();
 

@@ -1,4 +1,5 @@
-//! Mutation tests of the API's rules: each check must pass with its rule enabled, and fail with the rule disabled.
+//! Checks that the tests of the API's rules detect deliberate bugs. Each check must pass normally, and fail when a
+//! deliberate bug disables its rule.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -124,9 +125,9 @@ async fn rejection_is_noted_over_a_restart() {
     node.stop().await;
 }
 
-// A mutation is enabled in one thread only, so the nodes run in the test's thread.
+// A deliberate bug is enabled in one thread only, so the nodes run in the test's thread.
 #[test]
-fn disabling_any_api_rule_fails_its_check() {
+fn every_deliberate_api_bug_is_detected() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let fixture = Fixture::new();
     let mut config = fixture.config();

@@ -11,8 +11,9 @@ fn id(n: u8) -> String {
     format!("{n:032x}")
 }
 
+/// The response is replayed even after the secret is deleted and the node restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retried_secret_writes_replay_response_after_deletion_and_restart() {
+async fn retried_secret_write_gets_the_original_response() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -63,8 +64,9 @@ async fn retried_secret_writes_replay_response_after_deletion_and_restart() {
     node.stop().await;
 }
 
+/// Covers writes to accounts, stores and consumers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retried_account_store_and_consumer_writes_replay_response() {
+async fn retried_metadata_write_gets_the_original_response() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -132,7 +134,7 @@ fn token(consumer: &str, request_id: &str) -> v1::CreateConsumerTokenRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retried_token_creation_returns_id_without_token() {
+async fn retried_token_creation_does_not_reveal_the_token() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -193,7 +195,7 @@ async fn retried_token_creation_returns_id_without_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_id_cannot_be_reused_for_different_request_by_same_token() {
+async fn different_request_cannot_reuse_a_request_id() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     let [second] = fixture

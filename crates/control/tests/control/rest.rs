@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn secret_is_created_shown_and_listed_without_value() {
+async fn secret_responses_never_include_the_value() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
@@ -48,8 +48,9 @@ async fn secret_is_created_shown_and_listed_without_value() {
     node.stop().await;
 }
 
+/// Tries each HTTP version, host name and authentication header.
 #[tokio::test]
-async fn rest_accepts_each_http_version_host_name_and_auth_header() {
+async fn rest_accepts_every_supported_way_to_connect() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
@@ -91,7 +92,7 @@ pub(crate) fn names(response: &HttpResponse) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn listing_stores_creates_default_store_for_authorized_caller() {
+async fn listing_stores_creates_the_default_store() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let account = node
@@ -125,7 +126,7 @@ async fn listing_stores_creates_default_store_for_authorized_caller() {
 }
 
 #[tokio::test]
-async fn listing_creates_no_default_store_at_zero_quota() {
+async fn zero_store_quota_prevents_creating_default_store() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -564,10 +565,10 @@ async fn user_endpoints_return_identity_and_accounts() {
     node.stop().await;
 }
 
-/// Terraform drops an object from its state on 404, so a caller from whom the object may merely be hidden must not get
-/// that status.
+/// Terraform drops an object from its state on 404. A caller that cannot tell a missing object from a hidden one must
+/// therefore get a different status.
 #[tokio::test]
-async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
+async fn possibly_hidden_object_never_returns_404() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let (stores, secrets) = set_up_store(&node).await;

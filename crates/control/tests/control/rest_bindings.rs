@@ -50,7 +50,7 @@ async fn binding_pages_contain_only_visible_bindings() {
 }
 
 #[tokio::test]
-async fn binding_is_created_idempotently_listed_and_deleted() {
+async fn bindings_can_be_managed_over_rest() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let (_, secrets) = set_up_store(&node).await;

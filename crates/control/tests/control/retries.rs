@@ -296,8 +296,10 @@ async fn retry_of_every_write_matches_first_response() {
     assert_eq!(&changes - &tested, BTreeSet::new(), "add these changes to the test");
 }
 
+/// Feature level 8 does not store a write's outcome. The response to a retry must still leave out versions and secrets
+/// that were created after the first attempt.
 #[tokio::test(flavor = "multi_thread")]
-async fn retry_at_level_8_returns_no_later_version_or_secret() {
+async fn retry_ignores_intervening_writes_at_feature_level_8() {
     let cluster = Cluster::at_level(1, FeatureLevel::new(8)).await;
     let _node = cluster.start(1).await;
     let client = cluster.client(&[1]);

@@ -60,8 +60,9 @@ async fn report_until_applied(cluster: &Cluster, at: u64, edges: &[u64], health:
     .await;
 }
 
+/// Healthy reports advance a rollout, even across a leader failover. A failure report rolls it back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rollout_advances_on_reports_survives_failover_and_reverts_on_failure() {
+async fn edge_health_reports_drive_the_rollout() {
     let cluster = Cluster::new(3).await;
     cluster.register_edges(&[101, 102]).await;
     let mut nodes = cluster.start_three_voters().await;

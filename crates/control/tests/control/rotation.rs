@@ -34,7 +34,7 @@ async fn reseal(client: &Client) -> (u64, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reseal_covers_old_versions_and_deleted_secrets_in_several_steps() {
+async fn reseal_covers_old_versions_and_deleted_secrets() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -70,8 +70,9 @@ async fn reseal_covers_old_versions_and_deleted_secrets_in_several_steps() {
     log.close().await;
 }
 
+/// The corrupt value is counted as unreadable, and its data key is kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
+async fn reseal_leaves_a_corrupt_value_unchanged() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await.id.parse().unwrap();
@@ -145,8 +146,9 @@ async fn exposed_value_stays_exposed_after_copy_or_reseal() {
     node.stop().await;
 }
 
+/// The old keys are destroyed a day after the rotation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kek_rotates_on_schedule_and_old_keys_are_destroyed_a_day_later() {
+async fn kek_is_rotated_on_schedule() {
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
     let cluster = Cluster::new(1).await;
     let node = cluster.start(1).await;

@@ -73,7 +73,7 @@ async fn set_values_is_atomic_and_idempotent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_only_token_cannot_use_set_values_to_guess_a_value() {
+async fn batch_write_cannot_confirm_a_guessed_value() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     let [token] =

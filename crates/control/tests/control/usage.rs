@@ -41,8 +41,9 @@ fn describe(lost: &v1::LostAccess) -> Vec<String> {
     lost.first.iter().map(|used| format!("{} {}", used.consumer_name, used.secret_name)).collect()
 }
 
+/// Also checks that the preview of a change lists the consumers that would lose access.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_lists_bound_consumers_and_preview_lists_those_losing_access() {
+async fn usage_report_lists_the_consumers_of_a_secret() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -119,7 +120,7 @@ async fn usage_lists_bound_consumers_and_preview_lists_those_losing_access() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preview_with_truncated_binding_list_still_counts_all_bindings() {
+async fn truncated_preview_still_counts_all_bindings() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

@@ -1,5 +1,5 @@
-//! Worker deploys over REST: concurrent, retried, rejected, and below level 8. Also the script files on control nodes.
-//! `tests/tests/clients` deploys with the real wrangler.
+//! Worker deploys over REST: concurrent, retried, rejected, and below feature level 8. Also the script files on control
+//! nodes. `tests/tests/clients` deploys with the real wrangler.
 
 use control::{Control, ControlOptions};
 use hyper::Method;
@@ -141,7 +141,7 @@ async fn concurrent_worker_secret_writes_are_all_deployed() {
 }
 
 #[tokio::test]
-async fn rejections_use_wrangler_error_codes_and_write_nothing() {
+async fn rejected_worker_requests_return_wrangler_error_codes() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
@@ -227,7 +227,7 @@ async fn rejections_use_wrangler_error_codes_and_write_nothing() {
 }
 
 #[tokio::test]
-async fn level_7_worker_keeps_secrets_after_level_is_raised() {
+async fn worker_secrets_survive_upgrade_from_feature_level_7() {
     let fixture = Fixture::new();
     let options =
         ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(fixture.config(), metrics()) };
@@ -328,8 +328,9 @@ async fn direct_write_to_per_worker_secret_is_rejected() {
     }
 }
 
+/// A value is exposed if a revoked node could decrypt it. It is in use as long as a Worker version uses it.
 #[tokio::test(flavor = "multi_thread")]
-async fn per_worker_secret_stays_exposed_while_a_version_uses_it() {
+async fn exposed_worker_secret_is_reported_while_in_use() {
     let cluster = Cluster::new(1).await;
     cluster.register_edges(&[8, 9]).await;
     let node = cluster.start(1).await;

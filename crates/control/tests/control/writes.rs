@@ -127,8 +127,9 @@ async fn rollback_and_promote_switch_versions_without_a_new_value() {
     node.stop().await;
 }
 
+/// Among tokens that cannot read the value, this holds only for the token that wrote it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rewriting_same_value_adds_no_version_for_its_original_writer() {
+async fn rewriting_an_unchanged_value_adds_no_version() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     // These tokens may write, but not read.
@@ -247,7 +248,7 @@ async fn duplicate_is_independent_and_encrypted_separately() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleting_bound_secret_requires_force_and_marks_binding_target_deleted() {
+async fn deleting_a_bound_secret_requires_force() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -287,7 +288,7 @@ async fn deleting_bound_secret_requires_force_and_marks_binding_target_deleted()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
+async fn deleted_store_is_emptied_in_the_background() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -321,8 +322,9 @@ async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
     log.close().await;
 }
 
+/// Also checks that changing one limit leaves the other limits unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quota_is_enforced_and_partial_update_keeps_other_limits() {
+async fn account_quota_is_enforced_on_writes() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

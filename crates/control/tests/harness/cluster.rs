@@ -110,7 +110,7 @@ impl Cluster {
 
     /// Like [`Self::new`], with nodes that support feature levels up to `level_max`.
     pub(crate) async fn at_level(nodes: u64, level_max: FeatureLevel) -> Self {
-        // Keep all listeners open at once, so that the ports are distinct.
+        // Keep every listener open until all are bound, so that the ports are distinct.
         let listeners: Vec<_> = (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let addresses: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
         drop(listeners);

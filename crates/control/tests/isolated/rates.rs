@@ -73,7 +73,7 @@ async fn write_rate_limit_is_per_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_login_limit_spares_valid_tokens_from_same_address() {
+async fn failed_login_limit_does_not_block_valid_tokens() {
     const LOGINS: u32 = 6;
     let fixture = Fixture::new();
     let mut config = fixture.config();

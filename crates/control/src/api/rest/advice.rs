@@ -32,7 +32,7 @@ const LIST_VERSIONS: &str = "`wrangler versions list` shows the retained version
 
 /// Returns the messages for an error: normally one, but one per binding for bindings that cannot be inherited.
 pub(super) fn explain(error: &PublicError) -> Vec<String> {
-    // Wrangler parses names out of the first two messages, so their wording must not change.
+    // Wrangler parses names out of the messages in the first two match arms, so their wording must not change.
     match error.reason.as_str() {
         "nothing_to_inherit" if let Some(bindings) = error.argument("bindings") => bindings
             .split(", ")
@@ -59,7 +59,7 @@ mod tests {
     use crate::{api::rest::codes::WORKER_CODES, error::from_rejection};
 
     #[test]
-    fn tables_list_only_existing_reasons() {
+    fn advice_tables_list_only_existing_error_reasons() {
         for name in ADVICE.iter().map(|(name, _)| *name).chain(WORKER_CODES.map(|(name, ..)| name)) {
             assert!(
                 Reason::ALL.iter().any(|known| known.name() == name)

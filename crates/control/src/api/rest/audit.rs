@@ -32,7 +32,8 @@ use crate::{
 /// The default page size.
 const LIMIT: u64 = 100;
 const LIMIT_MAX: u64 = 1000;
-/// How many events the older format can page through. It has no cursor, so each page searches from the start.
+/// How many events a client can page through with Cloudflare's older audit API. That API has no cursor, so the search
+/// for each page starts from the beginning.
 const DEPTH_MAX: u64 = 10_000;
 const PRODUCT: &str = "secrets_store";
 
@@ -40,12 +41,12 @@ const PRODUCT: &str = "secrets_store";
 struct EventQuery {
     account: String,
     span: Span,
-    /// The minimum page size, unless the log is exhausted. SDKs treat an empty page as the last one, and the older
-    /// format numbers pages assuming that they are full.
+    /// The minimum number of events to return, unless the log has no more. SDKs treat an empty page as the last one,
+    /// and Cloudflare's older API computes page numbers from full pages.
     count_min: usize,
     format: Format,
     filters: Vec<FieldFilter>,
-    /// Restricts the results to the history of this event's resource.
+    /// If set, only the history of the resource named in the given event is returned.
     history_of: Option<EventRef>,
 }
 
@@ -157,7 +158,7 @@ async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result
         let resource = event.and_then(|event| event["resource"]["id"].as_str().map(str::to_owned));
         let resource = resource.ok_or_else(|| no_event(&id))?;
 
-        // Match that resource's events, up to and including this one.
+        // Select the resource's events, up to and including the requested event.
         filters.push(FieldFilter { pointer: "/resource/id".to_owned(), values: vec![resource], negated: false });
         let last = sequence.saturating_add(1);
         span.cursor = Some(span.cursor.map_or(last, |cursor| cursor.min(last)));
@@ -186,7 +187,7 @@ struct AccountEvents {
     name: String,
 }
 
-/// The parts of an event that both formats share.
+/// The event fields that Cloudflare's older and newer audit APIs have in common.
 struct Event<'a> {
     id: String,
     when: UnixMillis,
@@ -483,7 +484,8 @@ impl<I: Serialize> Log<I> {
     }
 }
 
-/// Builds a list response, with the cursor in both formats that clients read.
+/// Builds a list response. The cursor appears in both `cursor` and `cursors.after`, because clients differ in which
+/// field they read.
 fn respond_with_cursor(SearchResult { items: events, next }: SearchResult<Value>) -> Response {
     let cursor = next.map(|next| next.to_string()).unwrap_or_default();
     let cursors = Cursors { after: cursor.clone(), before: String::new() };

@@ -75,7 +75,7 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
         return Err(too_large());
     }
 
-    // Reserve the announced size at once, because a buffer that grows leaves copies of a value behind.
+    // Reserve the whole announced size up front. A buffer that grows would leave copies of a secret in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(usize::try_from(announced).unwrap_or_default()));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| {

@@ -40,7 +40,7 @@ pub(super) struct Detail {
 impl ErrorEntry {
     /// Builds the `errors` list of a response. Every entry gets the error code from `row`.
     pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
-        // Only the first entry gets the arguments, because they may be a long list that covers all entries.
+        // Attach the error's arguments to the first entry only. They can be long, and are the same for every entry.
         let mut arguments = error.arguments.clone();
         let details = advice::explain(error).into_iter();
         details.map(|detail| Self::from_detail(row, error, detail, std::mem::take(&mut arguments))).collect()
@@ -97,8 +97,8 @@ fn denied() -> RestCode {
     RestCode::new(403, 9109, "Unauthorized to access requested resource")
 }
 
-/// The error code for a rejected binding. Clients know only one code for all reasons, so our own message gives the
-/// reason.
+/// The error code for a rejected binding. Cloudflare's API has one code for every cause, so the specific cause appears
+/// only in Cinnabar's own message.
 fn not_bound() -> RestCode {
     RestCode::new(400, 10021, "secrets store binding authorization failed, check permissions and secret scopes")
 }
@@ -157,8 +157,8 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         (K::AlreadyExists, _) if is_bind => RestCode::unnamed(409, 10021),
         (K::InvalidArgument, "kind" | "name") if operation == "bindings.unbind" => not_found(),
         (K::InvalidArgument, "name") if operation.starts_with("bindings.") => RestCode::unnamed(400, 1001),
-        // Clients expect exactly this response for an invalid token. On any other, they assume a different kind of
-        // token.
+        // Clients expect exactly this response for an invalid token. Any other response makes them assume that the
+        // token is of a different kind.
         (K::Unauthenticated | K::Revoked, _) if operation == "tokens.verify" => {
             RestCode::new(401, 1000, "Invalid API Token")
         }

@@ -30,9 +30,9 @@ pub struct Form {
 
 #[derive(Debug)]
 pub struct Read {
-    /// A summary of the parsed input. A response may show all of it, so it never holds a secret value.
+    /// A summary of the parsed input. It contains only what a response could show, so never a secret value.
     pub said: String,
-    /// The input re-encoded as a client would echo it from a response. Parsing it gives the same `said`.
+    /// The parsed input, encoded again for a round-trip check. Parsing these bytes must give the same `said`.
     pub again: Option<Vec<u8>>,
 }
 
@@ -80,7 +80,7 @@ fn secret(name: &SecretName, scopes: SecretScopes, comment: &Comment) -> (String
     (said, response)
 }
 
-/// Converts scopes to the form that a request has.
+/// Converts scopes to the JSON that a client would send.
 fn json_scopes(scopes: SecretScopes) -> Value {
     match scopes {
         SecretScopes::OfStore => Value::Null,

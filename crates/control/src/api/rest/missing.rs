@@ -6,7 +6,8 @@ use wire::ErrorKind;
 use super::response::Failure;
 use crate::error::ApiError;
 
-/// The paths that wrangler requests for these features, below `/accounts/ID/`. A `*` matches a Worker's name.
+/// Maps the paths that wrangler requests to the unsupported feature that they belong to. Paths are relative to
+/// `/accounts/ID/`, and `*` matches a Worker's name.
 const PATHS: [(&str, &str); 13] = [
     ("storage/kv", "Workers KV"),
     ("d1", "D1"),
@@ -47,7 +48,7 @@ pub(super) fn reject_path(path: &str) -> Option<Failure> {
     PATHS.into_iter().find(|(start, _)| begins_with(start)).map(|(_, feature)| reject_feature(feature))
 }
 
-/// Whether a field requests a feature. Clients send many fields empty.
+/// Whether a field's value turns a feature on. Clients also send the fields of unused features, with empty values.
 pub(super) fn is_requested(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,

@@ -127,7 +127,7 @@ pub(super) enum ScopeName {}
 
 impl PartialSchema for ScopeName {
     fn schema() -> RefOr<Schema> {
-        // Guides write `ai-gateway`, so this is accepted too.
+        // Also accept the hyphenated spelling `ai-gateway`, which guides use.
         let names = types::Scope::all().map(types::Scope::name).chain(["ai-gateway"]);
         ObjectBuilder::new()
             .schema_type(Type::String)

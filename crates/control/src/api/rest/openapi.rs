@@ -188,7 +188,7 @@ pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
 
 /// Returns the description as the text that `docs/openapi.json` holds.
 pub(super) fn text(api: &OpenApi) -> String {
-    // The description holds only plain values, so this cannot fail.
+    // Serializing to JSON cannot fail, because the description holds only plain values.
     api.to_pretty_json().map(|text| text + "\n").unwrap_or_default()
 }
 

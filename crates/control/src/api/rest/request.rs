@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 
 use super::{body, headers::RetryHeaders, query::Query, response::Failure};
 
-/// An upload of up to this size needs no permit.
+/// The largest upload that does not count towards the limit on concurrent large uploads.
 const SMALL_UPLOAD_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct RestRequest {
@@ -69,8 +69,8 @@ impl RestRequest {
         self.core.read(&self.call, |state, caller| Ok(state.request(caller.owner(), id)?.is_some())).await
     }
 
-    /// Derives a request id for a write that must not be applied twice, if the client sends only a retry count. See
-    /// `operations::retries`.
+    /// Derives a request id for a client that sends a retry count but no id, so that its write is not applied twice.
+    /// See `operations::retries`.
     pub(super) async fn recognise_retry(
         &mut self,
         operation: &'static str,

@@ -225,7 +225,7 @@ impl IntoResponse for Failure {
 
 /// Builds a JSON response from any envelope.
 pub(super) fn respond(status: StatusCode, envelope: &impl Serialize) -> Response<Body> {
-    // An envelope holds only plain values, so this cannot fail.
+    // Serializing to JSON cannot fail, because an envelope holds only plain values.
     let body = serde_json::to_vec(envelope).unwrap_or_default();
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;

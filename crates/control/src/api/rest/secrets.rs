@@ -328,8 +328,8 @@ async fn reject_moves(request: &RestRequest, name: Option<String>, store_id: Opt
     Ok(())
 }
 
-/// Parses an expiry time into milliseconds. An empty string gives 0, which means "remove the reminder". The Unix epoch
-/// is therefore mapped to 1.
+/// Parses an expiry time into Unix milliseconds. An empty string gives 0, which means "remove the reminder". Because 0
+/// is reserved, the date 1970-01-01 gives 1.
 pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
     if text.is_empty() { Ok(0) } else { instant("expires", text).map(|expiry| expiry.get().max(1)) }
 }

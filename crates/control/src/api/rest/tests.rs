@@ -47,7 +47,7 @@ fn openapi_json_matches_served_description() {
 }
 
 #[test]
-fn normalize_slashes_changes_only_path_slashes() {
+fn slashes_are_normalized_only_in_the_path() {
     let cases = [
         ("/client/v4//accounts", Some("/client/v4/accounts")),
         ("//client///v4/accounts//?page=1&search=a//b", Some("/client/v4/accounts?page=1&search=a//b")),
@@ -87,7 +87,7 @@ fn query_parses_lists_and_clamps_pagination() {
 }
 
 #[test]
-fn invalid_body_error_names_field_without_quoting_content() {
+fn parse_error_does_not_quote_the_body() {
     for (text, expected) in [
         (r#"[{"name":"A","value":"s3cret","scopes":"workers"}]"#, "`[0].scopes` has the wrong type"),
         (r#"[{"name":"A","name":"s3cret"}]"#, "`name` appears twice in `[0]`"),
@@ -101,7 +101,7 @@ fn invalid_body_error_names_field_without_quoting_content() {
 }
 
 #[tokio::test]
-async fn error_response_headers_match_retryability() {
+async fn error_headers_tell_clients_whether_to_retry() {
     let kinds = wire::ErrorKind::all().map(|kind| (kind, Failure::from(ApiError::new(kind, "text")).into_response()));
 
     for (kind, response) in kinds {

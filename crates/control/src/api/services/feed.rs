@@ -98,7 +98,8 @@ async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMi
     Ok((Session { node, public_key: Some(key), hello_timeout: HELLO_TIMEOUT, send_timeout: SEND_TIMEOUT }, expires))
 }
 
-/// Runs the stream until the subscriber's certificate expires. A subscriber that has renewed it then reconnects.
+/// Runs the stream until the subscriber's certificate expires. The subscriber must then reconnect with a renewed
+/// certificate.
 async fn serve_until_expiry(core: &Core, node: NodeId, expires: UnixMillis, stream: impl Future<Output = ServeEnd>) {
     tokio::select! {
         biased;

@@ -18,8 +18,8 @@ impl Scripts for Services {
         let hash = <[u8; 32]>::try_from(&request.get_ref().hash[..]).map(Hash::from_bytes);
         let hash = hash.map_err(|_| ApiError::new(ErrorKind::InvalidArgument, "the hash must be 32 bytes long"))?;
 
-        // Give another control node only local files. It queries each peer itself, and fetching on its behalf could
-        // cause a request loop.
+        // If the caller is a control node, look only on the local disk. Fetching the file from peers could cause a
+        // request loop, and the caller queries each peer anyway.
         let content = if is_control { self.0.scripts.read_local(hash).await? } else { self.0.script(hash).await? };
         Ok(Response::new(ScriptFile { content }))
     }

@@ -6,7 +6,7 @@ use state::{GrantScope, RecordError, Right, State, limits::PAGE_MAX, read_all_pa
 use types::{UnixMillis, roughly};
 
 pub(super) const NOTICE_MAX: Duration = Duration::from_secs(14 * 86_400);
-/// A token with this lifetime or less is meant to be temporary, so it is not due for replacement when it expires.
+/// Tokens with this lifetime or less are meant to be temporary, so there is no warning before they expire.
 const SHORT_LIVED: Duration = Duration::from_secs(86_400);
 
 /// A description of each expiring token.

@@ -14,8 +14,8 @@ use super::expiry::ExpiringTokens;
 /// A node counts as behind if it lacks a write that is this old. The threshold is a time, because a number of entries
 /// would depend on the load.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
-/// The lag threshold for a node downstream of a relay. It is longer because such a node reports its position only at
-/// the periodic roll call, unless a receipt is waiting.
+/// The lag threshold for a node downstream of a relay. Such a node normally reports its position only once per
+/// `ROLL_CALL_INTERVAL`, so the threshold must be longer than that interval.
 const BEHIND_RELAY_AFTER: Duration = feed::ROLL_CALL_INTERVAL.saturating_add(Duration::from_secs(15));
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(crate) type FetchFailures = BTreeMap<IssuerName, FetchFailure>;
 
 #[derive(Clone)]
 pub(crate) struct FetchFailure {
-    /// The modification time of the issuer record that the failure applies to.
+    /// The issuer's modification time when the fetch failed. If the issuer is modified again, the failure is ignored.
     pub(crate) modified: UnixMillis,
     pub(crate) reason: String,
 }

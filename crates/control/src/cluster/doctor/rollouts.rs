@@ -1,4 +1,4 @@
-//! Finds written values that have not taken effect, although their writer may believe so.
+//! Finds values that were written but have not taken effect, because their rollout did not complete.
 
 use std::collections::BTreeSet;
 

@@ -17,9 +17,10 @@ use super::{
     survey::{ClusterRole, Contact, Exposure, Node, Survey},
 };
 
-/// A finding lists this many cases, and counts the rest.
+/// The maximum number of cases, such as affected nodes, that a finding lists. Further cases are only counted.
 const CASES_MAX: usize = 1000;
-/// How long before its expiry the CA is reported. Distributing a new CA certificate to all external clients takes time.
+/// How long before the CA expires the doctor starts to warn. Distributing a new CA certificate to all external clients
+/// takes time.
 const AUTHORITY_NOTICE: Duration = Duration::from_secs(90 * 86_400);
 
 #[derive(Default)]

@@ -25,7 +25,7 @@ pub(super) struct Survey {
     pub(super) is_removed: bool,
     pub(super) leader: Option<String>,
     pub(super) without_leader: Duration,
-    /// This node's health, if there is a leader but no member applies entries.
+    /// Set if the cluster is stalled: there is a leader, but no member applies entries. Holds this node's Raft health.
     pub(super) stall: Option<Health>,
     /// Describes how far cluster time is ahead of the clocks. `None` if it is not ahead.
     pub(super) time_lead: Option<String>,
@@ -211,7 +211,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
 
 fn find_stall(core: &Core) -> Option<Health> {
     let health = core.consensus.health();
-    // Check the other members' progress over half the period, because their reports arrive with a delay.
+    // Use half of `STALLED_AFTER` for the other members, because their progress reports arrive with a delay.
     let is_stalled = health.idle_for >= STALLED_AFTER
         && !core.doctor.has_progressed_within(STALLED_AFTER / 2, core.clock.monotonic());
     is_stalled.then_some(health)
@@ -252,7 +252,7 @@ impl Surveyor<'_> {
         node.stop_reason =
             condition.as_ref().map(|condition| condition.stop_reason.clone()).filter(|reason| !reason.is_empty());
 
-        // The remaining fields need a current report.
+        // Stop here for a disconnected node, because its last report may be out of date.
         if node.contact != Contact::Connected {
             return;
         }
@@ -273,7 +273,7 @@ impl Surveyor<'_> {
                 Some(format!("has applied entry {} of at least {}", condition.applied_index, due.index))
             }
             (Some(_), _) => None,
-            // Older releases report only their position.
+            // A node on an older release reports no Raft log index, so measure its lag by its position.
             (None, _) => report.and_then(|report| describe_lag(Some(report.status.applied), self.due?.position)),
         };
 

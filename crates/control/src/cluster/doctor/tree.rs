@@ -1,5 +1,5 @@
-//! Attributes the problems of downstream nodes to their relay, so that a dead relay produces one case instead of a
-//! hundred.
+//! Attributes the problems of downstream nodes to their relay. The doctor then reports one dead relay, instead of every
+//! edge behind it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use types::NodeId;
 use super::survey::{Contact, Node};
 use crate::cluster::live::DEPTH_MAX;
 
-/// A node that went silent more than this long before its relay has failed independently.
+/// If a node went silent more than this long before its relay did, the relay is not blamed for the node's silence.
 const SHARED_OUTAGE_WINDOW: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -29,7 +29,8 @@ pub(super) fn assign_blame(nodes: &[Node]) -> Blame {
     let mut blame = Blame::default();
     for node in nodes {
         let top = std::iter::successors(find_cause(&node), find_cause).take(DEPTH_MAX).last();
-        // Relays that appear to form a cycle have no root cause, so each of them is reported separately.
+        // Outdated reports can make two relays appear to be each other's upstream. Neither is then the root cause, so
+        // each is reported separately.
         if let Some(top) = top.filter(|top| find_cause(top).is_none()) {
             blame.excused.insert(node.id);
             *blame.affected.entry(top.id).or_default() += 1;

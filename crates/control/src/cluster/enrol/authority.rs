@@ -37,7 +37,8 @@ fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), ApiE
     Ok((record, pkcs8))
 }
 
-/// Opens the CA for one certificate. Drop the result afterwards, so that the key does not stay in memory.
+/// Decrypts the CA's key in order to issue one certificate. Drop the result afterwards, so that the key does not stay
+/// in memory.
 fn open_issuer(core: &Core, state: &State) -> Result<Issuer, ApiError> {
     let (record, pkcs8) = open(core, state)?;
     Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)
@@ -75,7 +76,8 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: TrustOverlap) ->
     let pkcs8 = Plaintext::from_vec(next_key);
     let crossed = current.cross_sign(&next, validity).map_err(not_issued)?;
 
-    // The recovery key receives the new CA's key only if it held the current one.
+    // Encrypt the new CA's private key for each recipient. Skip the recovery key if the current CA's private key was
+    // not encrypted for it either.
     let mut envelopes = Vec::new();
     for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0)? {
         if recipient != seal::Recipient::Recovery || record.envelope(EnvelopeHolder::Recovery).is_some() {
@@ -92,7 +94,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: TrustOverlap) ->
 /// How long the previous CA stays trusted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TrustOverlap {
-    /// The minimum time for which the previous CA stays trusted, measured in log time.
+    /// The minimum time for which the previous CA stays trusted, measured by the timestamps in the Raft log.
     pub(crate) keep_ms: u64,
     /// The maximum time for which the previous CA stays trusted. With `None`, it is trusted as long as a node needs it.
     pub(crate) drop_after_ms: Option<u64>,

@@ -31,7 +31,8 @@ pub(crate) struct Enrolment {
     pub(crate) certified_by: AtomicU32,
     pub(crate) join_limiter: JoinLimiter,
     pub(crate) renewals: RenewalLimiter,
-    /// Held while recording the use of an old key, so that a flood of requests produces one entry.
+    /// Held while recording that someone used a node's replaced key, so that a flood of such requests produces only one
+    /// log entry.
     pub(crate) noting_old_key: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -49,7 +49,7 @@ struct JoiningNode {
     replace: bool,
 }
 
-/// Admits a node that presents a valid join token or pod token. A retry by an admitted node gets the response again.
+/// Admits a node that presents a valid join token or pod token. Retrying a successful join also succeeds.
 pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinRequest) -> Result<JoinReply, ApiError> {
     let joining = JoiningNode::read(message)?;
 
@@ -257,8 +257,8 @@ pub(super) fn role_name(role: NodeRole) -> &'static str {
     }
 }
 
-/// Wraps the KEKs of these domains for the new node. This node must hold the active epochs. If it lacks other epochs,
-/// another node adds their envelopes later ([`epochs`](crate::keys::epochs)).
+/// Wraps the KEKs of the given key domains for the joining node. This control node must hold each domain's active KEK.
+/// Any other KEK that it lacks is skipped, and another control node wraps it later ([`epochs`](crate::keys::epochs)).
 fn seal_envelopes(
     core: &Core,
     state: &State,

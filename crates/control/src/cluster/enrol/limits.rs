@@ -11,8 +11,8 @@ use wire::ErrorKind;
 
 use crate::error::ApiError;
 
-/// At most this many requests run at the same time. Each costs about a millisecond of cryptography and one entry in the
-/// log.
+/// The maximum number of concurrent join requests. Each costs about a millisecond of cryptography and one Raft log
+/// entry.
 const CONCURRENT_MAX: usize = 8;
 /// One address, or one IPv6 network, may send this many requests without a usable join token within [`WINDOW`].
 const PER_ADDRESS_MAX: u32 = 30;

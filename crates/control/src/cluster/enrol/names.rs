@@ -1,4 +1,5 @@
-//! Decides which names a certificate gets. People and joining nodes recognise a control node by its name.
+//! Decides which host names go into a node's certificate. This matters because clients and joining nodes identify a
+//! control node by host name.
 
 use std::{collections::BTreeSet, net::IpAddr, str::FromStr};
 
@@ -22,8 +23,8 @@ pub(super) fn select_allowed(
 
     let addresses = control_nodes(state)?.into_iter().filter_map(|node| HostPort::from_str(&node.address).ok());
     let hosts = addresses.map(|address| address.host().to_owned());
-    // Also reserve this node's own names, which include `CONTROL_SERVER_NAME`. The other control nodes' additional
-    // names appear only in their own configurations, but are usually the same.
+    // Also reserve the names in this node's certificate, which include `CONTROL_SERVER_NAME`. This node cannot see the
+    // extra names configured on other control nodes, but they usually match its own.
     let reserved: Vec<String> = hosts.chain(core.enrolment.names.iter().cloned()).collect();
 
     let (allowed, left_out) = partition_names(&reserved, requested);

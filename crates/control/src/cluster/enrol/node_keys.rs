@@ -18,7 +18,7 @@ use crate::{
     keys,
 };
 
-/// The time that a node has to close the connections that use its old key.
+/// How long after a key replacement the node has to close the connections that use its old key.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The use of an old key is recorded at most this often for each node.
 const RECORD_INTERVAL: Duration = Duration::from_secs(3600);
@@ -43,7 +43,8 @@ pub(crate) async fn register(
     core.propose(call, Principal::Node { node: core.node }, body).await.map(drop)
 }
 
-/// Registers this control node's new keys. Its previous signing key signs the signer set that lists the new one.
+/// Registers this control node's new keys. The new signer set, which lists the new signing key, is signed with the
+/// previous signing key.
 pub(super) async fn register_own(
     core: &Core,
     certificate: PeerCertificate,

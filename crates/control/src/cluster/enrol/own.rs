@@ -1,4 +1,5 @@
-//! Renews this node's own certificate. The node issues it locally, and falls back to another control node.
+//! Renews this node's own certificate. The node issues the certificate itself if it can, and otherwise requests it from
+//! another control node.
 
 use std::{
     path::PathBuf,
@@ -96,7 +97,7 @@ fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Tr
 struct OwnKeyHolder(Arc<Core>);
 
 impl KeyHolder for OwnKeyHolder {
-    /// Returns `None` until the node serves requests, because it is still replaying old entries.
+    /// Returns `None` during startup, when the node is still replaying old log entries and its state is out of date.
     fn read_state(&self) -> Option<state::Propagated> {
         self.0.is_open().then(|| self.0.consensus.local_state().propagated().clone())
     }

@@ -19,7 +19,7 @@ const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(300);
 /// The maximum lifetime of an emergency token. A day is enough for its owner to create a permanent token.
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 
-/// Adds the token, if the recovery key has signed the statement.
+/// Creates an emergency token, if the request is signed with the recovery key.
 pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -> Result<RecoverReply, ApiError> {
     let statement = AccessStatement {
         token: TokenId::from_bytes(parse::fixed("token_id", &message.token_id)?),
@@ -49,8 +49,8 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         return Err(ApiError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
     }
 
-    // If cluster time is ahead of the clocks, extend the expiry by the difference, so that the token does not expire at
-    // once.
+    // If cluster time is ahead of the clocks, extend the expiry by the difference. Otherwise the token could expire
+    // immediately.
     let expires = statement.expires.plus(core.measure_time_lead(&state).unwrap_or_default());
     let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires };
     core.propose(call, Principal::Node { node: core.node }, body).await?;

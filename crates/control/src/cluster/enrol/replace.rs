@@ -61,7 +61,8 @@ pub(crate) async fn try_rotate(
     }
 }
 
-/// Runs only on the leader. Rotates the CA if its key was exposed, and drops former CAs whose overlap has expired.
+/// Runs only on the leader. Rotates the CA if its key was exposed, and stops trusting former CAs whose grace period has
+/// ended.
 pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), ApiError> {
     let state = core.consensus.local_state();
     let Some(trust) = state.trust()? else { return Ok(()) };

@@ -13,7 +13,8 @@ use crate::{api::call::Call, core::Core, error::ApiError};
 /// How many times a new signer set is proposed. A concurrent change invalidates the set, which must then be rebuilt.
 const ATTEMPTS_MAX: u32 = 4;
 
-/// Builds and signs the next signer set. One signature is enough, because the threshold is currently always 1.
+/// Builds and signs the next signer set. This node's signature is enough, because every set currently requires only
+/// one.
 pub(crate) fn sign_next_set(
     core: &Core,
     state: &State,

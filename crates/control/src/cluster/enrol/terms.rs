@@ -76,7 +76,8 @@ impl Proof {
         self.pod.is_some()
     }
 
-    /// Checks whether the node with this identity key has already joined, and otherwise on which terms it may.
+    /// Checks whether the node with `public_key` has already joined. If it has not, returns the `JoinTerms` that its
+    /// token grants.
     pub(super) fn find_status(&self, core: &Core, state: &State, public_key: &[u8]) -> Result<JoinStatus, ApiError> {
         if let Some(PodProof { admission, terms }) = &self.pod {
             if let Some(node) = state.find_admitted_node(admission.machine, public_key)? {

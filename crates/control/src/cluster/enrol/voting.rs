@@ -39,7 +39,7 @@ pub(crate) fn start_job(core: &Arc<Core>, peers_at_join: Peers, check: Check) {
 async fn request_next_role(core: &Core, peers_at_join: &Peers, check: &Check, was_voter: &mut bool) -> JobResult {
     let members = core.consensus.membership();
     // The promotion is complete only once Raft has left joint consensus, which an election can delay. Until then,
-    // losing one of two old voters still loses the quorum.
+    // writes also need a quorum of the previous voters, so the new voter adds no fault tolerance.
     if members.votes(core.node) && (*was_voter || !members.joint) {
         *was_voter = true;
         check.ready();

@@ -157,8 +157,9 @@ impl<'a> Provider<'a> {
         Discovery::read(&settings.url, &self.get(&url, None).await?).map_err(|error| request_error(&url, error))
     }
 
-    /// A provider may advertise both ways to send the client secret, but allow each client only one. So if Basic
-    /// authentication is rejected, this retries with the secret in the form.
+    /// Calls the provider's token endpoint. The client secret can be sent with HTTP Basic authentication or in the form
+    /// body, and some providers advertise both but accept only one. If Basic is rejected, this retries with the form
+    /// body.
     async fn request_tokens(
         &self,
         url: &str,

@@ -25,13 +25,14 @@ const STRANDED_AFTER: Duration = Duration::from_secs(5);
 /// Why a caller is trusted as a control node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerTrust {
-    /// The caller is in the registry. Until this node is in its own registry, the peers it received when it joined also
-    /// count.
+    /// The caller is in the registry. A new node that has not replicated the registry yet also trusts the list of peers
+    /// that it received when it joined.
     Known,
-    /// Trusted by its certificate alone, because it was registered after this node's newest state.
+    /// The caller is trusted by its certificate alone, because this node has not replicated the caller's registration
+    /// yet.
     CertificateOnly,
-    /// Like `CertificateOnly`, but this node believes that it is the only voter. The caller may only report that this
-    /// node's disk is outdated, from before the other voters were added.
+    /// Like `CertificateOnly`, but this node believes that it is the only voter. That belief is wrong if its disk was
+    /// rolled back to a time before other voters joined. The caller is allowed only to report such a rollback.
     Witness,
 }
 
@@ -61,7 +62,7 @@ impl Registry {
         }
     }
 
-    /// Uses the state of `core` from now on.
+    /// Connects the registry to `core`, so that peers are checked against the replicated state from now on.
     pub(crate) fn watch(&self, core: &Arc<Core>) {
         // Only the code that started consensus calls this, and only once, so both cells are still empty.
         let _ = self.consensus.set(core.consensus.clone());
@@ -79,9 +80,9 @@ impl Registry {
         self.consensus.get().is_some_and(|consensus| !consensus.is_intact())
     }
 
-    /// Checks whether to trust an unregistered node by its certificate. An attacker with the CA key could certify any
-    /// node, so there are further conditions. The node's id must exceed all registered ids, because ids increase and
-    /// are never reused. And this node must be unable to catch up without it.
+    /// Decides whether to trust an unregistered peer by its certificate. An attacker with the CA key could create such
+    /// a certificate, so two more conditions apply. The peer's id must exceed all registered ids, as a newly joined
+    /// node's would. And this node must be unable to catch up without the peer.
     fn check_unregistered(&self, node: NodeId, certificate: &PeerCertificate) -> Result<PeerTrust, String> {
         let unknown = |why: &str| Err(format!("this node has no record of node {node} yet, {why}"));
         let Some(core) = self.core.get().and_then(Weak::upgrade) else { return unknown("and is still starting") };

@@ -105,7 +105,7 @@ fn is_waiting_for_commits(core: &Core) -> bool {
     core.publisher.subscribers() > 0 || core.lookups.is_some() || core.transport.has_forwarded_lately()
 }
 
-/// Returns true if a call only brings this node up to date, or helps to find a leader that will.
+/// Whether an RPC serves only to replicate the log to this node, or to find or elect a leader.
 const fn is_catch_up_rpc(rpc: PeerRpc) -> bool {
     match rpc {
         PeerRpc::Append

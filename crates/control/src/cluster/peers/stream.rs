@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn responses_arrive_in_order_until_requests_end() {
+    async fn responses_arrive_in_request_order() {
         let requests = stream::iter((0..100).map(request)).boxed();
         let responses: Vec<_> =
             stream_to(requests, Duration::from_secs(60), echo).map(|response| response.unwrap()[0]).collect().await;
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peer_closing_with_requests_in_flight_is_an_error() {
+    async fn closed_stream_fails_requests_in_flight() {
         let requests = || stream::iter((0..3).map(request)).chain(stream::pending()).boxed();
         let taken = |sent: ReceiverStream<RaftRequest>| echo(sent).take(1).filter_map(async |_| None).boxed();
         let mut responses = stream_to(requests(), Duration::from_secs(60), taken);

@@ -99,7 +99,7 @@ struct Inner {
     registry: Arc<Registry>,
     clock: Arc<dyn Clock>,
     peers: Mutex<HashMap<NodeId, Peer>>,
-    /// The peers whose last response allowed delayed commit notifications.
+    /// The peers that do not need to be told about commits immediately, according to their last response.
     lazy_commit_peers: Mutex<BTreeSet<NodeId>>,
     /// The monotonic time at which this node last forwarded a write.
     forwarded_at: Mutex<Option<Duration>>,
@@ -179,13 +179,14 @@ impl Transport {
         }
     }
 
-    /// Forces new connections for later calls. The open ones authenticated with a key that is about to be replaced.
+    /// Makes later calls open new connections. Used when this node replaces its key, because the existing connections
+    /// were authenticated with the old key.
     pub(crate) fn reconnect(&self) {
         self.peers().clear();
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Peer>> {
-        // Entries are replaced as a whole, so a panic elsewhere leaves none half-changed.
+        // Map entries are always replaced whole, so the map is consistent even if an earlier lock holder panicked.
         self.0.peers.lock()
     }
 

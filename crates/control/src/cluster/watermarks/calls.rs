@@ -41,8 +41,8 @@ impl PeerCalls for Core {
                 failed(node, status.message())
             })?;
 
-            // Compare histories before opening the stream, so that not even the first report of a diverged node can
-            // confirm a write.
+            // Check whether the peer's history has diverged before opening the stream. Otherwise a diverged peer's
+            // first report could wrongly confirm that edges have a write.
             self.consensus.compare_history(node).await;
             integrity::distrust_diverged_peers(self);
 

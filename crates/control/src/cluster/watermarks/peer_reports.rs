@@ -124,7 +124,7 @@ impl PeerReports {
         self.changed.changes()
     }
 
-    /// Makes this node send its next report at once.
+    /// Makes this node send its next report immediately.
     pub(crate) fn notify_change(&self) {
         self.changed.change(|version| *version = version.wrapping_add(1));
     }
@@ -137,7 +137,8 @@ impl PeerReports {
         self.lock().controls.get(&node).copied()
     }
 
-    /// Records when a node's certificate expires. The latest time counts, because a renewal only ever extends it.
+    /// Records when a node's certificate expires. If a later expiry is already recorded, it is kept, because a renewal
+    /// only moves the expiry forward.
     pub(crate) fn record_certificate(&self, node: NodeId, expires: Option<UnixMillis>) {
         let Some(expires) = expires else { return };
         let mut inner = self.lock();
@@ -198,8 +199,9 @@ impl PeerReports {
         self.lock().is_revoked = true;
     }
 
-    /// Whether the peers report that this node (`own`) is not a member. Only a peer that has applied entries past
-    /// `last_log`, the end of the local log, counts. Any other may not know yet that this node was added.
+    /// Whether the peers report that this node (`own`) is not a member. A peer is believed only if it has applied
+    /// entries beyond `last_log`, the end of this node's log. A peer that is further behind might not have learned yet
+    /// that this node was added.
     pub(crate) fn is_dropped(&self, own: NodeId, last_log: u64) -> bool {
         let inner = self.lock();
         let newest = inner.conditions.values().max_by_key(|condition| condition.applied_index);

@@ -78,7 +78,7 @@ async fn query_peers(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId
     }
 }
 
-/// Combines the responses of two nodes: the latest sighting counts.
+/// Merges two nodes' responses about when they last saw an edge, keeping the more recent time.
 fn more_recent(one: LastSeen, other: LastSeen) -> LastSeen {
     let ago = one.ago.into_iter().chain(other.ago).min();
     LastSeen { ago, unsure: one.unsure && other.unsure }

@@ -1,4 +1,4 @@
-//! The reporting side: builds the messages for one listener.
+//! Builds the messages in which this node reports its subscribers' acknowledgements to another control node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,13 +8,13 @@ use wire::internal::WatermarksReply;
 
 use super::{Exchange, HEARTBEAT, INTERVAL, INTERVAL_IN_DEMAND, ROWS_MAX};
 
-/// The reports for one listener: first all rows, then those that have changed.
+/// Streams this node's acknowledgement table to one other control node: first all rows, then the rows that change.
 pub(crate) struct Reporter {
     exchange: Arc<Exchange>,
     changes: Changes<u64>,
     /// Connectivity changes are sent as promptly as subscriber changes.
     peer_changes: Changes<u64>,
-    /// The listener has the changes up to this version.
+    /// The version of the acknowledgement table up to which changes have been sent.
     sent_version: u64,
     /// The time of the last message.
     last_sent: Option<Duration>,

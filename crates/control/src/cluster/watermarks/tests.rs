@@ -167,7 +167,7 @@ async fn acknowledgement_reaches_all_nodes_within_one_interval() {
 }
 
 #[tokio::test]
-async fn receipt_completes_on_acknowledgement_at_another_node() {
+async fn receipt_counts_acknowledgements_sent_to_other_nodes() {
     let (cluster, stop) = TestCluster::start();
     cluster.acknowledge(A, EDGE, 5);
     cluster.acknowledge(B, NodeId::new(102), 4);
@@ -185,7 +185,7 @@ async fn receipt_completes_on_acknowledgement_at_another_node() {
 }
 
 #[tokio::test]
-async fn awaited_receipt_position_reaches_all_nodes_without_delay() {
+async fn peers_learn_immediately_about_a_waiting_receipt() {
     let (cluster, stop) = TestCluster::start();
     let behind_relay = Some(internal::BehindRelay { relay: 100, stream: 1, signed_ms_ago: 0 });
     let row = internal::Watermark { node: EDGE.get(), connected: true, behind_relay, ..Default::default() };
@@ -212,7 +212,7 @@ async fn awaited_receipt_position_reaches_all_nodes_without_delay() {
 }
 
 #[tokio::test]
-async fn edges_of_silent_peer_keep_their_last_reported_positions() {
+async fn edge_positions_are_kept_when_peer_goes_silent() {
     let (cluster, stop) = TestCluster::start();
     cluster.acknowledge(A, EDGE, 5);
     cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
@@ -282,7 +282,7 @@ async fn partially_partitioned_peer_counts_as_running() {
 }
 
 #[tokio::test]
-async fn removed_member_reports_are_ignored() {
+async fn reports_from_a_removed_member_are_ignored() {
     let (cluster, stop) = TestCluster::start();
     cluster.acknowledge(A, EDGE, 5);
     cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
@@ -304,7 +304,7 @@ async fn removed_member_reports_are_ignored() {
 }
 
 #[tokio::test]
-async fn reporter_sends_full_table_in_batches_then_updates_and_heartbeats() {
+async fn reporter_sends_the_full_table_before_updates() {
     let (cluster, stop) = TestCluster::start();
     stop.cancel();
     for number in 0..2500 {

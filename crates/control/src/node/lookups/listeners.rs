@@ -35,7 +35,7 @@ pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<lookup_
     .await
 }
 
-/// Opens the listeners. They return "not synced" until the state may be served.
+/// Opens the lookup listeners. They return "not synced" until a quorum has confirmed this node's log.
 pub(crate) fn open(
     core: &Arc<Core>,
     lookups: &Arc<Lookups>,
@@ -151,7 +151,8 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, listener_health: Listener
             biased;
             () = core.tasks.token().cancelled() => return,
             () = core.clock.sleep(WATCH_INTERVAL) => {}
-            // Until the node serves, react at once to the first state and the first tick.
+            // While lookups are not ready, wake up on every position change, so that readiness is reported without
+            // delay.
             Ok(()) = positions.changed(), if !(synced && fresh) => {}
         }
     }

@@ -38,8 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// After a save, an extra backup waits for this multiple of the save's duration, so that a series of revocations cannot
-/// keep the leader busy.
+/// The minimum pause before an unscheduled backup, as a multiple of the time that the previous backup took. Revoking a
+/// node triggers such a backup, so without a pause a series of revocations could keep the leader busy.
 const COOLDOWN_FACTOR: u32 = 10;
 /// The tolerance when comparing the time in a backup's file name with the clock or with log time.
 const NAME_TIME_TOLERANCE: Duration = Duration::from_secs(5);
@@ -212,14 +212,15 @@ fn list_backups(dir: &Path) -> io::Result<Vec<BackupFile>> {
     Ok(found)
 }
 
-/// Returns the newest scheduled backup in `dir`, if it is newer than one that was `saved` at `position`. Only file
-/// names are compared.
+/// Returns the newest scheduled backup in `dir`, if it is newer than the given `position` and `saved` time. Reads only
+/// the file names, which contain both.
 pub fn find_newer_backup(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
     let newest = list_backups(dir).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
     ((newest.position, newest.saved) > (position, saved)).then(|| dir.join(file_name(newest)))
 }
 
-/// Selects the backups that `new` makes obsolete: extra ones of the same history, and the oldest regular ones.
+/// Selects the backups to delete now that `new` exists: earlier unscheduled backups of the same history, and the oldest
+/// scheduled backups beyond `keep`.
 fn select_obsolete(all: Vec<BackupFile>, new: BackupFile, keep: u32) -> Vec<BackupFile> {
     let (mut old, regular): (Vec<_>, Vec<_>) =
         all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
@@ -313,7 +314,8 @@ fn file_name(BackupFile { saved, position, is_extra }: BackupFile) -> String {
     format!("{PREFIX}{time}-{position}{}{SUFFIX}", if is_extra { EXTRA } else { "" })
 }
 
-/// Whether this is a partial file left by a crash. Names include the time, so no later attempt would overwrite it.
+/// Whether `name` is a partly written backup that a crash left behind. Such files must be deleted explicitly, because
+/// each backup attempt uses a new name.
 fn is_left_over(name: &str) -> bool {
     name.strip_prefix('.').and_then(|name| name.strip_suffix(".part")).is_some_and(|name| parse(name).is_some())
 }
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn unscheduled_backup_evicts_only_earlier_unscheduled_backups() {
+    fn unscheduled_backup_never_evicts_scheduled_backups() {
         let file = |second: u64, is_extra| BackupFile {
             saved: UnixMillis::new(second * 1000),
             position: Position::default(),

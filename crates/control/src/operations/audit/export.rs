@@ -245,7 +245,8 @@ fn find_first_sequence(
         return Ok(first);
     }
 
-    // Older members may have entries from before this node joined. Skip those that this node's retention has removed.
+    // Other control nodes may have entries from before this node joined. Fetch them, except for the range that this
+    // node has truncated under its retention limits.
     let retained_from = cut.map_or(1, |cut| cut.sequence + 1);
     Ok(fetch_entries(core, retained_from..first).first().map_or(first, |(sequence, _)| *sequence))
 }

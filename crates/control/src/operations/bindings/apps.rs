@@ -35,7 +35,8 @@ async fn create_app(
     let name: StoreName = parse::name("name", target.name.to_string())?;
     call.count_change(&core)?;
 
-    // Several clients may create the same app at once, so plan again whenever a step loses the race.
+    // Several clients may create the same app concurrently. If another client completes a step first, plan the
+    // remaining steps again.
     'plan: for _ in 0..4 {
         let plan = |state: &State, caller: &Caller| {
             Ok((caller.principal(), plan_steps(&core, state, caller, &target, &name)?))

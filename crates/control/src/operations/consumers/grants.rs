@@ -24,8 +24,8 @@ use crate::{
     operations::{compute_expiry, members::show_named_ref, resolve::parse_required, write},
 };
 
-/// Resolves a member name. Prefers the member in the consumer's account, unless the cluster-wide member of that name
-/// has a grant.
+/// Resolves a member name, which can exist both in the consumer's account and cluster-wide. The account's member is
+/// preferred. The exception is a cluster-wide member that already has a grant for the consumer.
 fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, ApiError> {
     let local = MemberRef { account: Some(consumer.account), name: name.clone() };
     let global = MemberRef { account: None, name: name.clone() };
@@ -131,8 +131,8 @@ async fn create_read_token(
     })
 }
 
-/// Finds the consumer through the member's grants, because the member may have no role that lets it see the account.
-/// The error does not reveal what exists.
+/// Finds the consumer among those that the caller has a read grant for. The usual lookup by account would fail for a
+/// member without a role in that account. The error does not reveal whether the consumer exists.
 fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let needs_login = || from_rejection(Reason::ReadNeedsLogin.into());
     let Principal::Operator { token } = caller.principal() else { return Err(needs_login()) };

@@ -34,8 +34,8 @@ pub(crate) static ROTATE_ROOT: Operation<v1::RotateRootRequest, v1::RotateRootRe
 async fn rotate_root(core: Arc<Core>, call: Call, _: v1::RotateRootRequest) -> Result<v1::RotateRootReply, ApiError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
-        // Reject the rotation if no node has a keeper. It would complete at once, and the operator would wrongly
-        // believe that a root was replaced.
+        // Reject the rotation if no node has a keeper. It would succeed without doing anything, and the operator would
+        // wrongly believe that a root was replaced.
         if keepers::list_nodes(&core, state)?.iter().all(keepers::has_unencrypted_keys) {
             let message =
                 "no node has a keeper, so there is no root to rotate: add a [[keeper]] to each node, and restart it";

@@ -1,4 +1,5 @@
-//! Checks that the proposer runs on its own state at feature levels where `apply` does not run them yet.
+//! At older feature levels, `apply` lacks some checks. The node that proposes a command runs them here instead, on its
+//! local state.
 
 use state::{Command, Feature, Halt, Rejection, State};
 

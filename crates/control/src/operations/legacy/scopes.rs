@@ -6,8 +6,9 @@ use wire::ErrorKind;
 
 use crate::error::{ApiError, level_needed};
 
-/// Converts scopes to a form that the cluster's feature level can store. Older levels have no store scopes: a secret
-/// that would inherit them gets `workers`, which every store has, and a secret without any scope is rejected.
+/// Converts a secret's scopes to a form that the cluster's feature level can store. At older feature levels, a secret
+/// cannot inherit its store's scopes, so it gets the default scope `workers` instead. An empty list of scopes is
+/// rejected at those levels.
 pub(crate) fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, ApiError> {
     if state.supports(Feature::StoreScopes)? {
         return Ok(scopes);

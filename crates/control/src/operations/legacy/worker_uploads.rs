@@ -78,7 +78,7 @@ pub(crate) async fn upload(
     Ok(v1::UploadWorkerReply { version, receipt })
 }
 
-/// Builds the new version on top of the newest one. Own secrets whose values are not stored yet are omitted.
+/// Builds a new Worker version from the newest one. Omits per-Worker secrets whose values are not stored yet.
 fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, ApiError> {
     let (account, planned) = upload.plan(core, state, caller)?;
     let worker = upload.target.name.clone();
@@ -104,8 +104,8 @@ fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) ->
     Ok(CommandBody::UploadWorker { account, worker, version, content: Box::new(content) })
 }
 
-/// Stores the value of an own secret, and returns its version. The secret and its store are created if they are
-/// missing. Each step is counted, limited and audited as a call of its own.
+/// Stores the value of a per-Worker secret, and returns its version. Creates the secret and its store if they are
+/// missing. Each of these steps is rate limited and audited as a separate call.
 async fn store_value(
     core: &Arc<Core>,
     call: &Call,

@@ -147,8 +147,9 @@ fn measure_absence(
 mod tests {
     use super::*;
 
+    /// If the edge joined after this node started, its absence counts from the join instead.
     #[test]
-    fn unseen_edge_absence_counts_from_later_of_startup_and_join() {
+    fn unseen_edge_counts_as_absent_since_startup() {
         let hours = |count: u64| Duration::from_secs(count * 3600);
         let edge = NodeRecord {
             name: "edge-1".parse().unwrap(),

@@ -20,7 +20,8 @@ use crate::{
 
 /// How many times the command is built if the key epochs or the signer set change concurrently.
 const ATTEMPTS_MAX: u32 = 4;
-/// The limit on edge envelopes in the command, across all its epochs. The leader adds the rest right afterwards.
+/// The maximum number of edge envelopes in a revocation command, summed over its new key epochs. The leader adds any
+/// remaining envelopes right afterwards.
 const EDGE_ENVELOPES_MAX: usize = 3000;
 
 /// The KEK of a new epoch, held until it is installed in the key ring.
@@ -60,7 +61,8 @@ pub(crate) async fn revoke(
             if !token.is_usable(keys::now(core, &state)) {
                 continue;
             }
-            // Propose this without the request id, which belongs to the revocation.
+            // Omit the request id. It can identify only one command, and is reserved for the command that revokes the
+            // node.
             let call = Call { sent: None, ..call.clone() };
             core.propose(&call, caller.principal(), CommandBody::RevokeJoinToken { token: token.token_id }).await?;
         }
@@ -87,8 +89,8 @@ pub(crate) async fn revoke(
 
         install_keks(core, pending_keks);
 
-        // Revocation cannot take the CA key away, so rotate the CA unless it is to be kept. If this fails, housekeeping
-        // retries.
+        // A revoked control node still knows the CA's private key, so rotate the CA, unless the caller chose to keep
+        // it. If this fails, a background job retries.
         if let Err(error) = replace::rotate_if_exposed(core).await {
             tracing::warn!(reason = error.message, "the CA certificate has not been rotated yet; retrying");
         }
@@ -110,8 +112,8 @@ fn install_keks(core: &Core, pending_keks: Vec<PendingKek>) {
     }
 }
 
-/// If a revoked node's machine has rejoined as a new edge since its removal, revokes that edge too. The machine is
-/// barred by now, so it cannot rejoin again.
+/// Revokes the successor of `former`, if it has one. A machine that was removed can rejoin as a new edge, so revoking
+/// only its former node would leave it with access. The machine is already barred from joining again.
 pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -> Result<Option<NodeId>, ApiError> {
     let state = core.newest_state().await?;
     let Some(record) = state.node_even_former(former)? else { return Ok(None) };

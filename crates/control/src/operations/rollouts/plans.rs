@@ -15,8 +15,8 @@ pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldE
         stages.push(stage);
     }
 
-    // Reject settings without stages. The value would go live everywhere at once, which a caller who sets a soak time
-    // does not intend.
+    // Reject a plan that has settings, such as a soak time, but no stages. The value would reach every edge
+    // immediately, which the caller cannot have intended.
     if stages.is_empty() && message != v1::RolloutPlan::default() {
         return Err(FieldError::new("plan.stages", "is empty, but the plan has other settings: specify the stages"));
     }

@@ -48,8 +48,8 @@ fn seal_copy(
     let plaintext = keys::open_value(core, state, source, record, current.value_id)?;
     let location = SecretLocation { store, secret: id, name };
 
-    // Use a fully random value id, so that the caller is not recorded as the value's writer. A writer can test guesses
-    // of the value, and the caller may not know it.
+    // Use a fully random value id, so that the caller is not recorded as the value's writer. A writer is told whether a
+    // new value equals the stored one. The caller could use that to guess a value that it has only copied.
     let value = key.seal(core, location, ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
     let copy = NewSecret { id, name: name.clone(), scopes: record.scopes, comment: record.comment.clone(), value };
     Ok(CopiedSecret { source, version: current.version, copy })

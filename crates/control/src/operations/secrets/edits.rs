@@ -50,7 +50,7 @@ async fn change(
     let edits = parse_edits(message.edits.clone())?;
 
     if let Some(leader) = legacy::secret_edits::find_leader_to_forward_to(&core, &call, &edits).await? {
-        // Send the id along, so that the leader recognises a retry.
+        // Include the request id, so that the leader can recognise a retry.
         let request_id = call.sent.as_ref().map(|sent| sent.id.to_string()).unwrap_or_default();
         return hand_to_leader(&core, &call, leader, CHANGE.name(), v1::ChangeSecretRequest { request_id, ..message })
             .await;

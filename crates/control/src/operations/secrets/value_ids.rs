@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_id_is_recognised_only_for_same_writer_and_secret() {
+    fn value_id_depends_on_writer_and_secret() {
         let secret = SecretId::from_bytes([1; 16]);
         let other_secret = SecretId::from_bytes([2; 16]);
         let writer = Principal::Operator { token: [3; 32] };

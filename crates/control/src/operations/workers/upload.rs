@@ -313,9 +313,9 @@ impl Planner<'_> {
         Ok(BindingSource::Value { store: self.store, secret, name, value })
     }
 
-    /// Returns the per-Worker secret of the Worker's newest version if it already has this value, so that a pipeline
-    /// that sets the secret on every run adds no versions. The comparison leaks nothing: anyone who may deploy a Worker
-    /// can read its secrets.
+    /// Returns the newest Worker version's secret for `binding`, if that secret already equals `value`. Reusing it
+    /// keeps a pipeline that sets the same value on every run from adding secret versions. The comparison leaks
+    /// nothing, because anyone who can deploy a Worker can read its secrets.
     fn find_equal_value(&self, binding: &str, value: &[u8]) -> Option<WorkerTarget> {
         let (_, (store, secret, version)) = self.newest.as_ref()?.own_values().find(|(name, _)| *name == binding)?;
         let record = self.state.secret(store, secret).ok()??;
@@ -364,7 +364,7 @@ impl Planner<'_> {
     }
 
     fn find_own_secret(&self, binding: &str) -> Result<(SecretId, SecretRecord), ApiError> {
-        // Also try the secret's name from below feature level 8, in which each `$` of the binding became a `-`.
+        // Also try the secret's legacy name. Below feature level 8, each `$` in the binding name was stored as `-`.
         let legacy_name = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
         for name in [name_own_secret(self.worker, binding)?].into_iter().chain(legacy_name) {
             if let Some((secret, record)) = self.state.secret_by_name(self.store, &name)?
@@ -414,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_secret_names_are_unique_per_worker_and_binding() {
+    fn worker_secret_names_never_collide() {
         let long_one = "L".repeat(254) + "1";
         let long_two = "L".repeat(254) + "2";
         let pairs =

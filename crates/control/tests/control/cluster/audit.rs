@@ -20,7 +20,7 @@ async fn export(client: &Client, since_ms: u64) -> Vec<v1::AuditEntry> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_is_complete_at_nodes_with_audit_gaps() {
+async fn audit_export_fetches_missing_entries_from_peers() {
     let cluster = Cluster::new(4).await;
     cluster.snapshots_every(30);
     let mut nodes = cluster.start_three_voters().await;

@@ -11,7 +11,7 @@ use crate::harness::{Cluster, leader, show, until, with_store};
 const SKEW_MS: i64 = 600_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_with_skewed_clock_steps_down_and_keeps_timestamps_correct() {
+async fn leader_with_skewed_clock_steps_down() {
     let cluster = Cluster::new(3).await;
     let nodes = cluster.start_three_voters().await;
     let all = cluster.client(&[1, 2, 3]);

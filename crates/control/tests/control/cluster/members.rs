@@ -215,7 +215,7 @@ fn membership_change(entry: &AuditEntry) -> Option<(u64, &'static str, &'static 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_recovers_from_configured_addresses_after_all_nodes_move() {
+async fn cluster_recovers_after_all_nodes_change_address() {
     let cluster = Cluster::new(3).await;
     for node in cluster.start_three_voters().await {
         node.stop().await;

@@ -85,7 +85,7 @@ async fn until_reported(node: &Node<'_>, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_without_quorum_serves_local_view_until_lease_expires() {
+async fn isolated_node_reports_status_until_lease_expires() {
     let cluster = Cluster::new(4).await;
     let mut nodes: Vec<Option<Node<'_>>> = cluster.start_three_voters().await.into_iter().map(Some).collect();
     with_store(&cluster.client(&[1])).await;

@@ -31,8 +31,9 @@ async fn principal_name(routes: &Router, credential: &str) -> Result<String, Cod
     response.map(|me| me.into_inner().name).map_err(|status| status.code())
 }
 
+/// Revoking the session's token also ends the session.
 #[tokio::test(flavor = "multi_thread")]
-async fn session_grants_dashboard_access_until_sign_out_or_token_revocation() {
+async fn dashboard_session_works_until_sign_out() {
     let cluster = Cluster::new(3).await;
     let nodes = cluster.start_three_voters().await;
     let routes: Vec<_> = nodes.iter().map(|node| node.control.open_to_dashboard("https://secrets.example")).collect();

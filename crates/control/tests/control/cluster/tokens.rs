@@ -38,7 +38,7 @@ async fn error_kinds(client: &Client, request_id: &str) -> Vec<Option<ErrorKind>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn token_creation_and_revocation_take_effect_on_lagging_nodes() {
+async fn token_changes_take_effect_on_lagging_nodes() {
     let cluster = Cluster::new(3).await;
     let nodes = cluster.start_three_voters().await;
     let operator = cluster.client(&[1, 2, 3]);

@@ -16,7 +16,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_continue_through_node_outage_move_and_failover() {
+async fn writes_continue_when_one_node_fails() {
     let cluster = Cluster::new(3).await;
     cluster.snapshots_every(30);
     let mut nodes = cluster.start_three_voters().await;

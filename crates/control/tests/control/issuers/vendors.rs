@@ -193,8 +193,10 @@ async fn google_sign_in_matches_domain_and_verified_email() {
     node.stop().await;
 }
 
+/// One login has roles in several accounts. An administrator of any one of them can revoke it, and does not see the
+/// other accounts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_account_can_revoke_shared_login_without_seeing_other_accounts() {
+async fn account_administrator_can_revoke_a_multi_account_login() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let vendor = Vendor::register(node.operator(), true).await;

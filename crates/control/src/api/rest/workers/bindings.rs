@@ -50,7 +50,8 @@ impl Binding {
                 let secret = self.take_text("secret_name")?.unwrap_or_default();
                 Target::Secret(v1::SecretRef { account: account.to_owned(), store, secret })
             }
-            // The API returns a secret without its value. A client that sends it back means "unchanged", not "empty".
+            // The API returns a secret binding without `text`. If a client sends that binding back, the secret keeps
+            // its value.
             "secret_text" => match self.take_text("text")? {
                 Some(text) => Target::OwnValue(v1::WorkerValue { value: text.into_bytes() }),
                 None => Target::Inherited(true),

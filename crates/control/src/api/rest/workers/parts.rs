@@ -16,7 +16,7 @@ use crate::{
 
 /// Separates the parts of a response. A script is very unlikely to contain it.
 const BOUNDARY: &str = "cinnabar-5f1d0e7bb5c44a2f9c8e2f1f6f0a7d35";
-/// Names the part of a response that is the main module.
+/// The response header that says which part is the script's main module.
 const ENTRYPOINT: HeaderName = HeaderName::from_static("cf-entrypoint");
 
 /// The maximum number of parts in a body: two per module, because each module may come with a source map.

@@ -25,7 +25,7 @@ use crate::{
     operations::workers,
 };
 
-/// The part `metadata`. Other fields have no meaning at a Cinnabar edge, and are skipped.
+/// The `metadata` part of an upload. JSON fields that are not listed here mean nothing to Cinnabar, and are ignored.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Metadata {
@@ -132,9 +132,9 @@ async fn add_version(
         ..Default::default()
     };
 
-    // An upload keeps the per-Worker secrets, even if `keep_bindings` omits them. The exception is
-    // `wrangler versions secret delete` in 4.86, which lists the remaining secrets itself. It is recognised by keeping
-    // `secret_key` bindings but not `secret_text` ones.
+    // An upload normally keeps the per-Worker secrets, even if `keep_bindings` omits them. The exception is
+    // `wrangler versions secret delete` in wrangler 4.86, which lists the remaining secrets itself. Its requests are
+    // the ones whose `keep_bindings` contains `secret_key` but not `secret_text`.
     let keeps = |kind: &str| keep_bindings.iter().any(|kept| kept == kind);
     let keep_own_secrets = deploy || keeps("secret_text") || !keeps("secret_key");
     upload_version(

@@ -210,7 +210,7 @@ fn check_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
             format!("has a certificate that becomes valid in {}", roughly(node.certificate_begins_in)),
         );
     }
-    // Warn when a sixth of the certificate's lifetime is left, because the node should have renewed it at a third.
+    // A node renews its certificate when a third of the lifetime is left. If only a sixth is left, renewal is overdue.
     if let Some(left) = node.certificate_expires_in.filter(|left| *left < survey.certificate_lifetime / 6) {
         cases.add(FindingKind::CertificateEnds, name, format!("has a certificate that {}", describe_expiry(left)));
     }
@@ -233,8 +233,8 @@ fn check_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
 }
 
 fn check_files(node: &Node, cases: &mut Cases) {
-    // Report a leftover root key or join token only on a node with a keeper. Without one, the node's own keys are on
-    // the same disk anyway.
+    // Report a leftover root key or join token file only if the node has a keeper. A node without a keeper stores its
+    // private keys on the same disk, so those files add little risk.
     let keepers = node.keepers.as_ref().filter(|report| !report.keepers.is_empty());
     let files = [
         (

@@ -24,7 +24,7 @@ fn make_survey(edges: usize) -> Survey {
 }
 
 #[test]
-fn each_problem_produces_exactly_its_findings() {
+fn each_injected_problem_produces_the_expected_findings() {
     type Injection = fn(&mut Survey);
     let scenarios: &[(Injection, &str)] = &[
         (|_| (), ""),
@@ -167,7 +167,7 @@ fn each_problem_produces_exactly_its_findings() {
 }
 
 #[test]
-fn dead_relay_is_reported_once_for_all_its_downstream_nodes() {
+fn downstream_outages_are_blamed_on_the_dead_relay() {
     // n3 is the upstream of n4, which is the upstream of the other edges. n9 went silent long before the relay died.
     let mut survey = make_survey(7);
     for (number, node) in survey.nodes.iter_mut().enumerate().skip(3) {
@@ -190,7 +190,7 @@ fn dead_relay_is_reported_once_for_all_its_downstream_nodes() {
 }
 
 #[test]
-fn finding_with_truncated_node_list_still_counts_all_nodes() {
+fn truncated_finding_still_counts_all_nodes() {
     let mut survey = make_survey(1500);
     for node in &mut survey.nodes[3..] {
         node.contact = Contact::Silent(None);
@@ -207,7 +207,7 @@ fn finding_with_truncated_node_list_still_counts_all_nodes() {
 }
 
 #[test]
-fn level_warning_names_an_outdated_edge_that_is_down() {
+fn feature_level_warning_includes_offline_edges() {
     let mut survey = make_survey(1);
     for node in &mut survey.nodes[..3] {
         node.level = FeatureLevel::new(99);
