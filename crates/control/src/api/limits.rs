@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn write_rate_limit_is_per_token() {
+    fn each_token_has_its_own_write_limit() {
         let (limits, clock) = limits(Rates { writes_per_second: 10, writes_burst: 5, ..Rates::default() });
         let one = [1; 32];
         let other = [2; 32];

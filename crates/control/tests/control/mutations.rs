@@ -127,7 +127,7 @@ async fn rejection_is_noted_over_a_restart() {
 
 // A deliberate bug is enabled in one thread only, so the nodes run in the test's thread.
 #[test]
-fn every_deliberate_api_bug_is_detected() {
+fn disabling_any_api_rule_fails_its_check() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let fixture = Fixture::new();
     let mut config = fixture.config();
