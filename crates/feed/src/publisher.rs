@@ -45,8 +45,8 @@ pub struct PublisherOptions {
     pub turns_max: usize,
     /// The maximum number of open streams.
     pub subscribers_max: usize,
-    /// If set, a node without subscribers computes the state root only once per tick, even for a small state. An edge
-    /// that connects later then catches up in fewer, longer batches.
+    /// If set, a node without subscribers computes the root of a small state only at ticks, instead of after each
+    /// change. An edge that connects later then catches up in fewer, longer batches.
     pub signs_at_ticks_only: bool,
 }
 

@@ -384,7 +384,7 @@ impl Caller {
         })
     }
 
-    /// Chooses from `consumers` the one that the request names. If the request names none, chooses the first.
+    /// Chooses from `consumers` the one that the request names. If it names none of them, chooses the first.
     fn choose_consumer(
         &self,
         consumers: &[ConsumerRef],

@@ -213,8 +213,9 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         if view.unstored.is_some() {
             let wanted =
                 LookupTarget { binding: binding.clone(), secret: secret.clone(), which: VersionChoice::Current };
-            // Omit a secret whose access was revoked. If the check fails for another reason, keep the secret in the
-            // list. The service then gets an error when it reads the secret, and does not silently start without it.
+            // Omit a secret that is no longer bound, or no longer visible in its bound store. After any other denial,
+            // keep the secret in the list. The service then gets an error when it reads the secret, and does not
+            // silently start without it.
             if let Err(LookupError::NotBound { .. } | LookupError::NoSuchSecret { .. }) =
                 check_not_revoked(view, consumer, &wanted, id)
             {

@@ -270,8 +270,8 @@ impl Tree<'_> {
     }
 
     /// Returns the error for a path that cannot be read. The error is "not found" if the caller's bindings cover the
-    /// path, and "denied" otherwise. The path of a bound store itself is "not found", because Spring's Vault client
-    /// reads it and fails to start on a denial.
+    /// path and no unbound store has a secret there, and "denied" otherwise. The path of a bound store itself is "not
+    /// found", because Spring's Vault client reads it and fails to start on a denial.
     fn deny_path(&self, path: &str) -> LookupError {
         let covers = |branch: &Branch| {
             strip_directory(path, &branch.directory)

@@ -311,7 +311,7 @@ fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
 }
 
 /// Chooses how to verify which cluster a backup came from: by the hash of the first signer set if given, otherwise by
-/// the recovery key. The origin is not verified if the caller trusts the file, or has neither the hash nor the key.
+/// the recovery key. Without the hash, the origin is not verified if the caller trusts the file or has no recovery key.
 fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
     let malformed = |_| {
         Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `snapshot save`")

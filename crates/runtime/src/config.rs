@@ -260,8 +260,8 @@ fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
     ends.take(VALUE_LINES_MAX).map(without).find(|rest| rest != text && is_toml(rest))
 }
 
-/// Rewrites a parser error for operators, by replacing Rust type names with plain words. The result omits the invalid
-/// value.
+/// Rewrites a parser error for operators, by replacing Rust type names with plain words. A value of the wrong type is
+/// not echoed.
 fn reword_message(message: &str) -> String {
     if message == "invalid socket address syntax" {
         return "is not an address: use IP:PORT, such as \"127.0.0.1:7500\". Host names such as localhost are not \

@@ -29,7 +29,7 @@ macro_rules! list_methods {
 
 wire::with_services!(list_methods);
 
-/// The writes whose retries are not compared, because their responses contain no object.
+/// The writes whose retries are not compared, because they return no object of their own.
 const UNCOMPARED: [&str; 8] = [
     "change_rotator",
     "step_rotator",

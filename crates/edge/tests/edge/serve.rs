@@ -200,7 +200,7 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked() {
     assert_eq!((status.position, status.unlocked, status.connected), (Some(position.into()), true, true));
     assert_eq!((status.problems.len(), status.node_name.as_str()), (0, "edge-1"));
 
-    // A lookup without credentials is rejected early, but must still be counted in the metrics and get a request id.
+    // A lookup with a malformed token is rejected early, but must still be counted in the metrics and get a request id.
     let mut unauthenticated = get(&cluster, "API_KEY", None, None);
     unauthenticated.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
     let rejected = LookupClient::new(unix(&edge)).get(unauthenticated).await.unwrap_err();

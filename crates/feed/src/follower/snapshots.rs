@@ -163,7 +163,7 @@ impl FollowerCore {
         let order = snapshot_order(job.run()?);
 
         let failed = FeedError::snapshot("removing old files");
-        // Any snapshot file with a later position is unusable, or startup would have loaded it. Exclude such files from
+        // Any snapshot file with a later position is unusable, or this one would not be needed. Exclude such files from
         // `SNAPSHOTS_KEPT`, so that the file just written is not deleted as the oldest.
         let later = self.snapshots.orders().map_err(failed)?.iter().filter(|other| **other > order).count();
         self.snapshots.keep_newest(later + SNAPSHOTS_KEPT).map_err(failed)

@@ -243,8 +243,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Reports a disk failure to the upstream before the stream closes. This may be the last chance, because the
-    /// follower does not reconnect while its disk is failing.
+    /// Reports a disk failure to the upstream before the stream closes. Without an in-memory standby, this may be the
+    /// last chance to do so.
     async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
         let Some(report) = self.upward.reporter.report_failed_disk() else { return };
         if self.send(&mut link, report, LAST_REPORT_TIMEOUT).await.is_ok() {

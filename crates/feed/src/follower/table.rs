@@ -200,7 +200,7 @@ impl TableBehind {
     }
 
     /// Queues new large values for writing if many have accumulated, so that they do not fill the memory. The records
-    /// that reference them are written later, after verification.
+    /// that reference them are written later, or never if verification fails.
     pub(super) fn spill_values(&mut self) {
         if self.values.fresh_bytes() >= SPILL_BYTES {
             // Ignore a failure here: the next batch of records then fails too, and rebuilds the table.

@@ -256,7 +256,8 @@ impl Holders {
         self.changes += u64::from(has_changed);
     }
 
-    /// Marks exited processes as uncertain holders, which may or may not still use the value.
+    /// Marks exited processes as uncertain holders, which may or may not still use the value. An exited gateway or
+    /// Worker is removed instead.
     pub fn retire_exited(&mut self) {
         let Some(is_running) = self.is_running else { return };
         let exited: Vec<_> =

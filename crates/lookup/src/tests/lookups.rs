@@ -25,7 +25,7 @@ fn lookup_returns_the_value_with_its_metadata() {
     assert_eq!(readers.len(), 1, "one reader of one secret");
 }
 
-/// A candidate cannot be read by its version number.
+/// A candidate that no rollout has brought to this node cannot be read by its version number.
 #[test]
 fn lookup_can_request_an_older_version() {
     let mut fixture = Fixture::new();

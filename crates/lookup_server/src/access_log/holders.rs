@@ -76,7 +76,8 @@ impl HolderFile {
         }
 
         // After a reboot the saved pids belong to other processes, so treat them all as exited. A jump of the wall
-        // clock can be mistaken for a reboot. That is safe, because exited processes stay listed as uncertain holders.
+        // clock can be mistaken for a reboot. Running processes then become uncertain holders, and gateways and Workers
+        // are unlisted until their next read.
         let has_rebooted = boot_time.abs_diff(read_boot_time(serving)) > BOOT_TIME_TOLERANCE_SECONDS;
         if has_rebooted {
             holders.is_running = Some(|_| false);
