@@ -72,8 +72,8 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Counts a batch that ends at `index`. Older entries become purgeable once the log after them is larger than the
-    /// state, because a follower that far behind catches up faster from a snapshot.
+    /// Counts a batch that ends at `index`. Older entries become purgeable once the log after them is as large as the
+    /// state and at least `RETAINED_BYTES_MIN`, because a follower that far behind catches up faster from a snapshot.
     pub(crate) fn add(&mut self, index: u64, bytes: usize, state_bytes: u64) {
         self.bytes_above_mark += bytes as u64;
         if self.bytes_above_mark >= RETAINED_BYTES_MIN.max(state_bytes) {

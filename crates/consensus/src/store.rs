@@ -126,8 +126,8 @@ impl Store {
         self.reader.slot(Slot::Vote).is_none() && self.reader.next_index() == 0
     }
 
-    /// Moves files that could not be opened aside, and begins an empty log. Does nothing if the files opened
-    /// successfully, as they do after a disk rollback.
+    /// If the store could not be opened, moves all its log and snapshot files aside, and begins an empty log. Does
+    /// nothing if the files opened successfully, as they do after a disk rollback.
     pub(crate) fn replace_lost_files(&self) -> io::Result<()> {
         if self.is_attached.load(Ordering::Relaxed) {
             return Ok(());

@@ -197,8 +197,8 @@ fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Resul
     Ok(Zeroizing::new(text.trim().to_owned()))
 }
 
-/// Whether `token` is an operator token of a cluster other than the one at `url`. Such a token must not be sent. It can
-/// end up in `CLOUDFLARE_API_TOKEN` because `context env` exports it there.
+/// Whether `token` is an operator token that no context holds for the server at `url`. Such a token must not be sent.
+/// It can end up in `CLOUDFLARE_API_TOKEN` because `context env` exports it there.
 fn is_for_another_server(token: &str, contexts: &Contexts, url: &str) -> bool {
     let server = api::host_and_port(url);
     let matches_server = |context: &Context| {

@@ -137,8 +137,8 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     Ok(login.token)
 }
 
-/// Retries a login for as long as the issuer rule's rate limit rejects it. A CI workflow can reach that limit by
-/// starting hundreds of jobs simultaneously.
+/// Retries a login up to `RETRIES_MAX` times while the issuer rule's rate limit rejects it. A CI workflow can reach
+/// that limit by starting hundreds of jobs simultaneously.
 async fn retry_while_rate_limited<T>(
     interval: Duration,
     announce: impl Fn(),

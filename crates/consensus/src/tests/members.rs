@@ -277,8 +277,7 @@ fn member_removal_that_would_lose_quorum_requires_force() {
             "{rejected}"
         );
 
-        // Remove the dead voter, and then the other follower. Neither needs `force`, because the last voter is a quorum
-        // by itself.
+        // Remove the dead voter, and then the other follower. The last voter is a quorum by itself.
         voter.remove(cluster.nodes()[dead], false).await.unwrap();
         voter.remove(alive, true).await.unwrap();
 

@@ -7,7 +7,7 @@ use openraft::Instant as _;
 
 use crate::{Runtime, voter::Voter};
 
-/// The longest that a proposal may wait if its caller sets no timeout.
+/// The longest that a proposal may wait, whatever timeout its caller sets.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(crate) struct Deadline<'a, R: Runtime> {

@@ -10,7 +10,7 @@ use crate::{core::Core, error::ApiError, keys};
 
 /// How often to check for removed nodes. This bounds how long a receipt keeps waiting for a removed edge.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How often the leader scans the whole registry for former nodes to delete.
+/// How often the leader scans the whole registry for former nodes to unlist.
 const UNLIST_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 pub(crate) fn start_jobs(core: &Arc<Core>) {
@@ -45,7 +45,8 @@ fn forget_acknowledgements(core: &Core) {
     }
 }
 
-/// Deletes one batch of former edges and relays from the registry, a day after they left or were revoked.
+/// Unlists one batch of former edges and relays from the registry, a day after they left or were revoked. They can
+/// still be looked up.
 async fn unlist_due_nodes(core: &Core) -> Result<Outcome, ApiError> {
     let state = core.consensus.local_state();
     if !state.supports(Feature::NodeRemoval)? {

@@ -112,7 +112,7 @@ fn report_unmatched_token(core: &Core, call: &Call, token: &ValidToken) -> Resul
     Ok(format!("no rule of the issuer {issuer} matches {holder}. {help}"))
 }
 
-/// Names a login after the subject of its JWT, so that each audit entry shows who acted.
+/// Names a login after its JWT's pipeline run or subject, so that each audit entry shows who acted.
 pub(crate) fn name_login(member: &str, token: &SignedToken) -> Result<PrincipalName, FieldError> {
     let login = format!("{member}/{}", token.describe_holder());
     let labelled = token

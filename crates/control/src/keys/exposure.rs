@@ -3,8 +3,8 @@
 //! While it is a member, a node receives every undestroyed key epoch of its domains. So it could decrypt each plaintext
 //! that was sealed for one of these domains before its revocation, even if it never served that value. For a node that
 //! has left, the exposure lasts until the next epoch. The age of a value's data key is irrelevant: a copy, a reseal or
-//! a move to another domain seals the same plaintext under a new key. So the list is based on when and for which
-//! domains each plaintext was first sealed.
+//! a move to another domain seals the same plaintext under a new key. So the list is based on every domain for which a
+//! plaintext was ever sealed, and since when.
 //!
 //! Recoverable deleted secrets are listed last, because recovering them restores these values. The node could also
 //! decrypt values that have since been destroyed, but no record of those remains.

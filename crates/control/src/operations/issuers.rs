@@ -150,8 +150,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
         (IssuerKeys { keys, endpoints: None }, Vec::new())
     };
 
-    // Add the OIDC scope `email`, so that people are shown by their email address. Do not add it to an existing issuer,
-    // because that would change the claims in its tokens.
+    // Add the OIDC scope `email`, so that people are shown by their email address. Do not add it to an existing issuer
+    // that lacks it, because that would change the claims in its tokens.
     let email = "email".to_owned();
     if settings.client_id.is_some()
         && supported_scopes.contains(&email)

@@ -99,8 +99,8 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         out.warn(&line);
     }
 
-    // The rotation is incomplete while any keeper is failing, because that keeper's node may still depend on an old
-    // root key.
+    // The rotation is incomplete while any keeper is failing, because that keeper's slot may have been created with a
+    // different key than the configured one.
     let complete = is_finished && keepers.failing == 0;
     if out.is_json() {
         out.json(&RotationReport { rotation, complete, keepers: Some(keepers) })?;

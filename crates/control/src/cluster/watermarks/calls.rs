@@ -41,7 +41,7 @@ impl PeerCalls for Core {
                 failed(node, status.message())
             })?;
 
-            // Check whether the peer's history has diverged before opening the stream. Otherwise a diverged peer's
+            // Check whether the peer's history has diverged before reading from the stream. Otherwise a diverged peer's
             // first report could wrongly confirm that edges have a write.
             self.consensus.compare_history(node).await;
             integrity::distrust_diverged_peers(self);

@@ -3,7 +3,7 @@
 //! A job may set the same value every night. That must not evict older versions, so the node has to detect that the
 //! value is unchanged. Only the original writer may learn the result, because any other caller could use it to test
 //! guesses. Half of each id, the *writer mark*, is therefore derived from the writer's token. Each run of a job has its
-//! own login, so all of a job's logins through one issuer rule count as one writer. People who sign in through the same
+//! own login, so all jobs that log in through one issuer rule count as one writer. People who sign in through the same
 //! rule count as separate writers.
 //!
 //! ```text
