@@ -19,7 +19,8 @@ use crate::{config_file::Draft, keepers, machine::Machine};
 
 const CONTROL_PORT: u16 = 7400;
 
-/// Returns the port from `--port` or `--advertise`, plus `offset`. Returns `default` if neither option gives a port.
+/// Returns the port from `--port` or `--advertise`, plus `offset`. Returns `default` if neither option gives a port, or
+/// if that port is `CONTROL_PORT`.
 fn choose_port(machine: &Machine<'_>, offset: u16, default: u16) -> u16 {
     let advertised = machine
         .arguments

@@ -58,8 +58,8 @@ const VERSION_OVERRIDES: HeaderName = HeaderName::from_static("cloudflare-worker
 /// The response header that names the version that served the request.
 const SERVED_BY: HeaderName = HeaderName::from_static("cinnabar-worker-version");
 /// Spreads requests over a worker's versions. Each version owns a range of the numbers 0 to 9,999, and request `n` goes
-/// to the owner of `n * POINT_STRIDE % 10_000`. Any 10,000 consecutive requests hit each number once, so the traffic
-/// shares are exact. The stride is large, so that the versions alternate.
+/// to the owner of `n * POINT_STRIDE % 10_000`. Any 10,000 consecutive requests hit each number once. All workers share
+/// the counter `n`. The stride is large, so that the versions alternate.
 const POINT_STRIDE: u32 = 6_181;
 /// The pause after a failed `accept`. Without it, a process that has no file descriptors left would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

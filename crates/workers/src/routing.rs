@@ -217,8 +217,8 @@ impl Claim {
         }
     }
 
-    /// Whether this claim is aimed at `host`, instead of matching it by accident. A route is specific unless its host
-    /// pattern is `*`. A claim by worker name is specific only to `NAME.localhost`.
+    /// Whether this claim, which must cover `host`, is aimed at it instead of matching it by accident. A route is
+    /// specific unless its host pattern is `*`. A claim by worker name is specific only to `NAME.localhost`.
     fn is_specific_to(&self, host: &str) -> bool {
         self.pattern().map_or_else(|| host == self.sample_host(), |pattern| !pattern.hosts().is_any())
     }

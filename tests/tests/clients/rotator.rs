@@ -264,7 +264,7 @@ async fn rotator_keeps_database_users_still_in_use() {
     let old = fixture.assert_only_login().await;
 
     // A service under a plain `exec` and a frozen edge both still hold the old password. Either one makes the rotator
-    // keep the old database user until the deadline.
+    // keep the old database user. Once the plain service has stopped, the deadline ends the wait.
     let plain = fixture.start_service("plain", "edge-1", "", "$PORT").await;
     let behind = fixture.start_service("behind", "edge-2", "--on-change restart", "$PORT").await;
     fixture.fleet.freeze("edge-2");

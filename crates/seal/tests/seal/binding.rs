@@ -16,8 +16,8 @@ fn kek() -> Kek {
     Kek::take(&mut [0x5e; 32])
 }
 
-/// Creates a key ring with epochs 1 and 2 in each of two key domains. Every epoch has the same key bytes, so a
-/// decryption failure can only come from a wrong domain or epoch.
+/// Creates a key ring with epochs 1 and 2 in each of two key domains. Every epoch has the same key bytes, so only the
+/// domain and epoch number tell them apart.
 fn ring(cluster: ClusterId) -> KeyRing {
     let ring = KeyRing::new(cluster);
     for domain in ["global", "zone"] {

@@ -300,8 +300,8 @@ pub(crate) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomai
     dropped
 }
 
-/// Stores the next signer set. This only checks who signed the set, and that there are enough signatures. The proposer
-/// has already verified the signatures cryptographically, and every node that receives the set verifies them again.
+/// Stores the next signer set. Of the signatures, only their number and their signers are checked. The proposer has
+/// already verified the signatures cryptographically, and every node that receives the set verifies them again.
 pub(crate) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<ReplyBody> {
     let NewSignerSet { version, threshold, keys, signatures } = new;
     let mut settings = view.settings()?;

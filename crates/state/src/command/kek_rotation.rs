@@ -8,7 +8,7 @@ use super::{NewDek, SealedInput};
 /// One change to the key rotation settings. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyEdit {
-    /// Sets the age in milliseconds at which the leader replaces a KEK. `None` disables automatic KEK rotation.
+    /// Sets the age in milliseconds at which the leader replaces a KEK. `None` disables rotation by age.
     KekEvery(Option<u64>),
     /// Sets whether a reseal follows each rotation.
     ResealAfterRotation(bool),

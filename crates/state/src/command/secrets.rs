@@ -70,7 +70,8 @@ pub enum PointerMove {
     Promote,
     /// Swaps the current and previous versions. During a rollout, only drops the rollout's candidates.
     Revert,
-    /// The candidate is dropped. Since feature level 5, its value is also deleted if it was never the current version.
+    /// The candidate is dropped. Since feature level 5, its value is also deleted or hidden, unless it is the current
+    /// or previous version.
     DropCandidate,
 }
 

@@ -178,7 +178,7 @@ impl WorkerUpload {
         for binding in existing.iter().filter(|binding| !self.removed.contains(&binding.name)) {
             let kind = binding.target.kind();
             // Keep only the kinds of binding that the upload requests. A per-Worker secret that is hidden by a binding
-            // of the same name is always kept, because an upload cannot refer to it.
+            // of the same name is exempt, because the upload cannot list it among its bindings.
             if !self.keep.contains(&kind) && !binding.target.is_hidden() {
                 continue;
             }

@@ -9,7 +9,7 @@ use crate::{format::stored, limits::KEK_INTERVAL_DEFAULT_MS};
 /// The settings of key rotation, one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeySettingsRecord {
-    /// The age at which the leader replaces a KEK. With `None`, KEKs are rotated only at an operator's request.
+    /// The age at which the leader replaces a KEK. With `None`, a KEK is never replaced because of its age.
     pub kek_every_ms: Option<u64>,
     /// True if a reseal follows each rotation.
     pub reseal_after_rotation: bool,

@@ -45,8 +45,8 @@ pub struct RotatorSchedule {
     pub every_ms: u64,
     /// The minimum time for which a replaced user stays valid.
     pub overlap_ms: u64,
-    /// How long the retirement of an old user waits for consumers that may still hold its credentials, and for
-    /// unresponsive or removed nodes. `None` means indefinitely.
+    /// How long the retirement of an old user waits for uncertain holders of its credentials, and for unresponsive or
+    /// removed nodes. `None` means indefinitely.
     pub deadline_ms: Option<u64>,
 }
 

@@ -117,7 +117,7 @@ impl SnapshotDir {
     }
 
     /// Removes all snapshot files except the newest `keep`. The kept files are not checked for corruption, so call this
-    /// right after writing a snapshot.
+    /// right after writing a snapshot. Keep two to have a fallback.
     pub fn keep_newest(&self, keep: usize) -> Result<(), SnapshotError> {
         let old: Vec<u128> = self.orders()?.into_iter().skip(keep).collect();
         for order in &old {

@@ -120,7 +120,7 @@ async fn log_in_as_new(fleet: &Fleet, name: &str) {
     log_in(fleet, created["token"].as_str().unwrap()).await;
 }
 
-/// Waits until the CA has been replaced after a revocation, and every node has a certificate from the new CA.
+/// Waits until no revoked node knows the current CA's key, and every node has a certificate from that CA.
 async fn until_certified(fleet: &Fleet) {
     until("all nodes to have new certificates", async || {
         let shown = json(fleet, &["cluster", "ca", "show"]).await;

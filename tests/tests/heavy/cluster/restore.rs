@@ -241,7 +241,8 @@ async fn heavy_running_edges_follow_a_control_plane_restored_from_backup() {
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &later]).await.json();
     fleet.cli.ok(&["snapshot", "verify", &later, "--recovery-key-file", &recovery]).await;
 
-    // A backup can also be verified against a list of signers. The signers from before the restore must be rejected.
+    // A backup can also be verified against the hash of a signer set. The signers from before the restore must be
+    // rejected.
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
     let verify = ["snapshot", "verify", &later, "--key-file", &node_key, "--signers"];
     fleet.cli.ok(&[&verify[..], &[saved["signers"].as_str().unwrap()]].concat()).await;

@@ -14,8 +14,8 @@ use crate::{
 
 pub(crate) const RECOVERY_GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
 
-/// The fields of a new operator token that always come from the command. They are never copied from a token that is
-/// being replaced.
+/// The fields of a new operator token that come from the command. When a token is replaced and `expires` is `None`, the
+/// new token keeps the old expiry.
 pub(crate) struct NewToken {
     pub(crate) token: TokenId,
     pub(crate) hash: [u8; 32],

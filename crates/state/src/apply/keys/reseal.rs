@@ -150,7 +150,7 @@ pub(crate) fn finish(view: &mut View<'_>, progress: ResealCursor) -> Verdict<Rep
     Ok(deleted)
 }
 
-/// Deletes a bounded number of unused data keys. Also deletes the origin records of values that no longer exist.
+/// Deletes a bounded number of unused data keys, and of origin records whose values no longer exist.
 pub(crate) fn delete_unused(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let unused = view.state.find_unused(ITEMS_MAX)?;
     for dek in &unused.deks {

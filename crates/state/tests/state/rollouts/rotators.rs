@@ -208,7 +208,7 @@ fn served_credentials_never_belong_to_a_revoked_user() {
 }
 
 #[test]
-fn too_many_unrevoked_users_pause_scheduled_rotation() {
+fn too_many_unrevoked_users_block_ordinary_rotation() {
     let mut model = Model::new(0);
     for (is_leaked, users) in (2..=9).chain([9]).map(|users| (false, users)).chain([(true, 9)]) {
         model.fixture.root(change(RotatorChange::Rotate { is_leaked }));

@@ -286,7 +286,8 @@ fn erase_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
     file.write_all_at(&vec![0; blocks as usize], SEGMENT_HEADER_BYTES).unwrap();
 }
 
-/// A crash leaves the newest segment empty. The log's state must survive a later purge of the older segments.
+/// A crash leaves the newest segment empty. The log's state must survive when recovery removes the older, purged
+/// segment.
 #[test]
 fn log_recovers_from_crash_during_segment_rotation() {
     let disk = SimDisk::new();
