@@ -25,7 +25,8 @@ use crate::{self_test, servers::start_telemetry};
 
 /// The context that `dev` writes.
 const CONTEXT: &str = "dev";
-/// A script in a checkout that runs the binary built there.
+/// The path, relative to the repository root, of the script that runs the locally built `cinnabar` binary. The commands
+/// that `dev` suggests use this script if it exists.
 const WRAPPER: &str = "scripts/cinnabar";
 /// How often the edges' positions are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

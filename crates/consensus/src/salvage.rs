@@ -27,7 +27,8 @@ pub struct Salvaged {
     /// The audit entries recreated by replaying the log after the newest snapshot file. The latest ones might not have
     /// reached the voter's audit log.
     pub audit: Vec<AuditEntry>,
-    /// The number of audited commands that the voter did not know to be committed.
+    /// The number of entries in `audit` whose commands come after the voter's last known commit index. The cluster
+    /// might never have committed those commands.
     pub unconfirmed: usize,
     /// Corruption in the log that lost no data, because the snapshot file covers it.
     pub corruption: Option<String>,

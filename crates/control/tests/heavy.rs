@@ -101,6 +101,6 @@ async fn heavy_sparse_audit_search_returns_no_empty_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_departures_from_large_fleet_cause_one_key_rotation() {
+async fn heavy_key_rotation_runs_once_after_two_edges_are_removed_from_a_large_fleet() {
     share_one_epoch(12_000).await;
 }

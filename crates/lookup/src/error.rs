@@ -107,7 +107,7 @@ pub enum LookupError {
     NoSuchVersion {
         /// The binding that leads to the secret.
         binding: BindingName,
-        /// The name that the caller chose in a bound store.
+        /// The name of the requested secret, if the binding refers to a whole store. `None` if it refers to one secret.
         secret: Option<SecretName>,
         wanted: VersionChoice,
     },

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn socket_path_authority_is_accepted_in_every_encoding() {
+    async fn authority_header_with_a_socket_path_is_accepted_in_plain_and_huffman_encoding() {
         let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
         let name = b"\x0a:authority";
         let coded_name = b"\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f";

@@ -204,7 +204,8 @@ impl Disk for NodeDisk {
 struct NodeFile {
     file: Box<dyn DiskFile>,
     disk: NodeDisk,
-    /// Whether the file belongs to the log, whose syncs the disk may ignore.
+    /// Whether the file is in a `log` directory. Syncing such a file does nothing while the simulated fault
+    /// `ignores_log_syncs` is on.
     is_log: bool,
 }
 

@@ -32,7 +32,8 @@ pub enum Lie {
     /// Rejects subscribers with a false reason that would make them give up on all upstreams, such as "you are
     /// revoked".
     Rejects,
-    /// Keeps its subscribers queued, and sends nothing else.
+    /// Replaces batches and checkpoints with a false "you are queued for a snapshot" message, so that subscribers wait
+    /// without receiving changes.
     Queues,
     /// Delays changes, and writes the newest position into the reports of downstream nodes.
     InflatesReports,

@@ -157,7 +157,7 @@ async fn try_each_node<M: Message, R: Message + Default>(
     message: M,
     is_idempotent: bool,
 ) -> Result<R, HandOverError> {
-    // The node that executes the request also writes its audit entry.
+    // Do not audit the request on this node, because the node that it is forwarded to writes the audit entry.
     call.lock_trace().audited_elsewhere = true;
     let content = Bytes::from_owner(Zeroizing::new(message.encode_to_vec()));
     drop(message);

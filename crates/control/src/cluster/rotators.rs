@@ -20,7 +20,8 @@ use crate::core::Core;
 const OVERDUE_AFTER: Duration = Duration::from_secs(15 * 60);
 const REASONS_MAX: usize = 10;
 
-/// The holders that block a retirement, described for operators.
+/// Descriptions, for operators, of the consumers and nodes that may still use a rotated user's old credentials, and so
+/// keep the rotator from retiring those credentials.
 #[derive(Default)]
 struct Blockers {
     /// The holders that are known to be running. They block the retirement even after the deadline.

@@ -224,7 +224,8 @@ async fn create(
         return Ok(v1::CreateSecretsReply { secrets, receipt: Some(reply.position.into()) });
     }
 
-    // No outcome was stored, so build the response from the command's reply.
+    // The state has no `OutcomeRecord` for this request (for example, because the request has no id), so take the ids
+    // of the new secrets from the state machine's reply.
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let store = store.map_or(StoreId::from_bytes([0; 16]), |store| store.id);
     let shown = |((id, _), item): ((SecretId, _), &NewItem)| item.show_created(&core, store, id, reply.position);

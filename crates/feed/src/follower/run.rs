@@ -256,8 +256,8 @@ impl Follower {
         }
     }
 
-    /// Waits between two streams. The control plane may be unreachable for days, so this also keeps the high-water mark
-    /// current.
+    /// Sleeps until the monotonic time `until`, before the follower reconnects to an upstream. An outage can last for
+    /// days, so the latest known time is still saved to the high-water mark file periodically while waiting.
     async fn pause(&mut self, until: Duration) -> Result<(), FeedError> {
         loop {
             let remaining = until.saturating_sub(self.parts.clock.monotonic());

@@ -38,7 +38,8 @@ pub struct Handoff {
 #[derive(Clone)]
 struct NewestState {
     verified: VerifiedState,
-    /// Holds the large values of `verified` and of later states.
+    /// The storage for large secret values, which a state refers to only by handle. The standby reuses this storage for
+    /// `verified` and for the states that follow.
     values: Arc<Values>,
 }
 

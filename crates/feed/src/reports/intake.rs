@@ -65,7 +65,8 @@ struct Inner {
     not_before: Duration,
     /// The highest position requested so far.
     requested: Position,
-    /// The recently issued challenges, newest last.
+    /// The challenges that were recently sent on this stream, newest last. A node includes a challenge in its report to
+    /// prove that the report is recent.
     challenges: VecDeque<IssuedChallenge>,
     /// The total number of reports that each node is allowed to send. It grows with each request.
     allowed: u64,

@@ -35,8 +35,9 @@ use crate::{
 /// The maximum number of unregistered nodes for which a relay can request keys. Some must be allowed, because a node
 /// may have just joined, or may have been removed after its revocation.
 const UNKNOWN_NODES_MAX: usize = 1024;
-/// Like `UNKNOWN_NODES_MAX`, but for requests to a relay. It is lower, so that one subscriber cannot exhaust the
-/// relay's own limit at its upstream.
+/// The maximum number of unregistered nodes for which one subscriber can request keys from a relay. The relay forwards
+/// these requests upstream, so this limit is lower than `UNKNOWN_NODES_MAX` to keep one subscriber from using up the
+/// relay's own quota.
 const UNKNOWN_NODES_AT_RELAY_MAX: usize = 64;
 /// The rate limit for key requests: one node per this time on average, with a burst of one second's worth.
 const TIME_PER_NODE: Duration = Duration::from_micros(100);

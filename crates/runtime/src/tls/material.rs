@@ -105,7 +105,7 @@ impl From<&Self> for TlsIdentity {
     }
 }
 
-/// A node's certificate with its key, and the identity in it.
+/// This node's TLS certificate and private key, together with the node identity parsed from the certificate.
 #[derive(Debug)]
 pub(super) struct OwnCertificate {
     pub(super) key: Arc<CertifiedKey>,

@@ -202,7 +202,7 @@ fn dek_can_be_rewrapped_across_epochs_and_domains() {
 }
 
 #[test]
-fn cache_does_not_hide_a_forged_data_key() {
+fn forged_data_key_is_rejected_while_the_genuine_key_is_cached() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);

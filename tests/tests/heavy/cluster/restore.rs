@@ -53,7 +53,7 @@ async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, before: &str) -> Stri
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_running_edges_follow_a_control_plane_restored_from_backup() {
+async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_running() {
     let scheduled = tempfile::tempdir().unwrap();
     let dir = scheduled.path().join("archives");
     let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {BACKUPS_KEPT}\n", dir.display());

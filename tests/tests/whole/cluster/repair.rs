@@ -167,7 +167,7 @@ async fn running_voter_rewrites_its_deleted_files_from_memory() {
 
 /// The first voter's disk is rolled back to an image that was taken before the other voters joined.
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_exits_after_reverting_to_single_node_state() {
+async fn voter_exits_if_its_disk_is_rolled_back_to_before_other_voters_joined() {
     let mut fleet = start_cluster(1, 0, "").await;
     let first_node = "control-1";
     fleet.stop(first_node).await;

@@ -145,7 +145,7 @@ async fn until_prints(cli: &Cli, command: &str, texts: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn newly_joined_control_node_reports_no_lost_reads() {
+async fn holder_list_has_no_unreported_nodes_after_a_control_node_joins() {
     let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\nreads_every = '200ms'\n".to_owned();
     let mut fleet = Fleet::start_with(1, 0, FleetOptions { control, ..FleetOptions::default() }).await;
     let operator = fleet.operator();

@@ -13,7 +13,7 @@ async fn socket_activated_edge_restarts_without_a_failed_lookup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unready_edge_rejects_clients_queued_by_socket_activation() {
+async fn socket_activated_edge_rejects_waiting_clients_when_it_cannot_become_ready() {
     let cluster = Cluster::prepare(1);
     let held = HeldSockets::bind(&cluster);
     let config = cluster.edge_config(1);

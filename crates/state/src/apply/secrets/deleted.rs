@@ -33,7 +33,7 @@ pub(crate) struct Trash {
     limits: Option<Limits>,
     /// The key of the last deleted secret that eviction has visited. The next eviction continues after this key.
     after: Option<Key>,
-    /// The secrets that this command has kept, the oldest first.
+    /// The secrets that this command has deleted and kept copies of for undeletion, oldest first.
     kept: VecDeque<(StoreId, SecretId)>,
 }
 
