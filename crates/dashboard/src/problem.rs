@@ -68,7 +68,7 @@ impl Problem {
             self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
 
         html! {
-            div.callout.bad role="alert" data-field=(self.field) data-rejected[!is_undecided] {
+            div.callout.bad role="alert" data-field=(self.field) data-refused[!is_undecided] {
                 (ui::icon("warning"))
                 div {
                     p { (self.message) @if is_undecided { " It is safe to try again." } }
