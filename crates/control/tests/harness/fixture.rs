@@ -17,6 +17,7 @@ use runtime::{
     test_pki::TestPki,
     tls::PeerCertificate,
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seal::{FileRoot, Kek, KekName, NodeKeyPair, OperatorToken, RecoveryKey, RootProvider, commitment};
 use seams::{Clock, Entropy};
 use state::{
@@ -44,6 +45,8 @@ pub(crate) struct Fixture {
 impl Fixture {
     /// Creates the files with which node 1 bootstraps a cluster when it starts.
     pub(crate) fn new() -> Self {
+        raise_open_file_limit();
+
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let pki = TestPki::ensure(&dir.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
         let node_dir = dir.path().to_owned();
@@ -289,4 +292,11 @@ pub(crate) fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         }
     }
     found
+}
+
+/// Raises the limit as the server does at startup. A stopped node keeps a few files open until its process exits, and
+/// `cargo test` runs hundreds of nodes in one process, so the common default of 1,024 is too low.
+fn raise_open_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
 }
