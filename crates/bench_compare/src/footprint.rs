@@ -124,7 +124,7 @@ fn summarise(plan: &Plan, stored: u32, footprints: &[Footprint]) -> [Section; 2]
         p50_us: Some(footprint.restart_us),
         ..Row::default()
     });
-    let note = "From starting the killed processes, all at once, to a leader that answers; files come from the \
+    let note = "From starting the killed processes, all at once, to a leader that responds; files come from the \
          system's cache. One round.";
     [
         sizes,

@@ -208,7 +208,7 @@ fn table(section: &Section) -> String {
     let columns: [Column; 10] = [
         ("case".into(), |row| Some(row.case.clone())),
         ("system".into(), |row| Some(row.system.clone())),
-        ("when it answers".into(), |row| Some(row.promise.clone()).filter(|promise| !promise.is_empty())),
+        ("when it responds".into(), |row| Some(row.promise.clone()).filter(|promise| !promise.is_empty())),
         ("per second".into(), |row| row.per_second.map(|rate| format_thousands(rate.round() as u64))),
         ("p50".into(), |row| row.p50_us.map(human_us)),
         ("p99".into(), |row| row.p99_us.map(human_us)),

@@ -10,8 +10,8 @@ use crate::{
     report::{RatioBasis, Row, Section},
 };
 
-const ETCD_PLAIN: &str = "on a majority's disks; no TLS, no access rules, plain text";
-const ETCD_TLS: &str = "on a majority's disks; TLS with certificates on both sides, no access rules, plain text";
+const ETCD_PLAIN: &str = "on a quorum's disks; no TLS, no access rules, plain text";
+const ETCD_TLS: &str = "on a quorum's disks; TLS with certificates on both sides, no access rules, plain text";
 
 pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Section {
     let other = format!("{OTHER_ETCD}, TLS");
@@ -38,7 +38,7 @@ pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Section {
     }
 
     let note = format!(
-        "Three nodes, each with its own folder on one disk, fsync on. Each writer writes its own key at the \
+        "Three nodes, each with its own directory on one disk, fsync on. Each writer writes its own key at the \
          leader, one write at a time; writers share {CONNECTIONS} connections. Server cpu is that of all three \
          nodes."
     );
@@ -83,7 +83,7 @@ pub(crate) async fn measure_cinnabar(
     let mut rows = Vec::new();
     for &writers in writers {
         let client = cinnabar.leader(writers.min(CONNECTIONS)).await;
-        let promise = "on a majority's disks; TLS among all, token, access checked, value encrypted, audited";
+        let promise = "on a quorum's disks; TLS among all, token, access checked, value encrypted, audited";
         let case = Case { case: pluralise(writers, "writer"), system, promise, pids: &pids };
 
         let row = case.measure(plan, |span| {

@@ -209,7 +209,7 @@ impl NodeFault {
 /// Shows the cluster's status, and handles key presses until `q`.
 async fn run_interactive(fleet: &mut Fleet, stats: &ClientStats, mut keyboard: Keyboard) {
     let names: Vec<String> = fleet.names(Role::Control).into_iter().chain(fleet.names(Role::Edge)).collect();
-    println!("  a number chooses a node, then: k kills   f freezes   x cuts off   r restarts, thaws, mends   q quits");
+    println!("  a number chooses a node, then: k kills   f freezes   x cuts off   r recovers   q quits");
 
     let mut chosen = 0;
     let mut shown = String::new();
