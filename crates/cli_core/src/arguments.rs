@@ -11,7 +11,7 @@ use clap::{
     error::{ContextKind, ContextValue, Error, ErrorKind},
 };
 
-use crate::{Cli, Failure, overview::group_commands};
+use crate::{Cli, Failure, empty_arguments::reject_empty_arguments, overview::group_commands};
 
 /// Shown when the user may have passed a value as an argument.
 const VALUE_ARGUMENT_ADVICE: &str = "secret values are read from stdin: `printf %s \"$VALUE\" | cinnabar …`. \
@@ -77,8 +77,11 @@ impl Cli {
     }
 
     pub fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
-        let matches = ignore_empty_variables(group_commands(Self::command())).try_get_matches_from(arguments);
-        let parsed = matches.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
+        let mut command = ignore_empty_variables(group_commands(Self::command()));
+        let parsed = command.try_get_matches_from_mut(arguments).and_then(|mut matches| {
+            reject_empty_arguments(&command, &matches)?;
+            Self::from_arg_matches_mut(&mut matches)
+        });
         parsed.map_err(|error| {
             if is_secret_version_request(&error, arguments) {
                 explain_version_option()
@@ -234,6 +237,15 @@ fn parse_option_name(text: &str) -> Option<&str> {
 pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     humantime::parse_duration(text)
         .map_err(|_| "invalid duration: expected a number and a unit, such as 500ms, 30s, 2m or 90d")
+}
+
+/// Parses a lifetime, which must be at least a millisecond. The API would read zero as "never expires".
+pub(crate) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    let lifetime = parse_duration(text)?;
+    if lifetime.as_millis() == 0 {
+        return Err("a lifetime cannot be zero: omit the option for the default");
+    }
+    Ok(lifetime)
 }
 
 /// Rejects `NAME=VALUE` where a name is expected. The error shows neither part, because a Base64 value may end with `=`

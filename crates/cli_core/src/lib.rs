@@ -12,6 +12,7 @@ mod advice;
 pub mod arguments;
 mod context;
 mod destination;
+mod empty_arguments;
 mod failure;
 mod grammar;
 pub mod job_identity;

@@ -17,6 +17,7 @@ fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFil
     let time = |option, text: Option<String>| text.map_or(Ok(0), |text| parse_past_time(option, &text));
     let (store, secret) = match filters.secret {
         Some(secret) => match secret.split_once('/') {
+            Some(("", _) | (_, "")) => return Err(Failure::usage("--secret takes STORE/NAME or an id")),
             Some((store, secret)) => (store.to_owned(), secret.to_owned()),
             None => (String::new(), secret),
         },

@@ -88,7 +88,7 @@ impl From<v1::ReadGrant> for GrantRow {
 async fn run_grant(session: &Session, client: &client::Client, command: ConsumerGrantCommand) -> Result<(), Failure> {
     match command {
         ConsumerGrantCommand::Create { consumer, member, expires_in } => {
-            let lifetime_ms = expires_in.map_or(0, |lifetime| to_millis(lifetime).max(1));
+            let lifetime_ms = expires_in.map_or(0, to_millis);
             let request = v1::CreateReadGrantRequest {
                 consumer: Some(session.consumer(&consumer)?),
                 member,

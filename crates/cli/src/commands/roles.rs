@@ -48,10 +48,24 @@ impl MemberRow {
 }
 
 /// Parses `ROLE[@ACCOUNT[/STORE]]`.
-pub(super) fn parse_grant(text: &str) -> v1::TokenGrant {
-    let (role, reach) = text.split_once('@').unwrap_or((text, ""));
-    let (account, store) = reach.split_once('/').unwrap_or((reach, ""));
-    v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), store: store.to_owned(), ..Default::default() }
+pub(super) fn parse_grant(text: &str) -> Result<v1::TokenGrant, Failure> {
+    let (role, reach) = match text.split_once('@') {
+        Some((role, reach)) => (role, parse_reach(reach)?),
+        None => (text, v1::TokenReach::default()),
+    };
+    Ok(v1::TokenGrant { role: role.to_owned(), account: reach.account, store: reach.store, ..Default::default() })
+}
+
+/// Parses `ACCOUNT[/STORE]`. An empty part is an error, because the API would read it as "all".
+pub(super) fn parse_reach(text: &str) -> Result<v1::TokenReach, Failure> {
+    if text.split('/').any(|part| part.trim().is_empty()) {
+        return Err(Failure::usage(
+            "the account or store name is empty, so nothing was done. Is a shell variable unset?",
+        ));
+    }
+
+    let (account, store) = text.split_once('/').unwrap_or((text, ""));
+    Ok(v1::TokenReach { account: account.to_owned(), store: store.to_owned(), ..Default::default() })
 }
 
 /// Formats a role as `ROLE[@ACCOUNT[/STORE]]`.
@@ -97,12 +111,12 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
             })
         }
         RoleCommand::Grant { member: name, role } => {
-            grant_role(session, &client, make_member_ref(session, name), parse_grant(&role)).await
+            grant_role(session, &client, make_member_ref(session, name), parse_grant(&role)?).await
         }
         RoleCommand::Revoke { member: name, role: Some(role), .. } => {
             let request = v1::RevokeRoleRequest {
                 member: Some(make_member_ref(session, name)),
-                role: Some(parse_grant(&role)),
+                role: Some(parse_grant(&role)?),
                 ..Default::default()
             };
             let reply = client.revoke_role(request).await?;

@@ -36,12 +36,6 @@ impl TokenRow {
     }
 }
 
-/// Parses `ACCOUNT[/STORE]`.
-fn parse_reach(text: &str) -> v1::TokenReach {
-    let (account, store) = text.split_once('/').unwrap_or((text, ""));
-    v1::TokenReach { account: account.to_owned(), store: store.to_owned(), ..Default::default() }
-}
-
 fn describe_reach(out: Output, reach: &v1::TokenReach) -> String {
     let account = out.name_or_id(&reach.account_name, &reach.account);
     let store = out.name_or_id(&reach.store_name, &reach.store);
@@ -59,11 +53,11 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             };
             let request = v1::CreateTokenRequest {
                 name: name.unwrap_or_default(),
-                grants: grants.iter().map(|text| roles::parse_grant(text)).collect(),
+                grants: grants.iter().map(|text| roles::parse_grant(text)).collect::<Result<_, _>>()?,
                 expires_in_ms: expires_in.map_or(0, to_millis),
                 member: member.map(|name| roles::make_member_ref(session, name)),
                 permission: permission.to_owned(),
-                reach: within.iter().map(|text| parse_reach(text)).collect(),
+                reach: within.iter().map(|text| roles::parse_reach(text)).collect::<Result<_, _>>()?,
                 ..Default::default()
             };
             print_new_token(session, client.create_token(request).await?)

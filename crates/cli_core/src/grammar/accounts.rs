@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::arguments::parse_duration;
+use crate::arguments::{parse_duration, parse_lifetime};
 
 #[derive(Debug, Subcommand)]
 pub enum AccountCommand {
@@ -210,7 +210,7 @@ pub enum ConsumerGrantCommand {
         /// A member of the consumer's account, or of the cluster
         member: String,
         /// The grant's lifetime. By default it never expires
-        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
     },
     /// List a consumer's grants
@@ -240,7 +240,7 @@ pub enum ConsumerTokenCommand {
         #[arg(value_name = "KIND/NAME")]
         consumer: String,
         /// The token's lifetime. By default it never expires
-        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
         /// Wait until the token works at every edge
         #[arg(long)]
@@ -257,7 +257,7 @@ pub enum ConsumerTokenCommand {
         #[arg(long, value_name = "D", value_parser = parse_duration)]
         grace: Option<Duration>,
         /// Expire the new token after this long. By default it never expires, even if the old one did
-        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
         /// Wait until the change is live at every edge
         #[arg(long)]

@@ -73,7 +73,7 @@ pub struct AuditList {
     #[command(flatten)]
     pub filters: AuditFilters,
     /// Show at most this many entries
-    #[arg(long, default_value_t = 50, value_name = "N")]
+    #[arg(long, default_value_t = 50, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
     /// Show the oldest entries first
     #[arg(long)]

@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use display::issuers::{PRESETS, read_claim};
 use wire::v1;
 
-use crate::arguments::parse_duration;
+use crate::arguments::parse_lifetime;
 
 #[derive(Debug, Args)]
 pub struct LoginArgs {
@@ -161,7 +161,7 @@ pub struct RuleCreate {
     #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',', conflicts_with_all = ["member", "consumer"])]
     pub domains: Vec<String>,
     /// The lifetime of a login, up to 24h. Defaults to 15m, or 8h for SSO users
-    #[arg(long, value_name = "D", value_parser = parse_duration, conflicts_with_all = ["consumer", "edge"])]
+    #[arg(long, value_name = "D", value_parser = parse_lifetime, conflicts_with_all = ["consumer", "edge"])]
     pub expires_in: Option<Duration>,
     /// The maximum number of active logins. Defaults to 1000
     #[arg(

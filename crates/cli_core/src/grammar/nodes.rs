@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Subcommand, ValueEnum};
 
-use crate::arguments::parse_duration;
+use crate::arguments::{parse_duration, parse_lifetime};
 
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -107,10 +107,10 @@ pub enum JoinTokenCommand {
         #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
         domains: Vec<String>,
         /// The number of nodes that can join with the token
-        #[arg(long, default_value_t = 1, value_name = "N")]
+        #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         uses: u32,
         /// The token's lifetime, up to 30 days
-        #[arg(long, default_value = "1h", value_name = "D", value_parser = parse_duration)]
+        #[arg(long, default_value = "1h", value_name = "D", value_parser = parse_lifetime)]
         expires_in: Duration,
         /// Write the token to this new file (mode 0600) instead of showing it; `-` is stdout
         #[arg(long, value_name = "FILE")]

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Subcommand, ValueEnum};
 
-use crate::arguments::parse_duration;
+use crate::arguments::{parse_duration, parse_lifetime};
 
 #[derive(Debug, Subcommand)]
 pub enum RoleCommand {
@@ -72,7 +72,7 @@ pub enum TokenCommand {
         #[arg(long = "reach", value_name = "ACCOUNT[/STORE]")]
         reach: Vec<String>,
         /// The token's lifetime. By default it never expires
-        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
     },
     /// List tokens and their roles. The tokens themselves are never shown
@@ -88,7 +88,7 @@ pub enum TokenCommand {
         #[arg(long, value_name = "D", value_parser = parse_duration)]
         grace: Option<Duration>,
         /// The new token's lifetime. Defaults to the old token's expiry time
-        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
     },
     /// Regain access with the recovery key when no operator token works.

@@ -38,7 +38,13 @@ pub(super) struct ReachTarget {
 }
 
 impl ReachTarget {
-    fn read(field: &str, account: String, store: String, has_home: bool) -> Result<Self, FieldError> {
+    fn read(field: &str, reach: v1::TokenReach, has_home: bool) -> Result<Self, FieldError> {
+        // Only replies use the name fields. Ignoring them here would grant more than the caller meant.
+        let v1::TokenReach { account, store, account_name, store_name } = reach;
+        if (account.is_empty() && !account_name.is_empty()) || (store.is_empty() && !store_name.is_empty()) {
+            return Err(FieldError::new(field, "must name its target in `account` and `store`"));
+        }
+
         let account = AccountTarget::parse_optional(&format!("{field}.account"), account)?;
         let store = IdOrName::parse_optional(&format!("{field}.store"), store)?;
         if store.is_some() && account.is_none() && !has_home {
@@ -50,6 +56,9 @@ impl ReachTarget {
     /// Resolves the account or store. Those hidden from the caller count as missing. The account defaults to `home`.
     fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<GrantScope, ApiError> {
         let account = match (&self.account, home.account()) {
+            (None, None) if self.store.is_some() => {
+                return Err(FieldError::new("account", "is missing: specify the store's account").into());
+            }
             (None, None) => return Ok(GrantScope::Cluster),
             (None, Some(home)) => Some(IdOrName { id: Some(home), name: None }),
             (account, _) => account.clone(),
@@ -80,7 +89,9 @@ impl GrantTarget {
                 "must be super-administrator, admin, deployer, reporter, backup or rotator",
             )
         })?;
-        Ok(Self { role, reach: ReachTarget::read(field, grant.account, grant.store, has_home)? })
+        let v1::TokenGrant { account, store, account_name, store_name, .. } = grant;
+        let reach = v1::TokenReach { account, store, account_name, store_name };
+        Ok(Self { role, reach: ReachTarget::read(field, reach, has_home)? })
     }
 
     pub(super) fn read_all(field: &str, grants: Vec<v1::TokenGrant>, has_home: bool) -> Result<Vec<Self>, FieldError> {
@@ -93,7 +104,11 @@ impl GrantTarget {
         let needed = self.role.level();
         let level = state.feature_level()?;
         if level < needed {
-            let reason = state::Reason::CommandNeedsLevel { command: "rotator grant", needed, level };
+            let reason = state::Reason::CommandNeedsLevel {
+                command: if self.role == Role::Backup { "backup grant" } else { "rotator grant" },
+                needed,
+                level,
+            };
             return Err(crate::error::from_rejection(reason.into()));
         }
 
@@ -215,9 +230,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
         name => Permission::from_name(name).ok_or_else(|| FieldError::new("permission", "must be read or edit"))?,
     };
     let reach = message.reach.into_iter().enumerate();
-    let reach = reach.map(|(index, reach)| {
-        ReachTarget::read(&format!("reach.{index}"), reach.account, reach.store, member.is_some())
-    });
+    let reach = reach.map(|(index, reach)| ReachTarget::read(&format!("reach.{index}"), reach, member.is_some()));
     let reach = reach.collect::<Result<Vec<_>, _>>()?;
 
     let id = TokenId::from_bytes(core.entropy.id());

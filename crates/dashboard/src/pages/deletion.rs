@@ -106,7 +106,7 @@ pub(crate) async fn undelete(request: &PageRequest) -> PageResult {
 
 pub(crate) async fn destroy(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let version = form.number("version")?.unwrap_or(0);
+    let version = form.number("version")?.map_or(0, std::num::NonZeroU64::get);
     let force = form.has("force");
     let request_id = form.request_id();
 
