@@ -94,6 +94,7 @@ impl Records {
             value: random_bytes(self.value_bytes as usize),
             scopes: vec!["workers".into()],
             comment: self.comment.into(),
+            ..Default::default()
         });
         let store = Some(v1::StoreRef { account: self.account.to_string(), store: STORE.into() });
         let request = v1::CreateSecretsRequest { store, secrets: created.collect(), ..Default::default() };

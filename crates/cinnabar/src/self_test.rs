@@ -146,6 +146,7 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
         value: b"hello from every edge".to_vec(),
         scopes: vec!["workers".into()],
         comment: "written by cinnabar dev".into(),
+        ..Default::default()
     };
     let store = v1::StoreRef { account: account.into(), store: STORE.into() };
     let position = |receipt: Option<v1::Receipt>| {

@@ -31,9 +31,9 @@ impl v1::SetValuesRequest {
 impl v1::SetValueRequest {
     /// Converts this to a write to the variable `name`. The request must specify the store.
     pub fn with_plain(self, name: String) -> v1::SetVariablesRequest {
-        let Self { secret, value, expect_version, request_id, comment, scopes, plan, .. } = self;
+        let Self { secret, value, expect_version, allow_empty, request_id, comment, scopes, plan, .. } = self;
         let v1::SecretRef { account, store, secret } = secret.unwrap_or_default();
-        let values = vec![v1::NewValue { secret, value, expect_version, comment, scopes }];
+        let values = vec![v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty }];
         v1::SetValuesRequest {
             store: Some(v1::StoreRef { account, store }),
             values,

@@ -112,6 +112,18 @@ pub fn fixed<const N: usize>(field: &str, bytes: &[u8]) -> Result<[u8; N], Field
     bytes.try_into().map_err(|_| FieldError::new(field, format_args!("has {} bytes, expected {N}", bytes.len())))
 }
 
+/// Checks a value that is about to be written. Protobuf cannot distinguish an absent value from an empty one, so an
+/// empty one is accepted only on request.
+///
+/// # Errors
+/// Returns [`FieldError`] if the value is too large, or is empty without `allow_empty`.
+pub fn new_value(field: &str, bytes: &[u8], allow_empty: bool) -> Result<(), FieldError> {
+    if bytes.is_empty() && !allow_empty {
+        return Err(FieldError::new(field, "is missing or empty"));
+    }
+    value(field, bytes)
+}
+
 /// A reference to a resource by id or name. If the text is valid as both, the id is tried first.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IdOrName<I, N> {
@@ -286,7 +298,7 @@ pub struct NewSecret {
 
 /// Checks a new secret. Returns its fields and the plaintext.
 pub fn new_secret(message: v1::NewSecret) -> Result<(NewSecret, Vec<u8>), FieldError> {
-    value("value", &message.value)?;
+    new_value("value", &message.value, message.allow_empty)?;
     let secret = NewSecret {
         name: name("name", message.name)?,
         scopes: new_scopes("scopes", &message.scopes)?,

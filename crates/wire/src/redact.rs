@@ -26,11 +26,10 @@ macro_rules! redacted_debug {
     };
 }
 
-redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment } }
-redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes } }
+redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment, allow_empty } }
+redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes, allow_empty } }
 redacted_debug! { v1::SetValueRequest {
-    secret, value as Length, expect_version, stage, request_id, comment, scopes, plan
-} }
+secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag, fallback_version, rollout } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }

@@ -186,6 +186,7 @@ async fn create_and_bind(operator: Config, value: String) -> ReadAccess {
         value: value.into_bytes(),
         scopes: vec!["workers".into()],
         comment: String::new(),
+        ..Default::default()
     };
     let create = v1::CreateSecretsRequest { store: Some(store.clone()), secrets: vec![secret], ..Default::default() };
     client.create_secrets(create).await.expect("a secret");

@@ -67,6 +67,7 @@ impl Operator {
             value: value.into(),
             scopes: vec!["workers".into()],
             comment: String::new(),
+            ..Default::default()
         };
         let request = v1::CreateSecretsRequest { store: Some(self.store()), secrets: vec![item], ..Default::default() };
         Ok(position(record_error(self.client.create_secrets(request).await)?.receipt))

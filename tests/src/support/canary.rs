@@ -227,6 +227,7 @@ fn new_secret(name: &str, value: &[u8]) -> v1::NewSecret {
         value: value.into(),
         scopes: vec!["workers".into()],
         comment: "a comment".into(),
+        ..Default::default()
     }
 }
 

@@ -425,6 +425,7 @@ fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret {
         value: entry.value.to_vec(),
         scopes: entry.scopes.map_or_else(|| arguments.scopes.clone(), to_request_scopes),
         comment: entry.comment.unwrap_or_else(|| arguments.comment.clone()),
+        ..Default::default()
     }
 }
 
@@ -438,6 +439,7 @@ fn new_value(entry: &Entry, current: &v1::Secret) -> v1::NewValue {
         // the file allows.
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),
+        ..Default::default()
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |message| {
                     session.out.say(message)
                 })?;
-            let item = v1::NewSecret { name, value: value.to_vec(), scopes, comment };
+            let item = v1::NewSecret { name, value: value.to_vec(), scopes, comment, ..Default::default() };
             let store = Some(v1::StoreRef { account, store });
 
             if plain {

@@ -116,7 +116,13 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
         AliasSecretCommand::Create { store, name, scopes, comment, value, place } => {
             let session = open_session(session, place).await?;
             let value = read_value(&session, &value, &name)?;
-            let item = v1::NewSecret { name, value: value.to_vec(), scopes: trim_scopes(scopes), comment };
+            let item = v1::NewSecret {
+                name,
+                value: value.to_vec(),
+                scopes: trim_scopes(scopes),
+                comment,
+                ..Default::default()
+            };
             let request = v1::CreateSecretsRequest {
                 store: Some(session.store(&store)?),
                 secrets: vec![item],

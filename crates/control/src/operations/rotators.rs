@@ -176,7 +176,7 @@ fn plan_publish(
     let mut values = Vec::new();
     let key = SealingKey::for_store(core, state, store.account, store.id, publish.values.len())?;
     for new in &publish.values {
-        parse::value("value", &new.value)?;
+        parse::new_value("value", &new.value, false)?;
         let (id, record) = resolve::secret_in_store(state, store, &IdOrName::parse("secret", new.secret.clone())?)?;
         let value_id = ValueId::from_bytes(core.entropy.id());
         let location = SecretLocation { store: store.id, secret: id, name: &record.name };

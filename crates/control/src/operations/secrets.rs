@@ -277,7 +277,7 @@ struct ValueTarget {
 impl ValueWrite {
     fn parse(message: v1::SetValueRequest) -> Result<Self, ApiError> {
         let value = Zeroizing::new(message.value);
-        parse::value("value", &value)?;
+        parse::new_value("value", &value, message.allow_empty)?;
         let secret: SecretTarget = parse_required("secret", message.secret)?;
 
         let rollout_plan = message.plan.map(parse_plan).transpose()?;

@@ -130,6 +130,7 @@ fn token(consumer: &str, request_id: &str) -> v1::CreateConsumerTokenRequest {
         consumer: worker(consumer),
         lifetime_ms: 60_000,
         request_id: request_id.to_owned(),
+        ..Default::default()
     }
 }
 

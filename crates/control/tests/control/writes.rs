@@ -355,8 +355,12 @@ async fn consumer_tokens_are_created_rolled_and_revoked() {
     with_store(&client).await;
     create_consumer(&client, "web").await;
 
-    let creation =
-        v1::CreateConsumerTokenRequest { consumer: worker("web"), lifetime_ms: 0, request_id: String::new() };
+    let creation = v1::CreateConsumerTokenRequest {
+        consumer: worker("web"),
+        lifetime_ms: 0,
+        request_id: String::new(),
+        ..Default::default()
+    };
     let first = client.create_consumer_token(creation.clone()).await.unwrap();
     assert!(seal::ConsumerToken::parse(&first.token).is_ok() && first.expires_ms == 0);
 
@@ -366,6 +370,7 @@ async fn consumer_tokens_are_created_rolled_and_revoked() {
         lifetime_ms: 60_000,
         grace_ms: 1000,
         request_id: String::new(),
+        ..Default::default()
     };
     let second = client.roll_consumer_token(roll).await.unwrap();
     assert!(second.token_id != first.token_id && second.token != first.token && second.expires_ms > 0);

@@ -59,7 +59,7 @@ pub(crate) fn worker(name: &str) -> Option<v1::ConsumerRef> {
 }
 
 pub(crate) fn item(name: &str, value: impl Into<Vec<u8>>) -> v1::NewSecret {
-    v1::NewSecret { name: name.into(), value: value.into(), scopes: vec!["workers".into()], comment: String::new() }
+    v1::NewSecret { name: name.into(), value: value.into(), scopes: vec!["workers".into()], ..Default::default() }
 }
 
 /// Creates secrets in the store `default`.

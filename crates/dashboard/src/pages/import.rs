@@ -261,7 +261,13 @@ pub(super) async fn write(
             None => {
                 let scopes = scopes.unwrap_or_default();
                 let comment = comment.unwrap_or_default();
-                message.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment });
+                message.create.push(v1::NewSecret {
+                    name,
+                    value: value.to_vec(),
+                    scopes,
+                    comment,
+                    ..Default::default()
+                });
             }
             Some(&PreviewedSecret { id, version }) if request.form.has("update") => {
                 let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
@@ -271,6 +277,7 @@ pub(super) async fn write(
                     expect_version: Some(version),
                     comment,
                     scopes,
+                    ..Default::default()
                 });
             }
             Some(_) => {}

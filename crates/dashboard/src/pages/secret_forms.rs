@@ -58,8 +58,13 @@ pub(crate) async fn create_in(
     scopes: Vec<String>,
 ) -> Result<Option<v1::Receipt>, Problem> {
     let form = &request.form;
-    let secret =
-        v1::NewSecret { name: form.text("name"), value: read_value(form)?, scopes, comment: form.text("comment") };
+    let secret = v1::NewSecret {
+        name: form.text("name"),
+        value: read_value(form)?,
+        scopes,
+        comment: form.text("comment"),
+        ..Default::default()
+    };
     let store = Some(store);
     let names = vec![secret.name.clone()];
     let request_id = form.request_id();

@@ -29,7 +29,13 @@ fn assert_errors(cases: Vec<Case>) {
 }
 
 fn item(name: &str) -> v1::NewSecret {
-    v1::NewSecret { name: name.into(), value: b"v".to_vec(), scopes: vec!["workers".into()], comment: String::new() }
+    v1::NewSecret {
+        name: name.into(),
+        value: b"v".to_vec(),
+        scopes: vec!["workers".into()],
+        comment: String::new(),
+        ..Default::default()
+    }
 }
 
 async fn create(operator: &Operator, items: Vec<v1::NewSecret>) -> Result<(), ClientError> {

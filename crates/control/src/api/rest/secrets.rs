@@ -201,7 +201,13 @@ pub(super) fn new_secrets(secrets: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>,
         let value = secret.value.ok_or_else(|| FieldError::missing(format!("secrets[{index}].value")))?;
         let name = secret.name;
         let scopes = scope_names(secret.scopes);
-        Ok(v1::NewSecret { name, value: value.into_bytes(), scopes, comment: secret.comment.unwrap_or_default() })
+        Ok(v1::NewSecret {
+            name,
+            value: value.into_bytes(),
+            scopes,
+            comment: secret.comment.unwrap_or_default(),
+            ..Default::default()
+        })
     };
     secrets.into_iter().enumerate().map(to_message).collect()
 }

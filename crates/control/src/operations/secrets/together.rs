@@ -172,7 +172,7 @@ pub(super) fn make_command(
 
 fn parse_value(message: v1::NewValue) -> Result<RequestedValue, FieldError> {
     let value = Zeroizing::new(message.value);
-    parse::value("value", &value)?;
+    parse::new_value("value", &value, message.allow_empty)?;
     Ok(RequestedValue {
         secret: IdOrName::parse("secret", message.secret)?,
         value,

@@ -303,6 +303,12 @@ impl Planner<'_> {
             return Ok(BindingSource::Target(same));
         }
 
+        // Wrangler uploads the empty variables of a `.env` file too, so only a replacement must have a value.
+        let replaces_value = self.newest.iter().flat_map(WorkerContent::own_values).any(|(name, _)| name == binding);
+        if replaces_value && value.is_empty() {
+            return Err(invalid(format!("the new value of {binding} is empty: to clear it, delete the secret first")));
+        }
+
         let name = name_own_secret(self.worker, binding)?;
         let known = self.state.secret_id(self.store, &name)?;
         let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
