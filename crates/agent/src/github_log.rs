@@ -4,6 +4,9 @@
 //! it normally could leak it through a redirection such as `2>&1 | tee test.log`. This module writes the line directly
 //! to the pipe between the step's first process and the Actions runner. Masks apply to the whole job, so a background
 //! process can use the pipe of whichever step is running.
+//!
+//! `GITHUB_ACTIONS=true` alone proves nothing. The runner also sets it in service containers, whose output it copies
+//! into the job's log without following commands.
 
 use std::{
     collections::BTreeSet,
@@ -29,9 +32,13 @@ pub(crate) struct GitHubLog {
 }
 
 impl GitHubLog {
-    /// Returns `None` outside a GitHub Actions job.
+    /// Returns `None` outside a GitHub Actions job, or if the user has turned masking off.
     pub(crate) fn open(out: Output) -> Option<Self> {
         runtime::text_variable("GITHUB_ACTIONS").filter(|value| value == "true")?;
+        if runtime::text_variable("CINNABAR_GITHUB_MASK").is_some_and(|value| value == "off") {
+            return None;
+        }
+
         Some(Self { out, masked_tags: Mutex::default() })
     }
 
@@ -65,6 +72,9 @@ impl GitHubLog {
 }
 
 fn wait_for_runner_pipe() -> Option<File> {
+    // Only the processes of a step have this variable. Others need not wait for a pipe.
+    runtime::variable("RUNNER_TEMP")?;
+
     for _ in 0..POLLS_MAX {
         if let Some(pipe) = open_runner_pipe() {
             return Some(pipe);
@@ -90,15 +100,15 @@ fn wait_until_drained(pipe: &File) {
 fn open_runner_pipe() -> Option<File> {
     let own = std::process::id();
     let ancestors: Vec<u32> = std::iter::successors(Some(own), |pid| find_parent(*pid)).collect();
-    let own_step = ancestors.into_iter().rfind(|pid| has_variable(*pid, "GITHUB_ACTIONS=true"));
+    let own_step = ancestors.into_iter().rfind(|pid| is_in_actions(*pid));
 
     open_step_output(own_step.unwrap_or(own)).or_else(open_any_step_output)
 }
 
 fn open_any_step_output() -> Option<File> {
     // Each runner has its own temporary directory and runs one job at a time, so the directory identifies the job.
-    let job = format!("RUNNER_TEMP={}", runtime::text_variable("RUNNER_TEMP")?);
-    let is_in_job = |pid| has_variable(pid, &job) && has_variable(pid, "GITHUB_ACTIONS=true");
+    let job = runtime::text_variable("RUNNER_TEMP")?;
+    let is_in_job = |pid| read_variable(pid, "RUNNER_TEMP").as_ref() == Some(&job) && is_in_actions(pid);
 
     let is_step = |pid: &u32| {
         is_in_job(*pid) && !std::iter::successors(find_parent(*pid), |pid| find_parent(*pid)).any(is_in_job)
@@ -108,10 +118,29 @@ fn open_any_step_output() -> Option<File> {
 
 fn open_step_output(step: u32) -> Option<File> {
     let runner = find_parent(step)?;
+    if !is_started_by_runner(step, runner) {
+        return None;
+    }
+
     let runner_files = fs::read_dir(format!("/proc/{runner}/fd")).into_iter().flatten().flatten();
     let runner_files: BTreeSet<_> = runner_files.flat_map(|entry| entry.path().read_link()).collect();
 
     [2, 1].into_iter().find_map(|fd| open_if_read_by_runner(step, fd, runner, &runner_files))
+}
+
+/// Whether `step` is the first process of a step, whose output the runner scans for commands.
+fn is_started_by_runner(step: u32, parent: u32) -> bool {
+    if parent != 0 {
+        return fs::read_to_string(format!("/proc/{parent}/comm")).is_ok_and(|name| name.trim_end() == "Runner.Worker");
+    }
+
+    // In a container the runner is invisible, but it mounts the step's output file. A container that merely inherited
+    // the job's variables lacks that file.
+    let Some(output_file) = read_variable(step, "GITHUB_OUTPUT").map(PathBuf::from) else { return false };
+
+    // A container's first process is a step only in a Docker action. Any other writes to the container's log.
+    let is_docker_action = output_file.starts_with("/github/file_commands");
+    output_file.is_file() && (step != 1 || is_docker_action)
 }
 
 /// Opens the step's descriptor `fd` if it leads directly to the runner.
@@ -147,7 +176,14 @@ fn find_parent(pid: u32) -> Option<u32> {
         .find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
 }
 
-fn has_variable(pid: u32, assignment: &str) -> bool {
-    fs::read(format!("/proc/{pid}/environ"))
-        .is_ok_and(|all| all.split(|byte| *byte == 0).any(|entry| entry == assignment.as_bytes()))
+fn is_in_actions(pid: u32) -> bool {
+    read_variable(pid, "GITHUB_ACTIONS").is_some_and(|value| value == "true")
+}
+
+fn read_variable(pid: u32, name: &str) -> Option<String> {
+    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    String::from_utf8_lossy(&environment)
+        .split('\0')
+        .find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
+        .map(str::to_owned)
 }
