@@ -17,7 +17,7 @@ pub(crate) enum Credential {
     Variable,
     /// A JWT that GitHub Actions issues to the job. The string is the audience to request.
     GitHub(GitHub, String),
-    /// The control plane exchanges the context's login for a consumer token.
+    /// The control plane exchanges the context's login or member token for a consumer token.
     Login(Box<Session>),
 }
 

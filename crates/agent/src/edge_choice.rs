@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli_core::{Context, Contexts, EdgeArgs, Failure, Session, job_identity::GitHub, value};
+use cli_core::{Context, Contexts, EdgeArgs, Failure, Session, job_identity::GitHub, system::CONFIG_DIRECTORY, value};
 use runtime::{text_variable, variable};
 
 use crate::credential::{Credential, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE};
@@ -15,7 +15,7 @@ const DEFAULT_SOCKET: &str = "/run/cinnabar/edge.sock";
 
 pub(crate) enum EdgeChoice {
     Socket(PathBuf),
-    /// If the list is empty, the control plane supplies the addresses when it exchanges the login for a token.
+    /// If the list is empty, the reader uses the lookup listeners of the context's control nodes.
     Remote(Vec<String>),
 }
 
@@ -34,20 +34,15 @@ pub(crate) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<Edg
 
     let context = find_context(session)?.unwrap_or_default();
     let is_local = session.global.context.is_none();
-    let signs_in = context.oidc || context.token.is_empty() && !context.control.is_empty();
+
+    let has_control_nodes = !context.control.is_empty();
     let context_edge = context.edges.iter().find(|edge| wanted.as_ref().is_none_or(|name| edge.name == *name));
 
     match (context_edge, wanted) {
         (_, None) if !context.edge_urls.is_empty() => parse_urls(&context.edge_urls.join(",")),
         (Some(edge), _) => Ok(EdgeChoice::Socket(edge.socket.clone())),
         (None, Some(path)) if Path::new(&path).exists() => Ok(EdgeChoice::Socket(path.into())),
-        (None, None)
-            if signs_in
-                && arguments.token_file.is_none()
-                && !(is_local && Path::new(DEFAULT_SOCKET).with_file_name("").exists()) =>
-        {
-            Ok(EdgeChoice::Remote(Vec::new()))
-        }
+        (None, None) if has_control_nodes && !(is_local && has_local_edge()) => Ok(EdgeChoice::Remote(Vec::new())),
         (None, None) if is_local => Ok(EdgeChoice::Socket(DEFAULT_SOCKET.into())),
         (None, _) => {
             let known = context.edges.iter().map(|edge| edge.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -58,6 +53,11 @@ pub(crate) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<Edg
             )))
         }
     }
+}
+
+/// Whether this machine has an edge. During boot it may not have started yet, so its configuration counts too.
+fn has_local_edge() -> bool {
+    Path::new(DEFAULT_SOCKET).with_file_name("").exists() || Path::new(CONFIG_DIRECTORY).join("edge.toml").exists()
 }
 
 /// Returns the selected context, if any. A systemd service has no HOME, and therefore no context file.
@@ -105,7 +105,7 @@ pub(crate) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &st
     let advice = match (context.consumer_token_file, GitHub::find()) {
         (Some(path), _) => return Ok(Credential::File(path)),
         (None, Some(github)) => return Ok(Credential::GitHub(github, audience)),
-        _ if context.oidc => return Ok(Credential::Login(Box::new(pin_context(session)?))),
+        _ if !context.token.is_empty() => return Ok(Credential::Login(Box::new(pin_context(session)?))),
         _ if variable("GITHUB_ACTIONS").is_some() => "add `permissions: id-token: write` to the job".to_owned(),
         _ if variable("CI").is_some() => {
             format!("set {TOKEN_VARIABLE} to a JWT with the audience {audience}. In GitLab, use `id_tokens`")
@@ -113,4 +113,22 @@ pub(crate) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &st
         _ => "sign in with `cinnabar login --oidc`, or pass a consumer token with --token-file".to_owned(),
     };
     Err(Failure::with_kind(wire::ErrorKind::Unauthenticated, format!("no credential for a remote edge: {advice}")))
+}
+
+/// Chooses the addresses of remote edges: those that the user gave, those that came with the token, or else the ones
+/// that the control plane names.
+pub(crate) async fn choose_addresses(
+    session: &Session,
+    given: Vec<String>,
+    issued: Vec<String>,
+) -> Result<Vec<String>, Failure> {
+    let mut addresses = if given.is_empty() { issued } else { given };
+    if addresses.is_empty() {
+        addresses =
+            Box::pin(session.control()?.describe_login(wire::v1::DescribeLoginRequest {})).await?.lookup_addresses;
+    }
+    if addresses.is_empty() {
+        return Err(Failure::usage("no edge is known: pass `--edge https://HOST:PORT`, or set CINNABAR_EDGE"));
+    }
+    Ok(addresses)
 }

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     credential::Credential,
-    edge_choice::{EdgeChoice, choose_ca, choose_credential, choose_edge},
+    edge_choice::{EdgeChoice, choose_addresses, choose_ca, choose_credential, choose_edge},
     github_log::GitHubLog,
 };
 
@@ -91,10 +91,7 @@ impl EdgeReader {
             EdgeChoice::Remote(given) => {
                 let read_ca = choose_ca(session, source)?;
                 let credential = choose_credential(session, source, &read_ca().map_err(misused)?)?;
-                let addresses = [given, fetch(&credential).await?].into_iter().find(|addresses| !addresses.is_empty());
-                let addresses = addresses.ok_or_else(|| {
-                    Failure::usage("no edge is known: pass `--edge https://HOST:PORT`, or set CINNABAR_EDGE")
-                })?;
+                let addresses = choose_addresses(session, given, fetch(&credential).await?).await?;
                 (Config::edges(addresses, read_ca).map_err(misused)?, Some(credential))
             }
         };

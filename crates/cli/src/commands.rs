@@ -21,6 +21,7 @@ mod keys;
 mod levels;
 mod login;
 mod nodes;
+mod ownership;
 mod progress;
 mod readers;
 mod roles;

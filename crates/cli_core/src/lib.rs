@@ -43,7 +43,7 @@ pub use grammar::{
     StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
-pub use new_token::print_new_token;
+pub use new_token::deliver_new_token;
 pub use output::Output;
 pub use saved_backup::{LogEnd, SavedBackup, choose_backup_destination};
 pub use session::{Session, make_quick_client};

@@ -125,6 +125,13 @@ impl Output {
         }
     }
 
+    /// Prints the `warning` field of a reply, if it is set.
+    pub fn relay_warning(self, warning: &str) {
+        if !warning.is_empty() {
+            self.warn(&format!("warning: {warning}"));
+        }
+    }
+
     /// Prints a non-fatal problem, or its recovery, to stderr even with `--quiet`.
     pub fn warn(self, text: &str) {
         let _ = writeln!(io::stderr().lock(), "{text}");

@@ -10,6 +10,7 @@
 //! 2. An entry about something beyond the caller's reach is neither shown nor counted.
 //! 3. Disk reads run on blocking threads, and the number of concurrent readers is bounded.
 
+pub(crate) mod credential_uses;
 pub(crate) mod cuts;
 pub(crate) mod filter;
 pub(crate) mod log;

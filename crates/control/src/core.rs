@@ -1,6 +1,7 @@
 //! [`Core`] holds the parts of a control node that all operations share, such as the log, the keys and the clock.
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -10,9 +11,11 @@ use std::{
 
 use consensus::{ClockStatus, Consensus};
 use feed::Publisher;
+use parking_lot::Mutex;
 use runtime::{TokioSpawn, jobs::Jobs, listen::Peer, tls::PeerCertificate};
 use seal::KeyRing;
 use seams::{Clock, Entropy, Spawn, timeout};
+use state::AccessItem;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis, to_millis};
@@ -60,6 +63,8 @@ pub(crate) struct Core {
     pub(crate) scripts: Scripts,
     pub(crate) runners: Runners,
     pub(crate) usage: UsageReports,
+    /// The tokens that were used on this node since their use was last recorded.
+    pub(crate) used_credentials: Mutex<BTreeSet<AccessItem>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) tasks: Arc<TokioSpawn>,

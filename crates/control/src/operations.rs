@@ -23,6 +23,7 @@ pub(crate) mod logins;
 pub(crate) mod members;
 pub(crate) mod nodes;
 mod outcome;
+mod ownership;
 pub(crate) mod receipts;
 pub(crate) mod resolve;
 pub(crate) mod retries;

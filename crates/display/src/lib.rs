@@ -1,6 +1,7 @@
 //! Formats API fields for display and parses user input into them. The CLI and the dashboard share this crate to keep
 //! their wording consistent.
 
+pub mod access;
 pub mod audit;
 pub mod holders;
 pub mod issuers;

@@ -18,14 +18,14 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use state::Propagated;
+use state::{AccessItem, Propagated};
 use types::{ConsumerRef, SecretId, StoreId, UnixMillis};
 use wire::{internal, v1};
 
 use self::{
     holders::{Holders, Moment},
     names::{KnownName, NameFinder},
-    table::Row,
+    table::{AccessTable, Row},
 };
 pub use self::{
     reader::{Origin, Reader},
@@ -49,6 +49,13 @@ pub struct SecretReader {
     pub store: StoreId,
     pub secret: SecretId,
     pub reader: ConsumerRef,
+}
+
+/// The reads and token uses that the control plane has not acknowledged yet.
+#[derive(Default)]
+pub struct UnreportedReads {
+    pub readers: Vec<SecretReader>,
+    pub tokens: BTreeSet<AccessItem>,
 }
 
 /// One event in the access log, which summarises identical lookups within a period.
@@ -123,7 +130,7 @@ impl Serving {
         }
 
         accesses.holders.retire_exited();
-        accesses.drain_counters(now);
+        accesses.drain_counters(&self.table, now);
         for (reader, report) in self.table.take_reports() {
             accesses.holders.apply_report(&reader, report, now);
         }
@@ -176,7 +183,7 @@ impl Serving {
 }
 
 impl Accesses {
-    fn drain_counters(&mut self, now: Moment) {
+    fn drain_counters(&mut self, table: &AccessTable, now: Moment) {
         for tracked in &mut self.rows {
             let Some((count, sequence)) = tracked.row.drain() else { continue };
             let Access { reader, outcome } = &*tracked.row.access;
@@ -191,6 +198,7 @@ impl Accesses {
                 && !tracked.is_reported
             {
                 tracked.is_reported = true;
+                table.note_token_use(reader);
                 if self.unreported.len() < READERS_MAX {
                     self.unreported.insert(SecretReader {
                         store: value.store,

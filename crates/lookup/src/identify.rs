@@ -40,6 +40,9 @@ impl Lookup {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         check_freshness(self.serving(), view, FreshnessTarget::default())?;
-        view.identify(self.serving(), caller)
+        let consumer = view.identify(self.serving(), caller)?;
+
+        self.serving().table.note_token_use(&caller.describe(self.serving(), Some(&view.state)));
+        Ok(consumer)
     }
 }

@@ -44,7 +44,8 @@ mod tree;
 mod watch;
 
 pub use access::{
-    Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, holders::Holders,
+    Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, UnreportedReads,
+    holders::Holders,
 };
 pub use age::{Age, Checkpoint};
 pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer, is_same_consumer};

@@ -30,7 +30,7 @@ use wire::{
 };
 
 use crate::{
-    Age, Caller, LookupError, OpenedValue, Origin, Reader, SecretReader, Serving, Tag,
+    Age, Caller, LookupError, OpenedValue, Origin, Reader, Serving, Tag, UnreportedReads,
     access::table::Row,
     counters::Counters,
     prepare::{
@@ -258,13 +258,17 @@ impl Lookup {
         self.serving.table.count_denial(Reader { origin, ..Reader::default() }, kind, None);
     }
 
-    /// Adds the readers seen since the last call to `waiting`, for the daily record of reads.
-    pub async fn queue_readers(self: &Arc<Self>, waiting: &mut Vec<SecretReader>) {
+    /// Adds the readers and tokens seen since the last call to `waiting`, for the daily record of reads.
+    pub async fn queue_readers(self: &Arc<Self>, waiting: &mut UnreportedReads) {
         let lookup = self.clone();
         let mut queue = std::mem::take(waiting);
 
         let work = move || {
-            lookup.counters.readers_left_out.increment(lookup.serving.collect_accesses().queue_readers(&mut queue));
+            lookup
+                .counters
+                .readers_left_out
+                .increment(lookup.serving.collect_accesses().queue_readers(&mut queue.readers));
+            queue.tokens.extend(lookup.serving.table.take_used_tokens());
             queue
         };
         *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use cli_core::{Failure, Global, Session, print_new_token, value};
+use cli_core::{Failure, Global, Session, deliver_new_token, value};
 use client::{Client, Config, Tls};
 use runtime::{OsEntropy, RealClock};
 use seal::OperatorToken;
@@ -44,8 +44,12 @@ pub async fn run(
         signed_ms: now.get(),
         signature: key.sign(&statement.signing_bytes()).to_vec().into(),
     };
-    let reply =
-        v1::TokenReply { token_id: id.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() };
+    let reply = v1::TokenReply {
+        token_id: id.to_string(),
+        token: token.text().expose().to_owned(),
+        expires_ms: expires.get(),
+        ..Default::default()
+    };
 
     let session = Session::new(global);
     let client = match control_and_ca {
@@ -53,7 +57,7 @@ pub async fn run(
         Some((control, ca_file)) => connect_without_context(global, control, &ca_file)?,
     };
     client.recover_access(request).await?;
-    print_new_token(&session, reply)
+    deliver_new_token(&session, None, async { Ok(reply) }).await
 }
 
 fn connect_without_context(global: &Global, control: String, ca_file: &Path) -> Result<Client, Failure> {

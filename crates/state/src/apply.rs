@@ -40,7 +40,9 @@ use std::sync::Arc;
 
 use types::{FeatureLevel, LogIndex, UnixMillis, mutation, mutation::Mutation};
 
-use access::{consumers, issuer_options, issuers, logins, logouts, members, operators, read_grants, sessions};
+use access::{
+    consumers, issuer_options, issuers, logins, logouts, members, operators, ownership, read_grants, sessions,
+};
 use gate::Identity;
 use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
@@ -97,6 +99,7 @@ impl State {
         sessions::sweep(&mut view)?;
         logins::sweep(&mut view)?;
         admissions::sweep(&mut view);
+        ownership::remove_orphans(&mut view);
 
         // Audit the command. Skip a retry, because the first attempt was already audited.
         let audit = if is_retry {
@@ -234,6 +237,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         if revokes {
             read_grants::remove_revoked_tokens(view)?;
         }
+        ownership::record_creator(view, identity, &command.body)?;
         Ok((body, view.change_set()?))
     });
 
@@ -472,6 +476,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::DeleteRule { rule } => issuers::delete_rule(view, rule),
         CommandBody::LogIn(login) => logins::create(view, login),
         CommandBody::AdmitEdge { admission, enrol } => admissions::admit(view, admission, enrol),
+        CommandBody::NoteCredentialUses { credentials } => ownership::record_uses(view, credentials),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
             workers::uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)

@@ -146,6 +146,13 @@ features! {
     JoinAsVoter: level 9;
     /// Automatic rotation of secrets, and the `rotator` role.
     Rotators: level 9;
+
+    /// Credentials record their name, their creator and the day of their last use.
+    CredentialOwners: level 10;
+    /// A member's token can use the member's read grants, if it was created for that.
+    TokenReadGrants: level 10;
+    /// A new read grant needs a member of the account, or one with a role there.
+    LocalReadGrants: level 10;
 }
 
 impl Feature {

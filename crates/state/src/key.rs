@@ -205,7 +205,14 @@ impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.decode() {
             // A token's hash grants no access, but keep it out of logs anyway.
-            Ok(TypedKey::ConsumerToken { .. } | TypedKey::OperatorToken { .. } | TypedKey::JoinToken { .. })
+            Ok(
+                TypedKey::ConsumerToken { .. }
+                | TypedKey::OperatorToken { .. }
+                | TypedKey::JoinToken { .. }
+                | TypedKey::ReadToken { .. }
+                | TypedKey::Session { .. }
+                | TypedKey::SessionUntil { .. },
+            )
             | Err(_) => {
                 write!(
                     f,

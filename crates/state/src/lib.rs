@@ -28,6 +28,7 @@
 //! (`storage`) and the log (`consensus`).
 
 mod access;
+mod access_item;
 mod apply;
 mod audit;
 mod change_set;
@@ -53,6 +54,7 @@ mod state;
 pub mod statement;
 
 pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
+pub use access_item::AccessItem;
 pub use apply::Halt;
 pub use audit::{
     AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, CopySources,
@@ -102,4 +104,4 @@ use types::FeatureLevel;
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build
 /// must be able to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.
-pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(9);
+pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(10);

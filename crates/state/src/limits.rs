@@ -51,6 +51,10 @@ pub const REACH_MAX: usize = 16;
 pub const MEMBERS_MAX: u32 = 10_000;
 /// Maximum number of tokens of one member, chosen so that one command can delete the member with all its tokens.
 pub const TOKENS_PER_MEMBER_MAX: usize = 64;
+/// Maximum length of the chain of creators that a credential records.
+pub const CREATORS_MAX: usize = 32;
+/// Maximum number of SSO users that are remembered. A new one replaces the one who signed in longest ago.
+pub const SSO_USERS_MAX: usize = 10_000;
 /// Maximum number of records that one command removes when it purges expired deleted secrets. A tick command runs every
 /// second, so even an idle cluster keeps purging.
 pub const DELETED_SWEPT_MAX: usize = 256;

@@ -9,6 +9,7 @@ mod kek_rotation;
 mod keys;
 mod members;
 mod nodes;
+mod ownership;
 mod readers;
 mod registry;
 mod rollouts;
@@ -38,6 +39,7 @@ pub use keys::{
 };
 pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
+pub use ownership::{Actor, OwnershipRecord, SsoUserRecord, Subject};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use registry::{
     Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord,

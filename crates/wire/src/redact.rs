@@ -30,11 +30,11 @@ redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment, allow_
 redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes, allow_empty } }
 redacted_debug! { v1::SetValueRequest {
 secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty } }
-redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt } }
+redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt, warning } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag, fallback_version, rollout } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
-redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms } }
-redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms } }
+redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms, warning } }
+redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warning, details } }
 redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
 redacted_debug! { v1::StartSessionRequest { code as Length } }
 redacted_debug! { v1::StartedSession { session as Length, expires_ms } }

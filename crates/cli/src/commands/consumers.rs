@@ -1,12 +1,14 @@
 //! Runs `consumer`.
 
-use cli_core::{ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure, Session, print_new_token};
+use std::path::Path;
+
+use cli_core::{ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure, Session, deliver_new_token};
 use display::{format_consumer, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::fetch;
+use super::{fetch, ownership::OwnershipColumns};
 
 #[derive(Serialize)]
 struct ConsumerRow {
@@ -32,6 +34,9 @@ struct TokenRow {
     created: String,
     expires: Option<String>,
     consumer: String,
+    name: Option<String>,
+    #[serde(flatten)]
+    ownership: OwnershipColumns,
 }
 
 pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(), Failure> {
@@ -71,6 +76,8 @@ struct GrantRow {
     account: Option<String>,
     created: String,
     expires: Option<String>,
+    #[serde(flatten)]
+    ownership: OwnershipColumns,
 }
 
 impl From<v1::ReadGrant> for GrantRow {
@@ -81,6 +88,7 @@ impl From<v1::ReadGrant> for GrantRow {
             account: display::non_empty(account),
             created: format_time(grant.created_ms),
             expires: time_or_none(grant.expires_ms),
+            ownership: OwnershipColumns(grant.ownership),
         }
     }
 }
@@ -95,12 +103,16 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
                 lifetime_ms,
                 ..Default::default()
             };
-            let v1::MemberRef { account, name } = client.create_read_grant(request).await?.member.unwrap_or_default();
+            let reply = client.create_read_grant(request).await?;
+
+            let v1::MemberRef { account, name } = reply.member.unwrap_or_default();
 
             let level = if account.is_empty() { "cluster" } else { "account" };
             session.out.say(&format!(
-                "everyone who signs in as the {level} member {name} can now read the secrets of {consumer}"
+                "the {level} member {name} can now read the secrets of {consumer}, after `cinnabar login --oidc` \
+                 or with a token that was created with --use-read-grants"
             ));
+            session.out.relay_warning(&reply.warning);
             Ok(())
         }
         ConsumerGrantCommand::Revoke { consumer, member, wait } => {
@@ -120,12 +132,14 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
                 .await?;
             let rows: Vec<_> = reply.grants.into_iter().map(GrantRow::from).collect();
 
-            session.out.rows(&["member", "account", "created", "expires"], &rows, |row| {
+            session.out.rows(&["member", "account", "created", "expires", "created by", "last used"], &rows, |row| {
                 vec![
                     row.member.clone(),
                     some_or_dash(row.account.as_ref()),
                     row.created.clone(),
                     some_or_dash(row.expires.as_ref()),
+                    row.ownership.creator(),
+                    row.ownership.last_use(),
                 ]
             })
         }
@@ -134,24 +148,33 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
 
 async fn run_token(session: &Session, client: &client::Client, command: ConsumerTokenCommand) -> Result<(), Failure> {
     match command {
-        ConsumerTokenCommand::Create { consumer, expires_in, wait } => {
+        ConsumerTokenCommand::Create { consumer, expires_in, wait, name, out } => {
             let lifetime_ms = expires_in.map_or(0, to_millis);
             let request = v1::CreateConsumerTokenRequest {
+                name: name.unwrap_or_default(),
                 consumer: Some(session.consumer(&consumer)?),
                 lifetime_ms,
                 ..Default::default()
             };
-            print_token_and_wait(session, client, client.create_consumer_token(request).await?, wait).await
+            deliver_token_and_wait(
+                session,
+                client,
+                Box::pin(client.create_consumer_token(request)),
+                out.as_deref(),
+                wait,
+            )
+            .await
         }
         ConsumerTokenCommand::Roll { consumer, token, grace, expires_in, wait } => {
             let request = v1::RollConsumerTokenRequest {
                 consumer: Some(session.consumer(&consumer)?),
                 token_id: token,
+                keep_expiry: expires_in.is_none(),
                 grace_ms: grace.map_or(0, to_millis),
                 lifetime_ms: expires_in.map_or(0, to_millis),
                 ..Default::default()
             };
-            print_token_and_wait(session, client, client.roll_consumer_token(request).await?, wait).await
+            deliver_token_and_wait(session, client, Box::pin(client.roll_consumer_token(request)), None, wait).await
         }
         ConsumerTokenCommand::Revoke { consumer, token, wait } => {
             let request = v1::RevokeConsumerTokenRequest {
@@ -200,23 +223,39 @@ async fn list_tokens(session: &Session, client: &client::Client, only: Option<St
             created: format_time(token.created_ms),
             expires: time_or_none(token.expires_ms),
             consumer: name.clone(),
+            name: display::non_empty(token.name),
+            ownership: OwnershipColumns(token.ownership),
         }));
     }
 
-    session.out.rows(&["token id", "created", "expires", "consumer"], &rows, |row| {
-        vec![row.token_id.clone(), row.created.clone(), some_or_dash(row.expires.as_ref()), row.consumer.clone()]
+    session.out.rows(&["token id", "created", "expires", "consumer", "name", "created by", "last used"], &rows, |row| {
+        vec![
+            row.token_id.clone(),
+            row.created.clone(),
+            some_or_dash(row.expires.as_ref()),
+            row.consumer.clone(),
+            some_or_dash(row.name.as_ref()),
+            row.ownership.creator(),
+            row.ownership.last_use(),
+        ]
     })
 }
 
-async fn print_token_and_wait(
+async fn deliver_token_and_wait(
     session: &Session,
     client: &client::Client,
-    reply: v1::ConsumerTokenReply,
+    create: impl Future<Output = Result<v1::ConsumerTokenReply, client::ClientError>>,
+    file: Option<&Path>,
     wait: bool,
 ) -> Result<(), Failure> {
-    print_new_token(
-        session,
-        v1::TokenReply { token_id: reply.token_id, token: reply.token, expires_ms: reply.expires_ms },
-    )?;
-    session.wait_if(wait, client, reply.receipt).await
+    let mut receipt = None;
+    let create = async {
+        let reply = create.await?;
+        receipt = reply.receipt;
+        let v1::ConsumerTokenReply { token_id, token, expires_ms, warning, .. } = reply;
+        Ok(v1::TokenReply { token_id, token, expires_ms, warning, details: None })
+    };
+
+    deliver_new_token(session, file, create).await?;
+    session.wait_if(wait, client, receipt).await
 }

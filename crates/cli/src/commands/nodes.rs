@@ -58,6 +58,7 @@ struct TokenRow {
     uses_left: u32,
     node_ids: Vec<u64>,
     created_by: String,
+    last_used: Option<String>,
     expires: String,
     domains: Vec<String>,
 }
@@ -200,6 +201,7 @@ async fn create_token(
     let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
     let file = destination.as_ref().map(Destination::open).transpose()?;
     let reply = client.create_join_token(request).await?;
+    session.out.relay_warning(&reply.warning);
 
     // The join token lists the control nodes. Save their addresses in the context, so that the CLI can fail over to
     // them.
@@ -239,7 +241,7 @@ async fn list_tokens(session: &Session, client: &client::Client) -> Result<(), F
     });
     let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
 
-    let headers = ["token id", "role", "name", "state", "uses left", "nodes", "created by", "expires"];
+    let headers = ["token id", "role", "name", "state", "uses left", "nodes", "created by", "expires", "last used"];
     let column = DomainColumn::<TokenRow> { header: "domains", domains: |row| &row.domains };
     domains::print_rows(session, column, &headers, &rows, |row| {
         vec![
@@ -251,6 +253,7 @@ async fn list_tokens(session: &Session, client: &client::Client) -> Result<(), F
             format_recent_nodes(&row.node_ids),
             row.created_by.clone(),
             row.expires.clone(),
+            row.last_used.as_deref().unwrap_or(if row.node_ids.is_empty() { "never" } else { "unknown" }).to_owned(),
         ]
     })
 }
@@ -283,6 +286,7 @@ impl From<v1::JoinToken> for TokenRow {
             uses_left: token.uses_left,
             node_ids: token.node_ids,
             created_by: token.created_by,
+            last_used: display::access::day_or_none(token.last_used_ms),
             expires: format_time(token.expires_ms),
             domains: token.domains,
         }

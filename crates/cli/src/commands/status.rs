@@ -110,6 +110,7 @@ pub(super) const NEVER: &str = "never";
 #[derive(Serialize)]
 struct CallerRow {
     name: String,
+    token_id: Option<String>,
     all_accounts: bool,
     accounts: Vec<String>,
     roles: Vec<String>,
@@ -126,6 +127,7 @@ pub(super) async fn whoami(session: &Session) -> Result<(), Failure> {
 pub(super) fn print_caller(session: &Session, reply: v1::WhoAmIReply) -> Result<(), Failure> {
     let caller = CallerRow {
         name: reply.name,
+        token_id: display::non_empty(reply.token_id),
         all_accounts: reply.all_accounts,
         accounts: reply.account_ids,
         roles: reply.roles,
@@ -142,6 +144,7 @@ pub(super) fn print_caller(session: &Session, reply: v1::WhoAmIReply) -> Result<
         ("permission", or_dash(&caller.permission)),
         ("accounts", accounts),
         ("expires", expires),
+        ("token id", some_or_dash(caller.token_id.as_ref())),
     ];
     session.out.record(&caller, &fields)
 }

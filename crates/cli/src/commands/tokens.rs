@@ -1,12 +1,13 @@
 //! Runs `token`, which manages the tokens of people and pipelines.
 
-use cli_core::{Failure, Output, Permission, Session, TokenCommand, print_new_token};
+use cli_core::{Failure, Output, Permission, Session, TokenCommand, deliver_new_token};
+use client::Client;
 use display::{format_time, or_dash, some_or_dash, time_or_none};
 use serde::Serialize;
-use types::to_millis;
+use types::{escape_invisible, to_millis};
 use wire::v1;
 
-use super::{fetch, roles};
+use super::{fetch, ownership::OwnershipColumns, roles};
 
 #[derive(Serialize)]
 struct TokenRow {
@@ -18,6 +19,9 @@ struct TokenRow {
     member: Option<String>,
     permission: String,
     reach: Vec<String>,
+    uses_read_grants: bool,
+    #[serde(flatten)]
+    ownership: OwnershipColumns,
 }
 
 impl TokenRow {
@@ -31,6 +35,8 @@ impl TokenRow {
             expires: time_or_none(token.expires_ms),
             member,
             permission: token.permission,
+            uses_read_grants: token.uses_read_grants,
+            ownership: OwnershipColumns(token.ownership),
             reach: token.reach.iter().map(|reach| describe_reach(out, reach)).collect(),
         }
     }
@@ -46,7 +52,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
     let client = session.control()?;
 
     match command {
-        TokenCommand::Create { name, grants, member, permission, reach: within, expires_in } => {
+        TokenCommand::Create { name, grants, member, permission, reach: within, expires_in, use_read_grants, out } => {
             let permission = match permission {
                 Permission::Read => "read",
                 Permission::Edit => "edit",
@@ -57,10 +63,11 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 expires_in_ms: expires_in.map_or(0, to_millis),
                 member: member.map(|name| roles::make_member_ref(session, name)),
                 permission: permission.to_owned(),
+                use_read_grants,
                 reach: within.iter().map(|text| roles::parse_reach(text)).collect::<Result<_, _>>()?,
                 ..Default::default()
             };
-            print_new_token(session, client.create_token(request).await?)
+            deliver_new_token(session, out.as_deref(), create(session, &client, request)).await
         }
         TokenCommand::List => {
             let tokens = fetch::all_pages(|page| async {
@@ -71,17 +78,33 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 tokens.await?.into_iter().map(|token| TokenRow::new(session.out, token)).collect();
 
             session.out.rows(
-                &["token id", "name", "grants", "permission", "within", "created", "expires"],
+                &[
+                    "token id",
+                    "name",
+                    "grants",
+                    "permission",
+                    "within",
+                    "created",
+                    "expires",
+                    "created by",
+                    "last used",
+                ],
                 &rows,
                 |row| {
                     vec![
                         row.token_id.clone(),
                         row.name.clone(),
                         row.grants.join(","),
-                        row.permission.clone(),
+                        if row.uses_read_grants {
+                            format!("{},read-grants", row.permission)
+                        } else {
+                            row.permission.clone()
+                        },
                         or_dash(&row.reach.join(",")),
                         row.created.clone(),
                         some_or_dash(row.expires.as_ref()),
+                        row.ownership.creator(),
+                        row.ownership.last_use(),
                     ]
                 },
             )
@@ -94,7 +117,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 expires_in_ms: expires_in.map_or(0, to_millis),
                 ..Default::default()
             };
-            print_new_token(session, client.roll_token(request).await?)
+            deliver_new_token(session, None, async { Ok(client.roll_token(request).await?) }).await
         }
         TokenCommand::Recover { .. } => Err(Failure::failed("this is not an operator command")),
         TokenCommand::Revoke { token } => {
@@ -103,4 +126,24 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             Ok(())
         }
     }
+}
+
+/// Creates a token, and prints what it can do.
+async fn create(
+    session: &Session,
+    client: &Client,
+    request: v1::CreateTokenRequest,
+) -> Result<v1::TokenReply, Failure> {
+    let use_read_grants = request.use_read_grants;
+    let reply = client.create_token(request).await?;
+
+    if let Some(details) = &reply.details {
+        let roles: Vec<_> = details.grants.iter().map(|grant| roles::describe_grant(session.out, grant)).collect();
+        session.out.say(&format!("roles: {}", escape_invisible(&or_dash(&roles.join(", ")))));
+    } else if use_read_grants {
+        session
+            .out
+            .warn("warning: this control node is too old for --use-read-grants, so the token cannot read values");
+    }
+    Ok(reply)
 }

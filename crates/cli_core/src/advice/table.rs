@@ -54,7 +54,9 @@ const ADVICE: &[(&[&str], &str)] = &[
         &["rule_lacks_preset_claim"],
         "Delete it with `cinnabar issuer rule delete {rule}`, and create it again afterwards.",
     ),
-    (&["rule_needs_member"], "To let people read as a consumer, see `cinnabar consumer grant create`."),
+    (&["read_needs_login"], "Sign in with `cinnabar login --oidc`, ask for a token from `cinnabar token create --member NAME \
+         --use-read-grants`, or pass a consumer token with --token-file."),
+(&["rule_needs_member"], "To let people read as a consumer, see `cinnabar consumer grant create`."),
     (&["rule_needs_preset"], "Repeat `cinnabar issuer create` with `--preset {preset} --replace`."),
     (
         &["rule_too_wide"],
@@ -192,7 +194,8 @@ const ADVICE: &[(&[&str], &str)] = &[
     ),
     (
         &["read_not_granted"],
-        "Ask somebody who manages this consumer to run `cinnabar consumer grant create {consumer} {member}`.",
+        "Ask somebody who manages this consumer to run `cinnabar consumer grant create {consumer} {member}`. If \
+         you have a grant in an account where you have no role, name it with `-a`.",
     ),
     (
         &[reason::KEY_MISSING],

@@ -1,6 +1,6 @@
 //! The grammar of `account`, and of what an account owns: `store`, `quota`, `binding` and `consumer`.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Subcommand;
 
@@ -195,19 +195,19 @@ pub enum ConsumerCommand {
     /// Manage consumer tokens
     #[command(subcommand)]
     Token(ConsumerTokenCommand),
-    /// Manage grants, which let people read as a consumer after `cinnabar login --oidc`
+    /// Manage grants, which let people read as a consumer
     #[command(subcommand)]
     Grant(ConsumerGrantCommand),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ConsumerGrantCommand {
-    /// Let everyone who signs in as a member read a consumer's secrets
+    /// Let a member read a consumer's secrets, after `login --oidc` or with a token that has --use-read-grants
     Create {
         /// The app or consumer
         #[arg(value_name = "KIND/NAME")]
         consumer: String,
-        /// A member of the consumer's account, or of the cluster
+        /// A member of the consumer's account, or a cluster member with a role there
         member: String,
         /// The grant's lifetime. By default it never expires
         #[arg(long, value_name = "D", value_parser = parse_lifetime)]
@@ -242,6 +242,12 @@ pub enum ConsumerTokenCommand {
         /// The token's lifetime. By default it never expires
         #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
+        /// Who or what will hold the token, such as a machine or a person's email address
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// Write the token to this new file with mode 0600, instead of printing it. `-` is stdout
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
         /// Wait until the token works at every edge
         #[arg(long)]
         wait: bool,
@@ -256,7 +262,7 @@ pub enum ConsumerTokenCommand {
         /// Keep the old token valid for this long. By default it expires immediately
         #[arg(long, value_name = "D", value_parser = parse_duration)]
         grace: Option<Duration>,
-        /// Expire the new token after this long. By default it never expires, even if the old one did
+        /// The new token's lifetime. Defaults to the old token's expiry time
         #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
         /// Wait until the change is live at every edge
@@ -274,7 +280,7 @@ pub enum ConsumerTokenCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// List consumer tokens by id. The tokens themselves are never shown
+    /// List consumer tokens with their creator and last use. The tokens themselves are never shown
     List {
         /// The consumer, such as worker/web. Defaults to all consumers in the account
         #[arg(value_name = "KIND/NAME")]

@@ -74,8 +74,14 @@ pub enum TokenCommand {
         /// The token's lifetime. By default it never expires
         #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
+        /// Let the token read secret values under the member's read grants, for example with `cinnabar exec`
+        #[arg(long, requires = "member", conflicts_with_all = ["name", "grants"])]
+        use_read_grants: bool,
+        /// Write the token to this new file with mode 0600, instead of printing it. `-` is stdout
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
-    /// List tokens and their roles. The tokens themselves are never shown
+    /// List tokens with their roles, creator and last use. The tokens themselves are never shown
     List,
     /// Rotate a token. The new token has the same permissions and is shown only once
     Roll {

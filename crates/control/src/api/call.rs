@@ -7,7 +7,7 @@ use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::Peer;
 use state::{GrantScope, Modifier, Origin, record::SessionStage};
-use types::{NodeId, RequestId};
+use types::{NodeId, RequestId, TokenId};
 use zeroize::Zeroizing;
 
 use crate::{api::need::Need, core::Core, error::ApiError};
@@ -87,6 +87,8 @@ pub(crate) struct Trace {
     /// True if the call was proposed as a Raft command or forwarded to another node. The command or the other node then
     /// audits the call, so this node writes no audit note.
     pub(crate) audited_elsewhere: bool,
+    /// The operator token with which the call was authenticated.
+    pub(crate) token: Option<TokenId>,
 }
 
 impl Call {

@@ -77,6 +77,7 @@ impl Caller {
         let time = if call.resets_time { now } else { now.max(state.last_time()) };
         let operator = find_token_at(state, hash, time)?;
         let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
+        call.lock_trace().token = Some(token.token_id);
         Self::confine_backup(&rights, call)?;
 
         Ok(Self {
@@ -167,6 +168,13 @@ impl Caller {
 
     pub(crate) fn identity(&self) -> &CallerIdentity {
         &self.identity
+    }
+
+    pub(crate) const fn token_id(&self) -> Option<TokenId> {
+        match self.identity {
+            CallerIdentity::Operator { token, .. } => Some(token),
+            CallerIdentity::Node(_) => None,
+        }
     }
 
     pub(crate) fn name(&self) -> String {

@@ -317,7 +317,7 @@ pub(crate) async fn run_detached<R: Send + 'static>(
         .unwrap_or_else(|_| Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
 }
 
-/// Records the duration and the outcome of a call, and labels its error.
+/// Records a call's duration, outcome and token, and labels its error.
 fn record_outcome<R>(
     core: &Core,
     operation: &'static str,
@@ -325,6 +325,9 @@ fn record_outcome<R>(
     started: Duration,
     result: Result<R, ApiError>,
 ) -> Result<R, ApiError> {
+    let token = call.lock_trace().token;
+    core.used_credentials.lock().extend(token.map(state::AccessItem::OperatorToken));
+
     let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
     metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
     metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation)

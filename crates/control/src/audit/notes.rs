@@ -120,7 +120,7 @@ pub(crate) fn note_denied_sign_in(core: &Core, call: &Call, name: PrincipalName)
 }
 
 fn count_call(core: &Core, call: &Call, operation: &'static str, rejected: Option<RejectionKind>) {
-    let Trace { reach, audited_elsewhere } = *call.lock_trace();
+    let Trace { reach, audited_elsewhere, .. } = *call.lock_trace();
     if audited_elsewhere {
         return;
     }

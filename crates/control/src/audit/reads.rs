@@ -3,7 +3,7 @@
 //! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports contain nothing new, and
 //! add nothing to the replicated log.
 
-use state::{CommandBody, Feature, ReportedRead, limits::READS_NOTED_MAX};
+use state::{AccessItem, CommandBody, Feature, Key, ReportedRead, TypedKey, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
 use wire::{
     ErrorKind,
@@ -11,6 +11,7 @@ use wire::{
     parse::FieldError,
 };
 
+use super::credential_uses;
 use crate::{core::Core, error::ApiError};
 
 /// The maximum number of reads in a report.
@@ -18,11 +19,21 @@ const REPORTED_MAX: usize = 1000;
 
 /// Validates a node's report of which secrets were read, and records the reads.
 pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Result<(), ApiError> {
-    if report.reads.len() > REPORTED_MAX {
+    if report.reads.len().max(report.used_tokens.len()) > REPORTED_MAX {
         return Err(FieldError::new("reads", format!("has more than {REPORTED_MAX} entries")).into());
     }
     let reads = report.reads.into_iter().map(|read| parse(node, read)).collect::<Result<Vec<_>, _>>()?;
-    note_all(core, reads).await
+    let tokens = report.used_tokens.iter().map(|key| parse_token(key)).collect::<Result<Vec<_>, _>>()?;
+
+    note_all(core, reads).await?;
+    credential_uses::record(core, &tokens).await
+}
+
+fn parse_token(key: &[u8]) -> Result<AccessItem, FieldError> {
+    match Key::from_bytes(key).decode() {
+        Ok(TypedKey::ConsumerTokenId { consumer, token }) => Ok(AccessItem::ConsumerToken(consumer, token)),
+        _ => Err(FieldError::new("used_tokens", "has an entry that is not a consumer token's key")),
+    }
 }
 
 /// Proposes a command that records `reads`, leaving out the ones that the state already has.

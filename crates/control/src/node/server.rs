@@ -225,6 +225,7 @@ impl Control {
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),
             usage: usage_reports::UsageReports::default(),
+            used_credentials: Default::default(),
             limits: limits::RateLimits::new(&config.rates, &clock),
             clock,
             entropy,
@@ -461,6 +462,7 @@ fn raft_limits(config: &ControlConfig, level_max: FeatureLevel) -> Limits {
 fn start_local_jobs(core: &Arc<Core>, config: &ControlConfig, readiness: &Readiness) {
     runners::start_jobs(core);
     usage::start_job(core);
+    crate::audit::credential_uses::start_job(core);
     level_file::start_job(core, &config.node.data_dir);
     scripts::start_job(core);
     core.jobs.watch_for_hangs(readiness.clone());

@@ -6,15 +6,19 @@ use std::sync::Arc;
 mod grants;
 
 use seal::ConsumerToken;
-use state::{CommandBody, CommandKind, GrantScope, Right, State, record::ConsumerRecord};
+use state::{AccessItem, CommandBody, CommandKind, GrantScope, Modifier, Reason, Right, State, record::ConsumerRecord};
 use types::{ConsumerRef, TokenId, UnixMillis};
 use wire::{
-    parse::{self, AccountTarget, ConsumerTarget},
+    parse::{self, AccountTarget, ConsumerTarget, FieldError},
     v1,
 };
 
-pub(crate) use self::grants::{CREATE_GRANT, CREATE_READ_TOKEN, LIST_GRANTS, REVOKE_GRANT};
-use super::{compute_expiry, page_token, parse_page};
+pub(crate) use self::grants::{CREATE_GRANT, CREATE_READ_TOKEN, LIST_GRANTS, REVOKE_GRANT, list_lookup_addresses};
+use super::{
+    compute_expiry,
+    ownership::{show_ownership, warn_if_outlives_caller},
+    page_token, parse_page,
+};
 use crate::{
     api::{
         call::Call,
@@ -22,7 +26,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, from_rejection, unexpected},
     keys,
     operations::{
         resolve::{self, parse_required},
@@ -109,6 +113,12 @@ async fn create_token(
     message: v1::CreateConsumerTokenRequest,
 ) -> Result<v1::ConsumerTokenReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let call = if message.name.is_empty() {
+        call
+    } else {
+        call.with_modifier(Modifier::NameToken(parse::new_principal("name", message.name)?))
+    };
+
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
     let hash = token.hash();
@@ -120,7 +130,7 @@ async fn create_token(
     };
 
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    token_reply(&core, &token, id, body, &reply)
+    token_reply(&core, &call, &token, id, body, &reply)
 }
 
 pub(crate) static ROLL_TOKEN: Operation<v1::RollConsumerTokenRequest, v1::ConsumerTokenReply> =
@@ -133,6 +143,10 @@ async fn roll_token(
 ) -> Result<v1::ConsumerTokenReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let replaces: TokenId = parse::id("token_id", &message.token_id)?;
+    if message.keep_expiry && message.lifetime_ms > 0 {
+        return Err(FieldError::new("keep_expiry", "cannot be combined with a lifetime").into());
+    }
+
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
     let hash = token.hash();
@@ -140,13 +154,23 @@ async fn roll_token(
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         let now = keys::now(&core, state);
-        let expires = compute_expiry("lifetime_ms", now, message.lifetime_ms)?;
+        let expires = if message.keep_expiry {
+            find_expiry(state, &consumer, replaces)?
+        } else {
+            compute_expiry("lifetime_ms", now, message.lifetime_ms)?
+        };
         let old_until = compute_expiry("grace_ms", now, message.grace_ms)?;
         Ok(CommandBody::RollConsumerToken { consumer, replaces, token: id, hash, expires, old_until })
     };
 
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    token_reply(&core, &token, id, body, &reply)
+    token_reply(&core, &call, &token, id, body, &reply)
+}
+
+fn find_expiry(state: &State, consumer: &ConsumerRef, token: TokenId) -> Result<Option<UnixMillis>, ApiError> {
+    let found = state.consumer_tokens(consumer)?.into_iter().find(|record| record.token_id == token);
+    let missing = || from_rejection(Reason::NoConsumerToken { consumer: consumer.clone(), token }.into());
+    Ok(found.ok_or_else(missing)?.expires)
 }
 
 pub(crate) static REVOKE_TOKEN: Operation<v1::RevokeConsumerTokenRequest, v1::RevokeConsumerTokenReply> =
@@ -181,19 +205,25 @@ async fn list_tokens(
     let consumer = resolve::consumer(state, caller, &target)?;
     caller.require(GrantScope::Account(consumer.account))?;
 
-    let tokens = state.consumer_tokens(&consumer)?;
-    let show_token = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
-        token_id: token.token_id.to_string(),
-        created_ms: token.created.get(),
-        expires_ms: token.expires.map_or(0, UnixMillis::get),
-    };
-    Ok(v1::ListConsumerTokensReply { tokens: tokens.iter().map(show_token).collect() })
+    let mut tokens = Vec::new();
+    for token in state.consumer_tokens(&consumer)? {
+        let ownership = state.ownership(&AccessItem::ConsumerToken(token.consumer, token.token_id))?;
+        tokens.push(v1::ConsumerToken {
+            token_id: token.token_id.to_string(),
+            created_ms: token.created.get(),
+            expires_ms: token.expires.map_or(0, UnixMillis::get),
+            ownership: Some(show_ownership(&ownership)),
+            name: ownership.name.map(String::from).unwrap_or_default(),
+        });
+    }
+    Ok(v1::ListConsumerTokensReply { tokens })
 }
 
 /// Builds the reply for a new token, which is revealed only once. A retry cannot recover the token that the first
 /// attempt created, so its reply has only that token's id, with which the caller can roll it.
 fn token_reply(
     core: &Core,
+    call: &Call,
     token: &ConsumerToken,
     id: TokenId,
     body: Option<CommandBody>,
@@ -219,6 +249,7 @@ fn token_reply(
         token_id: stored.to_string(),
         token: if is_first_attempt { token.text().expose().to_owned() } else { String::new() },
         expires_ms: expires.map_or(0, UnixMillis::get),
+        warning: warn_if_outlives_caller(core, call, expires),
         receipt: Some(reply.position.into()),
     })
 }

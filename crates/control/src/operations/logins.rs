@@ -14,6 +14,7 @@ use state::{CommandBody, CommandKind, Modifier, NewLogin, Principal, ReplyBody, 
 use types::{IssuerName, PrincipalName, RuleName, TokenId};
 use wire::{ErrorKind, parse, parse::FieldError, v1};
 
+use super::consumers::list_lookup_addresses;
 use crate::{
     api::{
         call::Call,
@@ -47,7 +48,11 @@ async fn describe(core: Arc<Core>, _: Call, _: v1::DescribeLoginRequest) -> Resu
         })
     });
 
-    Ok(v1::DescribeLoginReply { audience: Purpose::Login.audience(core.cluster), providers: providers.collect() })
+    Ok(v1::DescribeLoginReply {
+        audience: Purpose::Login.audience(core.cluster),
+        providers: providers.collect(),
+        lookup_addresses: list_lookup_addresses(&core).unwrap_or_default(),
+    })
 }
 
 pub(crate) static CREATE: Operation<v1::LoginRequest, v1::LoginReply> =

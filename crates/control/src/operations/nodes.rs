@@ -15,7 +15,7 @@ use std::{
 
 use seal::JoinToken;
 use state::{
-    CommandBody, CommandKind, GrantScope, NewJoinToken, ReplyBody, Right, State,
+    AccessItem, CommandBody, CommandKind, GrantScope, NewJoinToken, ReplyBody, Right, State,
     limits::PAGE_MAX,
     record::{DomainSet, JoinTokenRecord, NodeRecord, NodeRole},
 };
@@ -30,7 +30,10 @@ pub(crate) use self::{
     label::LABEL,
     remove::{REMOVE, REMOVE_UNSEEN},
 };
-use super::{page_token, parse_page};
+use super::{
+    ownership::{show_ownership, warn_if_outlives_caller},
+    page_token, parse_page,
+};
 use crate::{
     api::{
         call::Call,
@@ -85,6 +88,7 @@ fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node
 
 fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<v1::JoinToken, ApiError> {
     let domains = show::domains(state.domains_of_join_token(&token)?);
+    let last_used_ms = show_ownership(&state.ownership(&AccessItem::JoinToken(token.token_id))?).last_used_ms;
     let state = if token.revoked.is_some() {
         v1::JoinTokenState::Revoked
     } else if token.uses_left == 0 {
@@ -104,6 +108,7 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
         created_ms: token.created.get(),
         expires_ms: token.expires.get(),
         uses_left: token.uses_left,
+        last_used_ms,
         state: state.into(),
         node_ids: token.enrolled.into_iter().map(NodeId::get).collect(),
         domains,
@@ -210,9 +215,10 @@ async fn create_join_token(
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::JoinTokenCreated { token: stored_id } = reply.body else { return Err(unexpected()) };
+    let warning = warn_if_outlives_caller(&core, &call, Some(expires));
     if stored_id == id {
         let token = [token.text().expose(), &hints].concat();
-        return Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token, expires_ms: expires.get() });
+        return Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token, expires_ms: expires.get(), warning });
     }
 
     // This is a retry. The token was returned only in the first response and is not stored, so it cannot be shown
@@ -220,7 +226,7 @@ async fn create_join_token(
     let state = core.consensus.local_state();
     let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>()?;
     let expires_ms = tokens.iter().find(|token| token.token_id == stored_id).map_or(0, |token| token.expires.get());
-    Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token: String::new(), expires_ms })
+    Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token: String::new(), expires_ms, warning })
 }
 
 pub(crate) static LIST_JOIN_TOKENS: Operation<v1::ListJoinTokensRequest, v1::ListJoinTokensReply> =

@@ -132,6 +132,7 @@ async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v
     };
 
     Ok(v1::WhoAmIReply {
+        token_id: caller.token_id().map(|token| token.to_string()).unwrap_or_default(),
         name: caller.name(),
         kind: kind.into(),
         all_accounts: accounts.is_none(),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use seal::OperatorToken;
 use state::{
-    CommandBody, CommandKind, Grant, GrantScope, Operator, Permission, Reply, ReplyBody, Right, Role, State,
-    TokenHolder, limits::PAGE_MAX,
+    AccessItem, CommandBody, CommandKind, Grant, GrantScope, Modifier, Operator, Permission, Reply, ReplyBody, Right,
+    Role, State, TokenHolder, limits::PAGE_MAX,
 };
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
@@ -15,7 +15,11 @@ use wire::{
 };
 
 pub(crate) use super::logins::{LOG_OUT, REVOKE_LOGINS};
-use super::{compute_expiry, members, page_token, parse_page};
+use super::{
+    compute_expiry, members,
+    ownership::{show_ownership, warn_if_outlives_caller},
+    page_token, parse_page,
+};
 use crate::{
     api::{
         call::Call,
@@ -159,6 +163,7 @@ fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Resu
 
 fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1::OperatorToken, ApiError> {
     let Operator { token, terms, rights, .. } = operator;
+    let ownership = state.ownership(&AccessItem::OperatorToken(token.token_id))?;
     let reach = terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, *scope));
 
     // Hide accounts that the caller may not see. A login that matched several rules can have members in several
@@ -177,6 +182,8 @@ fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1:
         member: operator.members().find(|member| is_visible(member.home())).map(members::show_ref),
         permission: rights.permission().name().to_owned(),
         reach: reach.collect::<Result<_, _>>()?,
+        ownership: Some(show_ownership(&ownership)),
+        uses_read_grants: state.uses_read_grants(token.token_id)?,
     })
 }
 
@@ -221,6 +228,11 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
         )
         .into());
     }
+    if message.use_read_grants && member.is_none() {
+        return Err(FieldError::new("use_read_grants", "needs a member, because only members have read grants").into());
+    }
+    let call = if message.use_read_grants { call.with_modifier(Modifier::UseReadGrants) } else { call };
+
     let name: Option<PrincipalName> =
         if member.is_none() { Some(parse::new_principal("name", message.name)?) } else { None };
 
@@ -269,12 +281,18 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    show_new_token(&core, &token, id, &reply)
+    show_new_token(&core, &call, &token, id, &reply)
 }
 
 /// Builds the reply for a new token, which is revealed only once. The reply to a retry omits the token, because the one
 /// that the first attempt created cannot be recovered.
-fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply) -> Result<v1::TokenReply, ApiError> {
+fn show_new_token(
+    core: &Core,
+    call: &Call,
+    token: &OperatorToken,
+    id: TokenId,
+    reply: &Reply,
+) -> Result<v1::TokenReply, ApiError> {
     let (stored_id, is_first_attempt) = match reply.body {
         ReplyBody::OperatorTokenCreated { token: stored_id } => (stored_id, stored_id == id),
         ReplyBody::OperatorTokenRolled { token: stored_id, check } => {
@@ -283,11 +301,21 @@ fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply
         _ => return Err(unexpected()),
     };
 
-    let record = core.consensus.local_state().operator_by_id(stored_id)?;
+    let state = core.consensus.local_state();
+    let expires = state.operator_by_id(stored_id)?.and_then(|record| record.expires);
+
+    // A caller that has just rolled its own token can no longer be identified, and gets no details.
+    let details = match (state.operator(token.hash())?, Caller::identify(&state, call, core.now())) {
+        (Some(operator), Ok(caller)) => Some(show_token(&state, &caller, &operator)?),
+        _ => None,
+    };
+
     Ok(v1::TokenReply {
         token_id: stored_id.to_string(),
         token: if is_first_attempt { token.text().expose().to_owned() } else { String::new() },
-        expires_ms: record.and_then(|record| record.expires).map_or(0, UnixMillis::get),
+        expires_ms: expires.map_or(0, UnixMillis::get),
+        warning: warn_if_outlives_caller(core, call, expires),
+        details,
     })
 }
 
@@ -349,7 +377,7 @@ async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Res
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    show_new_token(&core, &token, id, &reply)
+    show_new_token(&core, &call, &token, id, &reply)
 }
 
 pub(crate) static REVOKE: Operation<v1::RevokeTokenRequest, v1::RevokeTokenReply> = Operation::change(

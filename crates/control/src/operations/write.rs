@@ -259,8 +259,8 @@ impl Core {
     async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, ApiError> {
         let command = body.kind().name();
         let mut needed = body.kind().level();
-        if !modifiers.iter().all(Modifier::is_precondition) {
-            needed = needed.max(Feature::Modifiers.level());
+        for modifier in modifiers.iter().filter(|modifier| !modifier.is_precondition()) {
+            needed = needed.max(modifier.level());
         }
 
         // The feature level may have just been raised, so check the newest state before rejecting.

@@ -1,5 +1,6 @@
 //! The page of a consumer: its bindings and its tokens.
 
+use display::access::{describe_creator, describe_last_use};
 use maud::{Markup, html};
 use wire::v1;
 
@@ -125,18 +126,18 @@ fn render_new_token(request: &PageRequest) -> Markup {
     let form = Form::in_account(
         request,
         make_url(request, "/tokens"),
-        &format!("consumer token create {}[ --expires-in {{lifetime}}]", name(request)),
+        &format!("consumer token create {}[ --name {{token_name}}][ --expires-in {{lifetime}}]", name(request)),
     );
-    let lifetime = html! {
+    let fields = html! {
+        (input("Name", "token_name").placeholder("web-1").hint("Who or what will hold the token.").autofocus())
         (input("Expires in", "lifetime")
             .placeholder("90d")
-            .hint("Leave this empty for a token that never expires.")
-            .autofocus())
+            .hint("Leave this empty for a token that never expires."))
     };
 
     html! {
         @if request.may("consumers.create_token") {
-            (form.dialog("Create token", "small", "Create token", lifetime, submit("Create")))
+            (form.dialog("Create token", "small", "Create token", fields, submit("Create")))
         }
     }
 }
@@ -151,11 +152,19 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
     }
 
     let rows = html! {
-        @for v1::ConsumerToken { token_id, created_ms, expires_ms } in tokens {
+        @for token in tokens {
+            @let token_id = &token.token_id;
             tr {
-                td { code title=(token_id) { (ui::short_id(token_id)) } }
-                td.wide { (ui::when(*created_ms)) }
-                td { (ui::when(*expires_ms)) }
+                td.main {
+                    span.name { (ui::user_text(&token.name)) } " "
+                    code title=(token_id) { (ui::short_id(token_id)) }
+                }
+                td.wide {
+                    (ui::when(token.created_ms))
+                    small { "by " (ui::principal(describe_creator(token.ownership.as_ref()))) }
+                }
+                td.wide { (describe_last_use(token.ownership.as_ref())) }
+                td { (ui::when(token.expires_ms)) }
                 td.buttons {
                     @if request.may("consumers.revoke_token") {
                         @let command = request.command(format!("consumer token revoke {} {token_id}", name(request)));
@@ -166,7 +175,7 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
             }
         }
     };
-    ui::table(&["Id", "~Created", "Expires", ""], rows)
+    ui::table(&["Token", "~Created", "~Last used", "Expires", ""], rows)
 }
 
 pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
@@ -181,9 +190,14 @@ pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
 pub(crate) async fn create_token(request: &PageRequest) -> PageResult {
     let lifetime_ms = request.form.duration("lifetime")?;
     let request_id = request.form.request_id();
-    let message = v1::CreateConsumerTokenRequest { consumer: consumer_ref(request)?, lifetime_ms, request_id };
+    let message = v1::CreateConsumerTokenRequest {
+        consumer: consumer_ref(request)?,
+        lifetime_ms,
+        request_id,
+        name: request.form.text("token_name"),
+    };
     let reply = request.call(message).await?;
-    show_outcome(request, "New token", show_token(&reply.token))
+    super::tokens::show_new_token(request, &reply.token, &reply.warning)
 }
 
 pub(crate) async fn revoke_token(request: &PageRequest) -> PageResult {

@@ -1,5 +1,6 @@
 //! The tokens of people and pipelines.
 
+use display::access::{describe_creator, describe_last_use};
 use maud::{Markup, html};
 use runtime::RealClock;
 use wire::v1;
@@ -35,6 +36,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                     small {
                         code { (ui::short_id(&token.token_id)) } @if token.member.is_some() { ", member token" }
                         @if token.permission == "read" { ", read only" }
+                        @if token.uses_read_grants { ", uses read grants" }
                         @for reach in &token.reach {
                             (describe_segment(", within ", &reach.account_name, &reach.account))
                             (describe_segment("/", &reach.store_name, &reach.store))
@@ -42,7 +44,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                     }
                 }
                 td.wide { (ui::chips(&token.grants.iter().map(describe_grant).collect::<Vec<_>>(), "none")) }
-                td.wide { (ui::when(token.created_ms)) }
+                td.wide {
+                    (ui::when(token.created_ms))
+                    small { "by " (ui::principal(describe_creator(token.ownership.as_ref()))) }
+                }
+                td.wide { (describe_last_use(token.ownership.as_ref())) }
                 td.wide {
                     @if is_expired(token) { (ui::badge(Tone::Bad, "Expired")) } @else { (ui::when(token.expires_ms)) }
                 }
@@ -58,7 +64,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             @if reply.tokens.is_empty() {
                 (ui::empty("No tokens here", "Create one for each person and pipeline.", html! {}))
             } @else {
-                (ui::table(&["Name", "~Roles", "~Created", "~Expires", ""], rows))
+                (ui::table(&["Name", "~Roles", "~Created", "~Last used", "~Expires", ""], rows))
             }
             (ui::pager::by_token(request, &reply.next_page))
         }
@@ -111,7 +117,11 @@ async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
         html! { (input("Name", "name").placeholder("deploy-pipeline")) (role_fields(request, &accounts)) },
     )];
     if !members.members.is_empty() {
-        tabs.insert(0, ("member", "A member's roles", select("Member", "member", options, "")));
+        let fields = html! {
+            (select("Member", "member", options, ""))
+            (checkbox("Can read secret values under the member's read grants", "use_read_grants", "yes", false))
+        };
+        tabs.insert(0, ("member", "A member's roles", fields));
     }
 
     let fields = html! {
@@ -121,7 +131,7 @@ async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
     };
 
     let options = "[ --member {member:tail}][ --account {member:head}][ --expires-in {lifetime}]\
-        [{read_only=yes} --permission read]";
+        [{read_only=yes} --permission read][{use_read_grants=yes} --use-read-grants]";
     let form = Form::from_template(
         request.url("/tokens"),
         format!("cinnabar token create[ {{name|NAME}} --grant {{role}}]{ROLE_TARGET}{options}"),
@@ -143,12 +153,14 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
         && let Some((home, name)) = form.text("member").split_once('/')
     {
         message.member = Some(v1::MemberRef { account: home.to_owned(), name: name.to_owned() });
+        message.use_read_grants = form.has("use_read_grants");
     } else {
         message.name = form.text("name");
         message.grants = vec![read_role(form)];
     }
 
-    show_outcome(request, "New token", show_token(&request.call(message).await?.token))
+    let reply = request.call(message).await?;
+    show_new_token(request, &reply.token, &reply.warning)
 }
 
 pub(crate) async fn roll(request: &PageRequest) -> PageResult {
@@ -156,7 +168,7 @@ pub(crate) async fn roll(request: &PageRequest) -> PageResult {
     let grace_ms = request.form.duration("grace")?;
     let request_id = request.form.request_id();
     let reply = request.call(v1::RollTokenRequest { token_id, grace_ms, request_id, ..Default::default() }).await?;
-    show_outcome(request, "New token", show_token(&reply.token))
+    show_new_token(request, &reply.token, &reply.warning)
 }
 
 pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
@@ -164,4 +176,12 @@ pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
         v1::RevokeTokenRequest { token_id: request.form.text("token"), request_id: request.form.request_id() };
     request.call(message).await?;
     finish(&request.url("/tokens"), "revoked", None)
+}
+
+pub(crate) fn show_new_token(request: &PageRequest, token: &str, warning: &str) -> PageResult {
+    let body = html! {
+        @if !warning.is_empty() { (ui::callout(Tone::Warn, html! { p { (ui::capitalise(warning)) "." } })) }
+        (show_token(token))
+    };
+    show_outcome(request, "New token", body)
 }

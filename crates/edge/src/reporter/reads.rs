@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use lookup::{Lookup, SecretReader};
+use lookup::{Lookup, SecretReader, UnreportedReads};
 use lookup_server::HolderReports;
 use runtime::jobs::{Job, Jobs, step};
 use types::Backoff;
@@ -27,21 +27,27 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, interv
     );
 
     let job = Job { backoff, ..Job::new("report_reads", interval) };
-    jobs.start(job, (reporter, lookup, Vec::new()), |(reporter, lookup, waiting)| {
+    jobs.start(job, (reporter, lookup, UnreportedReads::default()), |(reporter, lookup, waiting)| {
         step(send_all(reporter, lookup, waiting))
     });
 }
 
-async fn send_all(reporter: &Reporter, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), String> {
+async fn send_all(reporter: &Reporter, lookup: &Arc<Lookup>, waiting: &mut UnreportedReads) -> Result<(), String> {
     lookup.queue_readers(waiting).await;
 
     let mut connection = None;
-    while !waiting.is_empty() {
-        let report = ReadsReport { reads: waiting.iter().take(REPORTED_MAX).map(encode_read).collect() };
+    while !(waiting.readers.is_empty() && waiting.tokens.is_empty()) {
+        let tokens = waiting.tokens.iter().take(REPORTED_MAX);
+        let report = ReadsReport {
+            reads: waiting.readers.iter().take(REPORTED_MAX).map(encode_read).collect(),
+            used_tokens: tokens.map(|token| Bytes::copy_from_slice(token.key().as_bytes())).collect(),
+        };
         reporter
             .send(&mut connection, report, |channel, report| async { ReadsClient::new(channel).report(report).await })
             .await?;
-        waiting.drain(..waiting.len().min(REPORTED_MAX));
+
+        waiting.readers.drain(..waiting.readers.len().min(REPORTED_MAX));
+        waiting.tokens = std::mem::take(&mut waiting.tokens).into_iter().skip(REPORTED_MAX).collect();
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 //! **Concurrency**: a cached lookup already has its row. Other lookups lock one shard for a hash map access.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{
@@ -17,6 +17,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use state::AccessItem;
 use types::{ConsumerRef, SecretId, SecretName, StoreId, Version};
 use wire::ErrorKind;
 
@@ -123,6 +124,8 @@ pub(crate) struct AccessTable {
     lost_reads: AtomicU64,
     lost_denials: AtomicU64,
     reports: Mutex<BTreeMap<Reader, UseReport>>,
+    /// The consumer tokens whose use has not been reported yet. Only tokens that exist are added, which bounds the set.
+    used_tokens: Mutex<BTreeSet<AccessItem>>,
 }
 
 impl AccessTable {
@@ -162,6 +165,19 @@ impl AccessTable {
         if reports.len() < WAITING_REPORTS_MAX {
             reports.insert(reader, report);
         }
+    }
+
+    /// Queues the reader's consumer token, if it has one, for the record of its last use.
+    pub(crate) fn note_token_use(&self, reader: &Reader) {
+        if let Some(consumer) = &reader.consumer
+            && let Some(token) = reader.token.as_ref().and_then(|id| id.parse().ok())
+        {
+            self.used_tokens.lock().insert(AccessItem::ConsumerToken(consumer.clone(), token));
+        }
+    }
+
+    pub(crate) fn take_used_tokens(&self) -> BTreeSet<AccessItem> {
+        std::mem::take(&mut self.used_tokens.lock())
     }
 
     pub(super) fn take_reports(&self) -> BTreeMap<Reader, UseReport> {

@@ -48,7 +48,7 @@ use seal::{NodePublicKey, RecoveryKey};
 use seams::{Clock, Disk};
 use serde::Serialize;
 use state::{
-    AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode,
+    AccessItem, AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode,
     RESTORE_REVISION_GAP, State, TypedKey, Write,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
@@ -464,6 +464,9 @@ fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdraw
         matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId | Keyspace::JoinTokenDomains))
     };
     writes.extend(state.records().filter(|(key, _)| is_join_token(key)).map(|(key, _)| Write { key, value: None }));
+    for token in state::read_all_pages(|after| state.join_tokens(after, state::limits::PAGE_MAX)) {
+        writes.push(Write { key: AccessItem::JoinToken(token?.token_id).ownership_key(), value: None });
+    }
     writes.extend(withdrawals.forget_machines());
 
     let recovery_token =

@@ -7,6 +7,8 @@ pub(super) mod logins;
 pub(super) mod logouts;
 pub(super) mod members;
 pub(super) mod operators;
+pub(super) mod ownership;
 pub(super) mod read_grants;
 pub(super) mod rule_claims;
 pub(super) mod sessions;
+pub(super) mod sso_users;

@@ -86,6 +86,7 @@ fn is_housekeeping(body: &CommandBody) -> bool {
         body,
         CommandBody::Tick
             | CommandBody::NoteReads { .. }
+            | CommandBody::NoteCredentialUses { .. }
             | CommandBody::RecordRolloutHealth { .. }
             | CommandBody::NoteBackup { .. }
             | CommandBody::StepRotator { step: RotatorStep::Survey(_) | RotatorStep::ReportCheck { .. }, .. }
@@ -511,6 +512,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::DeleteUnusedDeks
         | CommandBody::UnlistNodes { .. }
         | CommandBody::NoteReads { .. }
+        | CommandBody::NoteCredentialUses { .. }
         | CommandBody::NoteBackup { .. }
         | CommandBody::CreateSignInCode { .. }
         | CommandBody::StartSession { .. }

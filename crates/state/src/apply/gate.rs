@@ -23,6 +23,10 @@ pub(crate) enum Identity {
 }
 
 impl Identity {
+    pub(crate) fn operator(&self) -> Option<&Operator> {
+        if let Self::Operator(operator) = self { Some(operator) } else { None }
+    }
+
     /// The token or node to which the caller's request ids are scoped; `None` for the cluster bootstrap.
     pub(crate) fn owner(&self) -> Option<RequestOwner> {
         match self {
@@ -36,8 +40,8 @@ impl Identity {
 /// Checks that the command's feature level is enabled, and authenticates the caller.
 pub(crate) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
     let mut needed = command.level.max(command.body.kind().level());
-    if !command.modifiers.is_empty() {
-        needed = needed.max(Feature::Modifiers.level());
+    for modifier in &command.modifiers {
+        needed = needed.max(modifier.level());
     }
     let level = view.state.feature_level()?;
     if needed > level {

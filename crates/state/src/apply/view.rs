@@ -10,7 +10,7 @@ use types::{
 
 use super::{Halt, Verdict, reject};
 use crate::{
-    Change, ChangeSet, Feature, Key, Modifier, Prefix, Reason, State, TypedKey,
+    Change, ChangeSet, Feature, Key, Keyspace, Modifier, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
     format::Stored,
     key::{self, RecordKey},
@@ -95,6 +95,14 @@ impl<'a> View<'a> {
             self.overlay.range::<[u8], _>(start).take_while(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()));
         written.any(|(_, value)| value.is_some())
             || self.state.scan_control(prefix).any(|(key, _)| !self.overlay.contains_key(key))
+    }
+
+    /// The keys in `keyspaces` whose records this command has created, changed or deleted so far, in key order.
+    pub(crate) fn list_changed_keys(&self, keyspaces: &[Keyspace]) -> Vec<Key> {
+        let is_wanted = |key: &Key| keyspaces.iter().any(|keyspace| key.as_bytes().starts_with(&[keyspace.number()]));
+        let changed =
+            self.overlay.iter().filter(|(key, value)| is_wanted(key) && self.state.stored(key) != value.as_deref());
+        changed.map(|(key, _)| key.clone()).collect()
     }
 
     pub(crate) fn discard(&mut self) {

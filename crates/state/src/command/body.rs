@@ -18,7 +18,7 @@ use super::{
     rotators::{RotatorChange, RotatorStep},
 };
 use crate::{
-    CallNotes, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
+    AccessItem, CallNotes, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
         BoundTo, Claims, ClientSecret, DomainSet, IssuerKeys, IssuerSettings, RolloutPlan, RuleResult, WorkerContent,
@@ -415,6 +415,8 @@ pub enum CommandBody {
     ChangeRotator { account: AccountId, store: StoreId, secret: SecretId, change: RotatorChange },
     /// Records a step that a rotator has taken for this secret's rotation group.
     StepRotator { account: AccountId, store: StoreId, secret: SecretId, step: RotatorStep },
+    /// Records that these credentials were used today. Not audited. Since feature level 10.
+    NoteCredentialUses { credentials: Vec<AccessItem> },
 }
 
 impl fmt::Debug for CommandBody {

@@ -182,6 +182,7 @@ kinds! {
     LogOut = 146, "logout", level 9, needs ReadMetadata;
     ChangeRotator = 147, "change-rotator", level 9, needs ManageSecrets;
     StepRotator = 148, "step-rotator", level 9, needs RunRotator;
+    NoteCredentialUses = 149, "note-credential-uses", level 10, needs Housekeep;
 }
 
 impl CommandKind {

@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::SecretName;
+use types::{FeatureLevel, PrincipalName, SecretName};
 
 use super::access::{IssuerEdit, RuleMatch};
+use crate::Feature;
 
 /// An option or precondition attached to a command. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,9 +24,22 @@ pub enum Modifier {
     EditIssuer(Vec<IssuerEdit>),
     /// Additional rules that a login's JWT has matched. The login gets the roles of these rules too.
     JoinRules(Vec<RuleMatch>),
+    /// The name of the consumer token that the command creates.
+    NameToken(PrincipalName),
+    /// The member token that the command creates may use the member's read grants.
+    UseReadGrants,
 }
 
 impl Modifier {
+    /// The lowest feature level at which every node can decode the modifier.
+    pub const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::NameToken(_) => Feature::CredentialOwners.level(),
+            Self::UseReadGrants => Feature::TokenReadGrants.level(),
+            _ => Feature::Modifiers.level(),
+        }
+    }
+
     /// Whether the modifier's only possible effect is to reject its command. Below feature level 9, the proposer checks
     /// such preconditions itself.
     pub const fn is_precondition(&self) -> bool {

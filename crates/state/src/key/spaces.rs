@@ -340,6 +340,12 @@ keyspaces! {
     0xf7 => Rotator { store: StoreId, secret: SecretId }: record::RotatorRecord,
     /// Maps each rotated secret to the first secret of its group.
     0xf8 => Rotated { secret: SecretId }: SecretId,
+    /// The owners of credentials, each under the hash of the credential's key.
+    0xf9 => Ownership { item: [u8; 32] }: record::OwnershipRecord,
+    /// The people who have signed in with SSO, by the hash of their issuer and subject.
+    0xfa => SsoUser { user: [u8; 32] }: record::SsoUserRecord,
+    /// The member tokens that may use their member's read grants.
+    0xfb => UsesReadGrants { token: TokenId }: (),
 }
 
 impl Keyspace {

@@ -29,6 +29,12 @@ pub struct TokenTermsRecord {
 }
 stored!(TokenTermsRecord, "a token terms record");
 
+impl TokenTermsRecord {
+    pub(crate) fn reaches(&self, scope: GrantScope) -> bool {
+        self.reach.is_empty() || self.reach.iter().any(|reach| reach.covers(scope))
+    }
+}
+
 /// The limits of one account, or the cluster's defaults for all accounts. A limit that is `None` falls back to the
 /// cluster's default, and then to the built-in default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -255,6 +255,8 @@ reasons! {
     418 SessionNeedsToken: Denied, "only an operator token can be used to sign in to the dashboard";
     419 SignInCodeInvalid: Unauthenticated,
         "the sign-in link is not valid; links are single-use and expire after one minute";
+    420 ReadBeyondReach { consumer: ConsumerRef }: Denied,
+        "{consumer} reads secrets outside the reach of this token";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";
@@ -380,7 +382,8 @@ reasons! {
         "grant limit reached for {consumer} ({max})";
     585 ReadNotGranted { consumer: String, member: PrincipalName }: Denied,
         "{member} has no active grant to read as {consumer}";
-    586 ReadNeedsLogin: Denied, "only an OIDC login can read under a grant; otherwise use a consumer token";
+    586 ReadNeedsLogin: Denied,
+        "only an OIDC login, or a member token that was created to use read grants, can read under a grant";
     587 GrantOutlivesLogin { seconds: u64 }: Denied,
         "a login cannot create a grant that outlives it; set an expiry within {seconds} seconds, or use an \
          ordinary token";

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::TryFutureExt;
-use lookup::{Lookup, SecretReader};
+use lookup::{Lookup, SecretReader, UnreportedReads};
 use lookup_server::{AccessLog, Configured, HolderReports, ListenAddresses, LookupLimits, LookupServices, Rules};
 use runtime::{
     config::ControlConfig,
@@ -64,7 +64,7 @@ pub(crate) fn open(
     let stop = core.tasks.token().child_token();
 
     if let Some(interval) = config.lookups.reads_every.duration() {
-        let state = (core.clone(), lookup.clone(), Vec::new());
+        let state = (core.clone(), lookup.clone(), UnreportedReads::default());
         core.jobs.start(Job::new("report_reads", interval), state, |(core, lookup, waiting)| {
             step(report_reads(core, lookup, waiting))
         });
@@ -88,16 +88,17 @@ pub(crate) fn open(
 }
 
 /// Records the secret reads on this node, as edges do with their reports.
-async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), ApiError> {
+async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut UnreportedReads) -> Result<(), ApiError> {
     lookup.queue_readers(waiting).await;
+    core.used_credentials.lock().append(&mut waiting.tokens);
     let read = |row: &SecretReader| {
         let ConsumerRef { kind, name, .. } = row.reader.clone();
         ReportedRead { store: row.store, secret: row.secret, kind, name, node: core.node }
     };
 
-    if !waiting.is_empty() {
-        reads::note_all(core, waiting.iter().map(read).collect()).await?;
-        waiting.clear();
+    if !waiting.readers.is_empty() {
+        reads::note_all(core, waiting.readers.iter().map(read).collect()).await?;
+        waiting.readers.clear();
     }
     Ok(())
 }

@@ -1,12 +1,12 @@
-//! Manages the grants that let a logged-in member read secrets as a consumer, and issues the tokens for such reads.
+//! Manages the grants that let a member read secrets as a consumer, and issues the tokens for such reads.
 
 use std::sync::Arc;
 
 use seal::ConsumerToken;
-use state::{CommandBody, CommandKind, MemberRef, Principal, Reason, ReplyBody, Right, State};
-use types::{ConsumerRef, PrincipalName, UnixMillis};
+use state::{AccessItem, CommandBody, CommandKind, MemberRef, Operator, Principal, Reason, ReplyBody, Right, State};
+use types::{AccountId, ConsumerRef, PrincipalName, UnixMillis};
 use wire::{
-    parse,
+    ErrorKind, parse,
     parse::{ConsumerTarget, FieldError},
     v1,
 };
@@ -21,7 +21,13 @@ use crate::{
     core::Core,
     error::{ApiError, from_rejection, unexpected},
     keys,
-    operations::{compute_expiry, members::show_named_ref, resolve::parse_required, write},
+    operations::{
+        compute_expiry,
+        members::show_named_ref,
+        ownership::{show_ownership, warn_if_outlives_caller},
+        resolve::parse_required,
+        write,
+    },
 };
 
 /// Resolves a member name, which can exist both in the consumer's account and cluster-wide. The account's member is
@@ -49,7 +55,13 @@ async fn create_grant(
         let expires = compute_expiry("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
         Ok(CommandBody::CreateReadGrant { member: choose_member(state, &consumer, &name)?, consumer, expires })
     };
-    show_change(&core, &write::commit_command(&core, &call, plan).await?.1)
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+
+    let mut shown = show_change(&core, &reply)?;
+    if let Some(CommandBody::CreateReadGrant { expires, .. }) = body {
+        shown.warning = warn_if_outlives_caller(&core, &call, expires);
+    }
+    Ok(shown)
 }
 
 pub(crate) static REVOKE_GRANT: Operation<v1::RevokeReadGrantRequest, v1::ReadGrantReply> =
@@ -75,6 +87,7 @@ fn show_change(core: &Core, reply: &state::Reply) -> Result<v1::ReadGrantReply, 
     Ok(v1::ReadGrantReply {
         member: Some(show_named_ref(&core.consensus.local_state(), member)?),
         receipt: Some(reply.position.into()),
+        warning: String::new(),
     })
 }
 
@@ -93,11 +106,12 @@ async fn list_grants(
         return Err(from_rejection(Reason::NoConsumer { consumer }.into()));
     }
 
-    let show = |(consumer, member)| {
+    let show = |(consumer, member): (ConsumerRef, MemberRef)| {
         let grant = state.read_grant(&consumer, &member)?.ok_or_else(unexpected)?;
         let created_ms = grant.created.get();
         let expires_ms = grant.expires.map_or(0, UnixMillis::get);
-        Ok(v1::ReadGrant { member: Some(show_named_ref(state, &member)?), created_ms, expires_ms })
+        let ownership = Some(show_ownership(&state.ownership(&AccessItem::ReadGrant(consumer, member.clone()))?));
+        Ok(v1::ReadGrant { member: Some(show_named_ref(state, &member)?), created_ms, expires_ms, ownership })
     };
     Ok(v1::ListReadGrantsReply {
         grants: state.list_read_grants(Some(&consumer)).into_iter().map(show).collect::<Result<_, ApiError>>()?,
@@ -112,6 +126,10 @@ async fn create_read_token(
     call: Call,
     message: v1::CreateReadTokenRequest,
 ) -> Result<v1::ReadTokenReply, ApiError> {
+    if call.browser.is_some() {
+        return Err(ApiError::new(ErrorKind::Denied, "the dashboard cannot read secret values"));
+    }
+
     let target = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
 
@@ -139,11 +157,18 @@ fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
     let operator = state.operator(token)?.ok_or_else(needs_login)?;
     let member = operator.member().cloned().ok_or_else(needs_login)?;
 
+    let may_cross_tenants = target.account.is_none() && state.accounts(None, 2, |_| true)?.items.len() > 1;
     let mut found = None;
     for (consumer, grantee) in state.list_read_grants(None) {
         if !operator.members().any(|own| own == &grantee) {
             continue;
         }
+
+        // An older grant may come from another tenant. Never choose such an account unless the caller has named it.
+        if may_cross_tenants && !has_role_in(state, &operator, consumer.account)? {
+            continue;
+        }
+
         if lookup::is_same_consumer(target, &consumer, state).map_err(|error| error.public())?
             && found.replace(consumer.clone()).is_some_and(|other| other != consumer)
         {
@@ -155,9 +180,18 @@ fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
     found.ok_or_else(|| from_rejection(Reason::ReadNotGranted { consumer, member: member.name }.into()))
 }
 
+fn has_role_in(state: &State, operator: &Operator, account: AccountId) -> Result<bool, ApiError> {
+    for member in operator.members() {
+        if state.is_member_in(member, account)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Derives each voter's lookup address. Nodes do not advertise their lookup ports, but `init` and `join` put each at
 /// the same offset from the node's API port.
-fn list_lookup_addresses(core: &Core) -> Option<Vec<String>> {
+pub(crate) fn list_lookup_addresses(core: &Core) -> Option<Vec<String>> {
     let split = |address: &str| {
         address.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), port.parse::<u16>().ok()?)))
     };

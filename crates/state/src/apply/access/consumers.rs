@@ -2,7 +2,7 @@
 
 use types::{BindingName, ConsumerRef, Scope, StoreId, TokenId, UnixMillis};
 
-use super::{issuers, operators::check_expiry};
+use super::{issuers, operators::check_expiry, read_grants};
 use crate::{
     CommandKind, Feature, GrantScope, Prefix, Reason, ReplyBody, TypedKey,
     apply::{
@@ -197,6 +197,7 @@ pub(crate) fn bind(
 
     view.put(key, &BindingRecord { target: target.clone(), created: view.time });
     view.put(key::BoundBy { target: target.bound_to(), consumer: consumer.clone(), name: name.clone() }, &());
+    read_grants::remove_tokens_beyond_reach(view, consumer, store)?;
     Ok(ReplyBody::Bound { target })
 }
 

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use types::{TokenId, UnixMillis};
 
+use super::{ownership, sso_users};
 use crate::{
-    CommandBody, Keyspace, Modifier, NewLogin, Permission, Prefix, Reason, ReplyBody, RuleMatch, RuleRef,
+    AccessItem, CommandBody, Keyspace, Modifier, NewLogin, Permission, Prefix, Reason, ReplyBody, RuleMatch, RuleRef,
     apply::{Halt, Verdict, View, reject},
     key,
     limits::LOGINS_SWEPT_MAX,
@@ -70,6 +71,9 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
     );
     view.put(key::Login { token }, &LoginRecord { rule: rule.clone(), made: view.index, expires });
     view.put(key::LoginUntil { until: expires, token }, &());
+
+    ownership::record_use(view, &AccessItem::OperatorToken(token))?;
+    sso_users::record_sign_in(view, login, &joined)?;
     Ok(ReplyBody::LoggedIn { expires })
 }
 
@@ -98,7 +102,7 @@ fn count_login(view: &mut View<'_>, rule: &RuleRef, terms: &LoginTerms) -> Verdi
     }
 
     view.put(key, &RuleLoginsRecord { held: logins.held + 1, in_minute: logins.in_minute + 1, ..logins });
-    Ok(())
+    Ok(ownership::record_use(view, &AccessItem::Rule(rule.clone()))?)
 }
 
 /// Removes the records of a login, except its sessions. Returns false, and does nothing, if the token is not a login.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use types::{IssuerName, PrincipalName, TokenId};
 
-use super::{logins, read_grants, sessions};
+use super::{logins, read_grants, sessions, sso_users};
 use crate::{
     Keyspace, Prefix, Reason, ReplyBody,
     apply::{Identity, Verdict, View, reject},
@@ -31,13 +31,9 @@ pub(crate) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdic
         };
         let Some(member) = view.state.token_terms(token)?.and_then(|terms| terms.member) else { continue };
 
-        let name = PrincipalName::split_label(record.name.as_str()).map_or(record.name.as_str(), |(_, login)| login);
-        let subject = [member.name.as_str(), PrincipalName::SEVERAL_MEMBERS]
-            .iter()
-            .find_map(|start| name.strip_prefix(start)?.strip_prefix('/'));
-        let person = (login.rule.issuer, subject.unwrap_or(name).to_owned());
+        let person = sso_users::parse_subject(login.rule.issuer, &record.name, &member);
 
-        if record.name.is_called(user.as_str()) || person.1 == user.as_str() {
+        if record.name.is_called(user.as_str()) || person.id == user.as_str() {
             matched.insert(person.clone());
         }
         logins.push((token, person));

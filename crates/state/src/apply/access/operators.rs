@@ -4,7 +4,8 @@ use types::{PrincipalName, TokenId, UnixMillis};
 
 use super::{logins, members, sessions};
 use crate::{
-    Feature, Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder,
+    Feature, Grant, GrantScope, Keyspace, Modifier, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role,
+    TokenHolder,
     apply::{Halt, Verdict, View, limits, reject},
     key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
@@ -97,6 +98,9 @@ pub(crate) fn create_with_terms(
     reach.iter().try_for_each(|scope| check_scope_exists(view, *scope))?;
     let terms = TokenTermsRecord { member, permission, reach: reach.to_vec() };
     insert(view, new.hash, &record, Some(&terms))?;
+    if terms.member.is_some() && view.modifiers.contains(&Modifier::UseReadGrants) {
+        view.put(key::UsesReadGrants { token: new.token }, &());
+    }
     Ok(ReplyBody::OperatorTokenCreated { token: new.token })
 }
 
@@ -184,6 +188,7 @@ pub(crate) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     view.delete(key::OperatorToken { hash });
     view.delete(key::OperatorTokenId { token });
     view.delete(key::TokenRolled { token });
+    view.delete(key::UsesReadGrants { token });
     sessions::remove_all(view, token)?;
     if let Some(terms) = terms {
         view.delete(key::TokenTerms { token });
@@ -229,6 +234,9 @@ pub(crate) fn roll(
 
     let record = OperatorTokenRecord { token_id: new.token, created: view.time, expires, ..old };
     insert(view, new.hash, &record, terms.as_ref())?;
+    if view.state.uses_read_grants(replaces)? {
+        view.put(key::UsesReadGrants { token: new.token }, &());
+    }
     let check = new.hash.first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
     Ok(ReplyBody::OperatorTokenRolled { token: new.token, check })
 }

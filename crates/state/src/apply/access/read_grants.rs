@@ -1,6 +1,7 @@
 //! Read grants, since feature level 9. A grant lets the logins of a member read as one consumer, for example on a
 //! developer's laptop. A login exchanges its operator token for a read token, which is a short-lived consumer token.
-//! Only the read token is sent to an edge.
+//! Only the read token is sent to an edge. Since level 10, a member token that was created for this purpose can take
+//! the place of a login.
 //!
 //! **Invariants**
 //! 1. Read grants are always explicit: no role implies one. A grant is deleted with its consumer or member.
@@ -8,12 +9,14 @@
 //!    token.
 //! 3. Read tokens do not count against their consumer's limit. When their own limits are reached, the oldest token is
 //!    evicted, and its holder requests a new one.
+//! 4. A token that is limited to some stores reads only as a consumer whose bindings all lie in those stores.
 
-use types::{ConsumerRef, TokenId, UnixMillis};
+use types::{AccountId, ConsumerRef, StoreId, TokenId, UnixMillis};
 
-use super::{consumers, members};
+use super::{consumers, members, ownership};
 use crate::{
-    Keyspace, MemberRef, Prefix, Reason, RecordError, ReplyBody, State,
+    AccessItem, Feature, Grant, GrantScope, Keyspace, MemberRef, Operator, Prefix, Reason, RecordError, ReplyBody,
+    Role, State,
     apply::{Halt, Verdict, View, gate::Identity, reject},
     key,
     limits::{READ_GRANTS_PER_CONSUMER_MAX, READ_TOKEN_AGE, READ_TOKENS_MAX, READ_TOKENS_PER_LOGIN_MAX},
@@ -27,6 +30,34 @@ impl State {
         member: &MemberRef,
     ) -> Result<Option<ReadGrantRecord>, RecordError> {
         self.read_control(make_key(consumer, member))
+    }
+
+    /// Whether this member token was created with the permission to use read grants. A login needs no such permission.
+    pub fn uses_read_grants(&self, token: TokenId) -> Result<bool, RecordError> {
+        Ok(self.read_control(key::UsesReadGrants { token })?.is_some())
+    }
+
+    /// Whether a member belongs to the account, or has a role that applies there.
+    pub fn is_member_in(&self, member: &MemberRef, account: AccountId) -> Result<bool, RecordError> {
+        let Some(record) = self.member(member)? else { return Ok(false) };
+        let applies =
+            |grant: &Grant| grant.scope.account().is_none_or(|own| own == account) && grant.role != Role::Backup;
+        Ok(member.account == Some(account) || record.grants.iter().any(applies))
+    }
+
+    /// Whether everything that `consumer` reads is within a token's reach.
+    pub(crate) fn is_within_reach(&self, operator: &Operator, consumer: &ConsumerRef) -> Result<bool, RecordError> {
+        let Some(terms) = &operator.terms else { return Ok(true) };
+        if terms.reaches(GrantScope::Account(consumer.account)) {
+            return Ok(true);
+        }
+
+        for key::Binding { name, .. } in self.keys_of(&Prefix::bindings(consumer)) {
+            if !terms.reaches(self.reach_of_binding(consumer, &name)?) {
+                return Ok(false);
+            }
+        }
+        Ok(terms.reach.iter().any(|scope| scope.account() == Some(consumer.account)))
     }
 
     /// Lists the read grants of `consumer`, or of all consumers for `None`. Expired grants are included.
@@ -52,6 +83,12 @@ pub(crate) fn create(
 ) -> Verdict<ReplyBody> {
     consumers::check_consumer_exists(view, consumer)?;
     members::find_member(view, member)?;
+
+    // Report a member of other accounts as unknown, so that a tenant can neither discover nor attach to it.
+    let is_new = find_active(view, consumer, member)?.is_none();
+    if is_new && view.supports(Feature::LocalReadGrants)? && !view.state.is_member_in(member, consumer.account)? {
+        return reject(Reason::NoMember { member: member.name.clone() });
+    }
 
     let others = view.state.list_read_grants(Some(consumer)).iter().filter(|(_, other)| other != member).count();
     if others >= READ_GRANTS_PER_CONSUMER_MAX {
@@ -85,7 +122,8 @@ pub(crate) fn create_token(
 ) -> Verdict<ReplyBody> {
     let Identity::Operator(operator) = caller else { return reject(Reason::ReadNeedsLogin) };
     let token_id = operator.token.token_id;
-    let Some((login, member)) = view.read(key::Login { token: token_id })?.zip(operator.member()) else {
+    let may_use_grants = view.state.is_login(token_id)? || view.state.uses_read_grants(token_id)?;
+    let (true, Some(member)) = (may_use_grants, operator.member()) else {
         return reject(Reason::ReadNeedsLogin);
     };
 
@@ -97,9 +135,15 @@ pub(crate) fn create_token(
         return reject(Reason::ReadNotGranted { consumer: consumer.to_string(), member: member.name.clone() });
     };
 
+    if !view.state.is_within_reach(operator, consumer)? {
+        return reject(Reason::ReadBeyondReach { consumer: consumer.clone() });
+    }
+
+    ownership::record_use(view, &AccessItem::ReadGrant(consumer.clone(), member.clone()))?;
     evict_tokens(view, token_id)?;
 
-    let expires = view.time.plus(READ_TOKEN_AGE).min(login.expires).min(grant.expires.unwrap_or(login.expires));
+    let limits = [operator.token.expires, grant.expires];
+    let expires = limits.into_iter().flatten().fold(view.time.plus(READ_TOKEN_AGE), Ord::min);
     let token =
         ConsumerTokenRecord { consumer: consumer.clone(), token_id, created: view.time, expires: Some(expires) };
     view.put(
@@ -130,17 +174,44 @@ fn evict_tokens(view: &mut View<'_>, login: TokenId) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Deletes each read token that depends on a login or a read grant that this command has revoked.
+/// Deletes each read token that depends on a login, a member token or a read grant that this command has revoked.
 pub(crate) fn remove_revoked_tokens(view: &mut View<'_>) -> Result<(), Halt> {
     for (key, ReadTokenRecord { token, member, .. }) in list_tokens(view)? {
-        let has_login = match view.read(key::Login { token: token.token_id })? {
+        let has_parent = match view.read(key::Login { token: token.token_id })? {
             Some(login) => {
                 let rules = view.state.list_rules_of_login(token.token_id, &login)?;
                 rules.into_iter().all(|rule| view.has(key::RuleLogins { rule }))
             }
-            None => false,
+            None => has_valid_member_token(view, &token)?,
         };
-        if token.expires > Some(view.time) && !(has_login && view.has(make_key(&token.consumer, &member))) {
+        if token.expires > Some(view.time) && !(has_parent && view.has(make_key(&token.consumer, &member))) {
+            view.delete(key);
+        }
+    }
+    Ok(())
+}
+
+/// Whether the member token that requested `read_token` still exists, and lasts at least as long.
+fn has_valid_member_token(view: &View<'_>, read_token: &ConsumerTokenRecord) -> Result<bool, Halt> {
+    // Use the hash from before this command, because a roll can give the same id to a new token.
+    let Some(hash) = view.state.read_control(key::OperatorTokenId { token: read_token.token_id })? else {
+        return Ok(false);
+    };
+    let token = view.read(key::OperatorToken { hash })?;
+    Ok(token.is_some_and(|token| token.expires.is_none() || token.expires >= read_token.expires))
+}
+
+/// Deletes the consumer's read tokens that must not see its new binding in `store`.
+pub(crate) fn remove_tokens_beyond_reach(
+    view: &mut View<'_>,
+    consumer: &ConsumerRef,
+    store: StoreId,
+) -> Result<(), Halt> {
+    for (key, ReadTokenRecord { token, .. }) in list_tokens(view)? {
+        if token.consumer == *consumer
+            && let Some(terms) = view.state.token_terms(token.token_id)?
+            && !terms.reaches(GrantScope::Store(consumer.account, store))
+        {
             view.delete(key);
         }
     }
