@@ -1,5 +1,6 @@
 //! Runs the operator commands. Each one turns its arguments into calls to the cluster and prints the replies.
 
+mod access;
 mod accounts;
 mod apps;
 mod audit;
@@ -76,6 +77,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Consumer(command) => consumers::run(session, command).await,
         Command::Node(command) => nodes::run(session, command).await,
         Command::Key(command) => keys::run(session, command).await,
+        Command::Access(command) => access::run(session, command).await,
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
         Command::Issuer(command) => issuers::run(session, command).await,

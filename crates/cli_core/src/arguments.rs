@@ -39,6 +39,7 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
         &["auth", "sso", "oidc"],
         "`cinnabar login` signs you in; `cinnabar issuer` configures SSO and workload identity",
     ),
+    ("", &["offboard"], "use `cinnabar access offboard PERSON`"),
     ("", &["unseal"], "nodes unseal automatically: see `cinnabar keeper --help`"),
     ("", &["health"], "`cinnabar doctor` checks the cluster's health"),
     ("", &["upgrade"], "install the new version and restart each node, then see `cinnabar cluster level`"),

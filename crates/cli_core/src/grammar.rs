@@ -3,6 +3,7 @@
 //! The doc comments of commands and options are their help texts. `docs/reference/commands.md` is generated from them,
 //! and a test compares the two.
 
+mod access;
 mod accounts;
 mod audit;
 mod bench;
@@ -29,6 +30,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::arguments::parse_duration;
 
+pub use access::{AccessCommand, AccessTarget};
 pub use accounts::{
     AccountCommand, BindingCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand,
     StoreCommand,
@@ -227,6 +229,9 @@ pub enum Command {
     /// Grant and revoke roles for users and pipelines (RBAC)
     #[command(subcommand)]
     Role(RoleCommand),
+    /// Review who can read secrets, and offboard a person
+    #[command(subcommand)]
+    Access(AccessCommand),
     /// Create, rotate and revoke API tokens for users and pipelines
     #[command(subcommand)]
     Token(TokenCommand),
@@ -403,7 +408,7 @@ pub enum ContextCommand {
     Ca {
         /// The name of the context
         name: String,
-        /// The CA certificate file: `identity/ca.pem` in any node's data directory
+        /// The CA certificate file, from `cluster ca export`. It is also `identity/ca.pem` in any node's data directory
         #[arg(long, value_name = "FILE")]
         ca: PathBuf,
     },

@@ -30,6 +30,11 @@ impl Output {
         Self { is_diverted: true, ..self }
     }
 
+    /// Returns an output for tables that accompany the result. It prints text to stderr, whatever the format.
+    pub fn text_on_stderr(self) -> Self {
+        Self { format: Format::Table, ..self.divert_to_stderr() }
+    }
+
     pub fn is_json(self) -> bool {
         self.format == Format::Json
     }

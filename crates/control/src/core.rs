@@ -79,6 +79,8 @@ pub(crate) struct Core {
     pub(crate) uploads: Arc<Semaphore>,
     /// Each backup in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,
+    /// Each access review in progress holds a permit. Further ones wait.
+    pub(crate) reviews: Arc<Semaphore>,
     pub(crate) backups: Backups,
     /// The highest feature level that this node supports.
     pub(crate) level_max: FeatureLevel,

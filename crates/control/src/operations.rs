@@ -4,6 +4,7 @@
 //!
 //! Each gRPC service has a module of the same name. `CONTRIBUTING.md` has the steps for adding an operation.
 
+pub(crate) mod access;
 pub(crate) mod accounts;
 pub(crate) mod audit;
 pub(crate) mod bindings;

@@ -1,6 +1,7 @@
 //! Page and form handlers. A page handler calls operations and renders their replies. A form handler builds an API
 //! request from the form's fields, and then redirects.
 
+pub(crate) mod access;
 pub(crate) mod accounts;
 pub(crate) mod apps;
 pub(crate) mod audit;

@@ -5,8 +5,8 @@ use http::Method;
 
 use crate::{
     pages::{
-        accounts, apps, audit, binding, compare, consumers, deletion, fleet, import, issuers, live, members, quota,
-        rollouts, search, secret, secret_forms, secrets, selection, services, sign_in, stores, tokens, workers,
+        access, accounts, apps, audit, binding, compare, consumers, deletion, fleet, import, issuers, live, members,
+        quota, rollouts, search, secret, secret_forms, secrets, selection, services, sign_in, stores, tokens, workers,
     },
     request::{PageRequest, PageResult},
 };
@@ -119,6 +119,10 @@ static ROUTES: &[Route] = list_routes! {
     POST "/members/grant" needs "members.grant" => members::grant;
     POST "/members/revoke" needs "members.revoke" => members::revoke;
     POST "/members/delete" needs "members.delete" => members::delete;
+    GET "/people" needs "members.list" => access::review_person;
+    POST "/people/offboard" needs "access.offboard" => access::offboard;
+    GET "/accounts/{account}/stores/{store}/access" needs "access.list" => access::review_store;
+    GET "/accounts/{account}/consumers/{kind}/{name}/access" needs "access.list" => access::review_consumer;
     GET "/tokens" needs "tokens.list" => tokens::list;
     POST "/tokens" needs "tokens.create" => tokens::create;
     POST "/tokens/roll" needs "tokens.roll" => tokens::roll;

@@ -50,6 +50,7 @@ mod reads;
 pub mod record;
 mod rejection;
 mod reply;
+pub mod review;
 mod state;
 pub mod statement;
 

@@ -30,6 +30,7 @@ const FILES: &[&str] = &[
     "cinnabar/v1/status.proto",
     "cinnabar/v1/nodes.proto",
     "cinnabar/v1/members.proto",
+    "cinnabar/v1/access.proto",
     "cinnabar/v1/tokens.proto",
     "cinnabar/v1/sessions.proto",
     "cinnabar/v1/issuers.proto",

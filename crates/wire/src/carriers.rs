@@ -1,11 +1,12 @@
 /// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests
 /// check that the list is complete.
-pub(crate) const CARRIERS: [&str; 21] = [
+pub(crate) const CARRIERS: [&str; 22] = [
     "cinnabar.v1.NewSecret",
     "cinnabar.v1.NewValue",
     "cinnabar.v1.SetValueRequest",
     "cinnabar.v1.ConsumerTokenReply",
     "cinnabar.v1.Found",
+    "cinnabar.v1.FindTokenRequest",
     "cinnabar.v1.IdentifyRequest",
     "cinnabar.v1.JoinTokenReply",
     "cinnabar.v1.TokenReply",

@@ -38,6 +38,7 @@ redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warnin
 redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
 redacted_debug! { v1::StartSessionRequest { code as Length } }
 redacted_debug! { v1::StartedSession { session as Length, expires_ms } }
+redacted_debug! { v1::FindTokenRequest { token as Length } }
 redacted_debug! { v1::TestTokenRequest { token as Length } }
 redacted_debug! { v1::LoginRequest {
     token as Length, issuer, code as Length, code_verifier as Length, redirect_uri, nonce, rule

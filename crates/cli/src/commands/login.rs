@@ -47,12 +47,13 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
 /// Runs `logout`. If the cluster cannot revoke the token, the token stays in the context, so that the user can retry.
 pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(), Failure> {
     if let Some(user) = user {
+        let client = session.control()?;
         let count =
-            session.control()?.revoke_logins(v1::RevokeLoginsRequest { user, ..Default::default() }).await?.count;
+            client.revoke_logins(v1::RevokeLoginsRequest { user: user.clone(), ..Default::default() }).await?.count;
         session.out.say(&format!(
             "logins revoked: {count}. The person can sign in again unless they are disabled at the provider"
         ));
-        return Ok(());
+        return super::access::warn_of_remaining_access(session, &client, user).await;
     }
 
     let name = session.context_name()?;

@@ -4,9 +4,10 @@ use cli_core::{Failure, Output, RoleCommand, Session};
 use client::Client;
 use display::{format_time, or_dash};
 use serde::Serialize;
+use types::escape_invisible;
 use wire::{ErrorKind, v1};
 
-use super::fetch;
+use super::{access, fetch};
 
 #[derive(Serialize)]
 struct MemberRow {
@@ -89,14 +90,13 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
     match command {
         RoleCommand::List { member: Some(name) } => {
             let request = v1::ShowMemberRequest { member: Some(make_member_ref(session, name)) };
-            MemberRow::new(session.out, client.show_member(request).await?).print(session)
+            let member = client.show_member(request).await?;
+            warn_of_namesakes(session, &member, &fetch_members(&client, "").await?);
+            MemberRow::new(session.out, member).print(session)
         }
         RoleCommand::List { member: None } => {
             let account = session.global.account.clone().unwrap_or_default();
-            let members = fetch::all_pages(|page| {
-                let request = v1::ListMembersRequest { account: account.clone(), page: Some(page) };
-                async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
-            });
+            let members = fetch_members(&client, &account);
             let rows: Vec<MemberRow> =
                 members.await?.into_iter().map(|member| MemberRow::new(session.out, member)).collect();
 
@@ -129,7 +129,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 v1::DeleteMemberRequest { member: Some(make_member_ref(session, name.clone())), ..Default::default() };
             let reply = client.delete_member(request).await?;
             session.out.say(&format!("deleted {name} and revoked its tokens: {}", reply.tokens));
-            Ok(())
+            access::warn_of_remaining_access(session, &client, name).await
         }
     }
 }
@@ -141,18 +141,55 @@ async fn grant_role(
     member: v1::MemberRef,
     role: v1::TokenGrant,
 ) -> Result<(), Failure> {
-    let request = v1::GrantRoleRequest { member: Some(member.clone()), role: Some(role.clone()), ..Default::default() };
-    let reply = match client.grant_role(request).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            // "Not found" probably means that the member does not exist, so create it. If the role's account or store
-            // is what is missing, this call fails with the same error.
-            let request = v1::CreateMemberRequest { member: Some(member), roles: vec![role], ..Default::default() };
-            let reply = client.create_member(request).await?;
-            session.out.say("created a new member: issue it a token with `cinnabar token create --member`");
-            reply
-        }
-        reply => reply?,
+    // Look first, because a failed attempt would appear in the audit log.
+    let members = fetch_members(client, "").await?;
+    let is_in_home = |known: &v1::RoleMember| {
+        member.account.is_empty() || [&known.account_id, &known.account_name].contains(&&member.account)
+    };
+    let may_exist = members.iter().any(|known| known.name == member.name && is_in_home(known));
+
+    let grant = v1::GrantRoleRequest { member: Some(member.clone()), role: Some(role.clone()), ..Default::default() };
+    let create = async || {
+        let request = v1::CreateMemberRequest { member: Some(member), roles: vec![role], ..Default::default() };
+        let advice = "created a new member: issue it a token with `cinnabar token create --member`";
+        client.create_member(request).await.inspect(|_| session.out.say(advice))
     };
 
-    MemberRow::new(session.out, reply.member.unwrap_or_default()).print(session)
+    // The list may be outdated, or its match may have another home, so each call falls back to the other.
+    let reply = if may_exist {
+        match client.grant_role(grant).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => create().await?,
+            reply => reply?,
+        }
+    } else {
+        match create().await {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => client.grant_role(grant).await?,
+            reply => reply?,
+        }
+    };
+
+    let member = reply.member.unwrap_or_default();
+    warn_of_namesakes(session, &member, &members);
+    MemberRow::new(session.out, member).print(session)
+}
+
+async fn fetch_members(client: &Client, account: &str) -> Result<Vec<v1::RoleMember>, client::ClientError> {
+    let members = fetch::all_pages(|page| {
+        let request = v1::ListMembersRequest { account: account.to_owned(), page: Some(page) };
+        async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
+    });
+    members.await
+}
+
+/// Names the other members that probably belong to the same person.
+fn warn_of_namesakes(session: &Session, member: &v1::RoleMember, all: &[v1::RoleMember]) {
+    for other in all.iter().filter(|other| other.name.to_lowercase() == member.name.to_lowercase()) {
+        if other.name != member.name || other.account_id != member.account_id {
+            let home = if other.account_id.is_empty() { "the cluster" } else { &other.account_name };
+            session.out.say(&escape_invisible(&format!(
+                "{home} has a separate member {}, with its own roles and tokens",
+                other.name
+            )));
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Runs `token`, which manages the tokens of people and pipelines.
 
+use std::path::Path;
+
 use cli_core::{Failure, Output, Permission, Session, TokenCommand, deliver_new_token};
 use client::Client;
 use display::{format_time, or_dash, some_or_dash, time_or_none};
@@ -120,6 +122,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             deliver_new_token(session, None, async { Ok(client.roll_token(request).await?) }).await
         }
         TokenCommand::Recover { .. } => Err(Failure::failed("this is not an operator command")),
+        TokenCommand::Revoke { token } if token == "-" => revoke_by_text(session, &client).await,
         TokenCommand::Revoke { token } => {
             client.revoke_token(v1::RevokeTokenRequest { token_id: token.clone(), ..Default::default() }).await?;
             session.out.say(&format!("revoked {token}; all control nodes now reject it"));
@@ -146,4 +149,27 @@ async fn create(
             .warn("warning: this control node is too old for --use-read-grants, so the token cannot read values");
     }
     Ok(reply)
+}
+
+async fn revoke_by_text(session: &Session, client: &Client) -> Result<(), Failure> {
+    let text = cli_core::value::read_text("the token", Path::new("-"), session.global.timeout)?;
+    let v1::FindTokenReply { kind, token_id, consumer } =
+        client.find_token(v1::FindTokenRequest { token: text.to_string() }).await?;
+    let done = format!("revoked {kind} {token_id}");
+
+    let request_id = String::new();
+    match kind.as_str() {
+        "consumer-token" => {
+            client.revoke_consumer_token(v1::RevokeConsumerTokenRequest { consumer, token_id, request_id }).await?;
+        }
+        "join-token" => {
+            client.revoke_join_token(v1::RevokeJoinTokenRequest { token_id, request_id }).await?;
+        }
+        _ => {
+            client.revoke_token(v1::RevokeTokenRequest { token_id, request_id }).await?;
+        }
+    }
+
+    session.out.say(&done);
+    Ok(())
 }

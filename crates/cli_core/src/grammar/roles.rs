@@ -117,7 +117,7 @@ pub enum TokenCommand {
     /// A partitioned control node does not receive the revocation. It returns `unavailable` for everything except its
     /// local view (`status`, `fleet`, `cluster members`).
     Revoke {
-        /// The token, by id or unique name
+        /// The token, by id or unique name. `-` reads the text of an operator, consumer or join token from stdin
         token: String,
     },
 }

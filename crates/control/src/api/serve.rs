@@ -66,6 +66,7 @@ fn build_public_routes(core: &Arc<Core>) -> Router {
         .add_service(v1::fleet_server::FleetServer::new(services()))
         .add_service(v1::cluster_server::ClusterServer::new(services()))
         .add_service(v1::nodes_server::NodesServer::new(services()))
+        .add_service(v1::access_server::AccessServer::new(services()))
         .add_service(v1::members_server::MembersServer::new(services()))
         .add_service(v1::tokens_server::TokensServer::new(services()))
         .add_service(v1::issuers_server::IssuersServer::new(services()))

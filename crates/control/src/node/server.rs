@@ -225,6 +225,7 @@ impl Control {
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),
             usage: usage_reports::UsageReports::default(),
+            reviews: Arc::new(Semaphore::new(2)),
             used_credentials: Default::default(),
             limits: limits::RateLimits::new(&config.rates, &clock),
             clock,

@@ -11,8 +11,7 @@ use crate::{
     ui,
     ui::{
         Tone,
-        form::{Form, input, show_token, submit},
-        frame::show_outcome,
+        form::{Form, input, submit},
     },
 };
 
@@ -42,7 +41,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     };
 
     let add = super::binding::render_add_button(request, request.may_within("bindings.bind"));
-    let delete = html! {
+    let actions = html! {
+        @if request.may("access.list") { a.button href=(make_url(request, "/access")) { "Who has access" } }
         @if request.may("consumers.delete") {
             @let form = Form::new(make_url(request, "/delete"), request.command(format!("consumer delete {name}")));
             @let text = html! {
@@ -55,7 +55,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
     };
 
-    begin_page(request, &name).actions(delete).command(request.command(format!("binding list {name}"))).show(html! {
+    begin_page(request, &name).actions(actions).command(request.command(format!("binding list {name}"))).show(html! {
         (ui::card("Bindings", add, render_bindings(request, &bindings)))
         @if !bindings.bindings.is_empty() { (ui::card("Run it", html! {}, render_commands(request, &name))) }
         @if let Some(tokens) = tokens {

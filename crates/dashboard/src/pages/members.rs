@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use wire::{ErrorKind, v1};
 
-use super::accounts;
+use super::{access::url_of_person, accounts};
 use crate::{
     fields::Fields,
     request::{PageRequest, PageResult, finish, quote},
@@ -29,6 +29,7 @@ pub(crate) fn tabbed_page<'a>(request: &'a PageRequest, current: &str) -> (Page<
     let quota = if request.account.is_some() { request.account_url("/quota") } else { request.url("/quota") };
     let views = [
         ("Members", request.url("/members"), "members.list"),
+        ("People", request.url("/people"), "members.list"),
         ("Tokens", request.url("/tokens"), "tokens.list"),
         ("Issuers", request.url("/issuers"), "issuers.list"),
         ("Quota", quota, "accounts.show_quota"),
@@ -143,7 +144,7 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
         @for member in members {
             tr {
                 td.main.top {
-                    span.name { (ui::user_text(&member.name)) }
+                    a.name href=(url_of_person(request, &member.name)) { (ui::user_text(&member.name)) }
                     @if !member.account_id.is_empty() { small { "of " (ui::user_text(&member.account_name)) } }
                 }
                 td {
@@ -246,5 +247,7 @@ pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
     let message = v1::DeleteMemberRequest { member: member_ref(&request.form), request_id: request.form.request_id() };
     request.call(message).await?;
-    finish(&request.url("/members"), "member-deleted", None)
+
+    // Continue with what the person still has.
+    finish(&url_of_person(request, &request.form.text("member")), "member-deleted", None)
 }

@@ -104,6 +104,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         }
     };
     let actions = html! {
+        a.button href=(request.store_url("/access")) { "Who has access" }
         @if request.may("stores.edit") { a.button href=(request.store_url("/scopes")) { "Scopes" } }
         @if request.may("secrets.set_values") { a.button href=(request.store_url("/import")) { "Import" } }
         @if request.may("secrets.create") { a.button.primary href=(request.store_url("/new")) { "Create secret" } }

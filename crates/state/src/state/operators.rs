@@ -114,6 +114,11 @@ impl State {
         Ok(Some(Operator { joined, ..Operator::new(token, terms, Some(member)) }))
     }
 
+    /// Like [`State::operator`], by the token's public id.
+    pub fn operator_with_id(&self, token: TokenId) -> Result<Option<Operator>, RecordError> {
+        self.read_control(key::OperatorTokenId { token })?.map_or(Ok(None), |hash| self.operator(hash))
+    }
+
     /// Operators' tokens, by public id. Only those that `keep` accepts are returned.
     pub fn operators(
         &self,
@@ -171,6 +176,22 @@ impl State {
             Ok(TypedKey::Member { member }) if keep(&member) => Ok(Some((member, decode(key, content)?))),
             _ => Ok(None),
         })
+    }
+
+    /// Formats a scope as `ACCOUNT[/STORE]`, or as an empty string for the cluster. A deleted store appears as its id.
+    pub fn name_scope(&self, scope: GrantScope) -> Result<String, RecordError> {
+        let Some(account) = scope.account() else { return Ok(String::new()) };
+        let account = self.account(account)?.map_or_else(|| account.to_string(), |record| record.name.into());
+        let GrantScope::Store(_, store) = scope else { return Ok(account) };
+
+        let store = self.store(store)?.map_or_else(|| store.to_string(), |record| record.name.into());
+        Ok(format!("{account}/{store}"))
+    }
+
+    /// Formats a role as `ROLE[@ACCOUNT[/STORE]]`. Audit entries store this text, so its format must not change.
+    pub fn name_grant(&self, grant: Grant) -> Result<String, RecordError> {
+        let separator = if grant.scope == GrantScope::Cluster { "" } else { "@" };
+        Ok(format!("{}{separator}{}", grant.role.name(), self.name_scope(grant.scope)?))
     }
 
     /// The tokens of a member, by id.

@@ -1,0 +1,206 @@
+//! Access reviews. [`state::review`] finds the entries, and this module shows the caller those that it may list. The
+//! others are only counted.
+
+mod offboard;
+mod person;
+mod show;
+
+use std::sync::Arc;
+
+use seal::{ConsumerToken, JoinToken, OperatorToken};
+use state::{
+    AccessItem, GrantScope, Key, Reason, RecordError, Right, State,
+    review::{AccessEntry, AccessPath, Reviewer, ValueAccess},
+};
+use types::UnixMillis;
+use wire::{
+    ErrorKind, parse,
+    v1::{self, list_access_request::Target},
+};
+
+pub(crate) use offboard::OFFBOARD;
+
+use super::{
+    page_token, parse_page,
+    resolve::{self, parse_required},
+};
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{ApiError, from_rejection, unexpected},
+    keys,
+};
+
+/// A review before it is split into pages.
+#[derive(Default)]
+struct Review {
+    entries: std::collections::BTreeMap<Key, v1::AccessEntry>,
+    summary: v1::ListAccessReply,
+}
+
+pub(crate) static LIST: Operation<v1::ListAccessRequest, v1::ListAccessReply> =
+    Operation::read("access.list", Need::Of(Right::ReadMetadata), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListAccessRequest) -> Result<v1::ListAccessReply, ApiError> {
+    let target = parse::required("target", message.target)?;
+    let (after, size) = parse_page(message.page)?;
+
+    let review = scan_newest_state(&core, &call, |state, caller, now| match target {
+        Target::Store(store) => review_store(state, caller, now, store),
+        Target::Consumer(consumer) => review_consumer(state, caller, now, consumer),
+        Target::Person(name) => person::review(state, caller, now, &name),
+    });
+    let Review { entries, summary } = review.await?;
+
+    let mut remaining = entries.into_iter().filter(|(key, _)| Some(key) > after.as_ref());
+    let (mut keys, entries): (Vec<_>, Vec<_>) = remaining.by_ref().take(size).unzip();
+    let next_page = page_token(remaining.next().and(keys.pop()));
+    Ok(v1::ListAccessReply { entries, next_page, ..summary })
+}
+
+/// Runs `scan` on a blocking thread, because a review reads every credential in the cluster.
+async fn scan_newest_state<T: Send + 'static>(
+    core: &Core,
+    call: &Call,
+    scan: impl FnOnce(&State, &Caller, UnixMillis) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let permit = core.reviews.clone().acquire_owned().await;
+    let (caller, state) = core.identify_on_newest(call).await?;
+    let now = keys::now(core, &state);
+
+    let work = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        scan(&state, &caller, now)
+    });
+    work.await.map_err(|_| unexpected())?
+}
+
+fn review_store(state: &State, caller: &Caller, now: UnixMillis, store: v1::StoreRef) -> Result<Review, ApiError> {
+    let store = resolve::store(state, caller, &parse_required("store", Some(store))?)?;
+    caller.require(store.reach())?;
+
+    let mut reviewer = Reviewer::new(state);
+    collect_entries(state, caller, now, |path| reviewer.access_to_store(path, store.account, store.id))
+}
+
+fn review_consumer(
+    state: &State,
+    caller: &Caller,
+    now: UnixMillis,
+    consumer: v1::ConsumerRef,
+) -> Result<Review, ApiError> {
+    let consumer = resolve::consumer(state, caller, &parse_required("consumer", Some(consumer))?)?;
+    caller.require(GrantScope::Account(consumer.account))?;
+    if state.consumer(&consumer)?.is_none() {
+        return Err(from_rejection(Reason::NoConsumer { consumer }.into()));
+    }
+
+    let mut reviewer = Reviewer::new(state);
+    let mut review = collect_entries(state, caller, now, |path| reviewer.access_to_consumer(path, &consumer))?;
+    for store in reviewer.stores_read_by(&consumer)? {
+        review.summary.stores.push(state.name_scope(GrantScope::Store(consumer.account, *store))?);
+    }
+    review.summary.stores.sort();
+    Ok(review)
+}
+
+/// Collects the unexpired entries to which `evaluate` gives any access, each with only the paths that do so.
+fn collect_entries(
+    state: &State,
+    caller: &Caller,
+    now: UnixMillis,
+    mut evaluate: impl FnMut(&AccessPath) -> Result<ValueAccess, RecordError>,
+) -> Result<Review, ApiError> {
+    let mut review = Review::default();
+    for mut entry in state.list_access(now)? {
+        // An SSO user may have left their groups since they last signed in. The groups' rules stand for them.
+        if entry.expires.is_some_and(|expires| expires <= now) || matches!(entry.item, AccessItem::SsoUser(_)) {
+            continue;
+        }
+
+        let mut access = ValueAccess::default();
+        for path in std::mem::take(&mut entry.paths) {
+            let allowed = evaluate(&path)?;
+            if allowed != ValueAccess::default() {
+                access |= allowed;
+                entry.paths.push(path);
+            }
+        }
+
+        if entry.paths.is_empty() {
+            continue;
+        }
+        if matches!(entry.item, AccessItem::Node(_)) {
+            review.summary.nodes += 1;
+        } else if may_list_entry(state, caller, &entry)? {
+            review.entries.insert(entry.item.key(), show::entry(state, caller, &entry, access)?);
+        } else {
+            review.summary.hidden += 1;
+        }
+    }
+    Ok(review)
+}
+
+fn may_list_entry(state: &State, caller: &Caller, entry: &AccessEntry) -> Result<bool, ApiError> {
+    // An SSO user is as visible as their logins were.
+    if let AccessItem::SsoUser(_) = entry.item {
+        return Ok(entry.members.first().is_some_and(|member| caller.may(Right::ReadTokens, member.home())));
+    }
+    may_list(state, caller, &entry.item)
+}
+
+/// Whether the item's own list operation would show it to the caller.
+fn may_list(state: &State, caller: &Caller, item: &AccessItem) -> Result<bool, ApiError> {
+    let reads_tokens = |scope| caller.may(Right::ReadTokens, scope);
+    let reads_account = |account| caller.may(Right::ReadMetadata, GrantScope::Account(account));
+
+    Ok(match item {
+        AccessItem::Member(member) => reads_tokens(member.home()),
+        AccessItem::OperatorToken(id) => {
+            state.operator_with_id(*id)?.is_some_and(|token| token.is_managed_by(reads_tokens))
+        }
+        AccessItem::ConsumerToken(consumer, _) | AccessItem::ReadGrant(consumer, _) => reads_account(consumer.account),
+        AccessItem::WorkerVersion(account, ..) => reads_account(*account),
+        // A consumer appears only for its bindings, which anyone with a role in the bound store can list.
+        AccessItem::Consumer(consumer) => caller.sees_account(consumer.account),
+        AccessItem::Rule(_) | AccessItem::Issuer(_) | AccessItem::SsoUser(_) => reads_tokens(GrantScope::Cluster),
+        AccessItem::JoinToken(_) | AccessItem::Node(_) => caller.may(Right::ReadCluster, GrantScope::Cluster),
+    })
+}
+
+pub(crate) static FIND_TOKEN: Operation<v1::FindTokenRequest, v1::FindTokenReply> =
+    Operation::read("access.find_token", Need::Known, &find_token);
+
+async fn find_token(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::FindTokenRequest,
+) -> Result<v1::FindTokenReply, ApiError> {
+    let text = zeroize::Zeroizing::new(message.token);
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+
+    match find_by_text(state, text.trim())? {
+        Some(item) if may_list(state, caller, &item)? => Ok(show::found_token(&item)),
+        _ => Err(ApiError::new(ErrorKind::NotFound, "this token is unknown or already revoked, or you may not see it")),
+    }
+}
+
+fn find_by_text(state: &State, text: &str) -> Result<Option<AccessItem>, ApiError> {
+    if let Ok(token) = OperatorToken::parse(text) {
+        return Ok(state.operator_by_token(token.hash())?.map(|record| AccessItem::OperatorToken(record.token_id)));
+    }
+    if let Ok(token) = JoinToken::parse(text) {
+        return Ok(state.join_token(token.hash())?.map(|record| AccessItem::JoinToken(record.token_id)));
+    }
+
+    let malformed = |_| parse::FieldError::new("token", "is not a complete operator, consumer or join token");
+    let hash = ConsumerToken::parse(text).map_err(malformed)?.hash();
+    Ok(match state.consumer_by_token(hash)? {
+        Some(record) => Some(AccessItem::ConsumerToken(record.consumer, record.token_id)),
+        None => state.read_token(hash)?.map(|record| AccessItem::OperatorToken(record.token.token_id)),
+    })
+}

@@ -1,0 +1,136 @@
+//! Offboarding removes a person's access with the ordinary revocation commands. Each is therefore authorized by
+//! `apply`, appears in its own account's audit log, and is replayed by a restore.
+//!
+//! The person may create a credential while this runs. So it plans again after each round, and succeeds only when the
+//! newest state has nothing left to remove. A new credential cannot hide, because it records its chain of creators.
+
+use std::sync::Arc;
+
+use futures::{FutureExt, StreamExt, stream};
+use state::{
+    AccessItem, CommandBody, CommandKind, Principal, State,
+    review::{Person, Relation},
+};
+use types::UnixMillis;
+use wire::{ErrorKind, v1};
+
+use super::{
+    person::{concerns_caller, descends_from_caller, parse_name},
+    scan_newest_state,
+};
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation, run_detached},
+    },
+    core::Core,
+    error::ApiError,
+    operations::write::convert_check_result,
+};
+
+const ROUNDS_MAX: usize = 8;
+const CONCURRENT_REVOCATIONS: usize = 32;
+
+struct Plan {
+    principal: Principal,
+    revocations: Vec<CommandBody>,
+    /// These run last. Deleting a member also removes its tokens and grants, whose own revocations would then fail.
+    member_deletions: Vec<CommandBody>,
+    reply: v1::OffboardReply,
+}
+
+pub(crate) static OFFBOARD: Operation<v1::OffboardRequest, v1::OffboardReply> =
+    Operation::repeatable_change("access.offboard", Need::Somewhere(CommandKind::DeleteMember.right()), &offboard);
+
+async fn offboard(core: Arc<Core>, call: Call, message: v1::OffboardRequest) -> Result<v1::OffboardReply, ApiError> {
+    call.count_change(&core)?;
+
+    // Finish even if the caller stops waiting.
+    let call = Call { deadline: None, ..call };
+    run_detached(&core, "access.offboard", remove_until_done(core.clone(), call, message).boxed()).await
+}
+
+async fn remove_until_done(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::OffboardRequest,
+) -> Result<v1::OffboardReply, ApiError> {
+    for _ in 0..ROUNDS_MAX {
+        let message = message.clone();
+        let plan =
+            scan_newest_state(&core, &call, move |state, caller, now| plan_removals(state, caller, now, &message))
+                .await?;
+        if plan.revocations.is_empty() && plan.member_deletions.is_empty() {
+            return Ok(plan.reply);
+        }
+
+        let revoked = propose_all(&core, &call, plan.principal, plan.revocations).await;
+        let deleted = propose_all(&core, &call, plan.principal, plan.member_deletions).await;
+        revoked.and(deleted)?;
+    }
+    Err(ApiError::new(
+        ErrorKind::Precondition,
+        "this person keeps obtaining new credentials: disable them at the identity provider, and try again",
+    ))
+}
+
+/// Proposes every command, even after one has failed, and returns the first failure. An item that is already gone is
+/// none.
+async fn propose_all(core: &Core, call: &Call, principal: Principal, bodies: Vec<CommandBody>) -> Result<(), ApiError> {
+    let proposals: Vec<_> = bodies.into_iter().map(|body| core.propose(call, principal, body)).collect();
+    let results: Vec<_> = stream::iter(proposals).buffer_unordered(CONCURRENT_REVOCATIONS).collect().await;
+    results.into_iter().filter_map(Result::err).find(|error| error.kind != ErrorKind::NotFound).map_or(Ok(()), Err)
+}
+
+fn plan_removals(
+    state: &State,
+    caller: &Caller,
+    now: UnixMillis,
+    message: &v1::OffboardRequest,
+) -> Result<Plan, ApiError> {
+    caller.require_somewhere()?;
+    let entries = state.list_access(now)?;
+    let person = Person::find(state, &entries, parse_name(&message.person)?.as_str())?;
+
+    let reply = v1::OffboardReply { out_of_reach: 0, receipt: Some(state.position().into()) };
+    let mut plan = Plan { principal: caller.principal(), revocations: Vec::new(), member_deletions: Vec::new(), reply };
+    for entry in entries {
+        let is_removed = match person.relation_to(&entry) {
+            Some(Relation::Own) => true,
+            Some(Relation::Created) => message.revoke_created && !descends_from_caller(state, caller, &person, &entry)?,
+            _ => false,
+        };
+        let (true, Some(body)) = (is_removed, entry.item.revocation()) else { continue };
+
+        if caller.token_id().is_some_and(|token| entry.item == AccessItem::OperatorToken(token)) {
+            return Err(ApiError::new(
+                ErrorKind::Precondition,
+                "you cannot offboard yourself: ask another administrator",
+            ));
+        }
+        if convert_check_result(state.authorize_body(plan.principal, &body, now)).is_err() {
+            plan.reply.out_of_reach += u32::from(entry.paths.iter().any(|path| concerns_caller(caller, path)));
+            continue;
+        }
+        reject_group(&person, &message.person)?;
+
+        match entry.item {
+            AccessItem::Member(_) => plan.member_deletions.push(body),
+            _ => plan.revocations.push(body),
+        }
+    }
+    Ok(plan)
+}
+
+fn reject_group(person: &Person, name: &str) -> Result<(), ApiError> {
+    if !person.is_group {
+        return Ok(());
+    }
+
+    let message = format!(
+        "{name} is not one person: an issuer rule lets others sign in as this member. Offboard each person by \
+         their own name, or delete that rule first"
+    );
+    Err(ApiError::new(ErrorKind::Precondition, message))
+}

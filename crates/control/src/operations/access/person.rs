@@ -1,0 +1,145 @@
+//! The review of one person, which is also the preview of their offboarding.
+
+use std::collections::BTreeSet;
+
+use state::{
+    AccessItem, GrantScope, Right, State,
+    limits::PAGE_MAX,
+    read_all_pages,
+    review::{AccessEntry, AccessPath, Person, Relation, Reviewer, ValueAccess},
+};
+use types::{PrincipalName, UnixMillis};
+use wire::{parse, v1};
+
+use super::{Review, may_list_entry, show};
+use crate::{api::caller::Caller, error::ApiError};
+
+/// Spaces become underscores, as they do in the name of a login.
+pub(super) fn parse_name(name: &str) -> Result<PrincipalName, ApiError> {
+    Ok(parse::name("person", name.trim().replace(' ', "_"))?)
+}
+
+pub(super) fn review(state: &State, caller: &Caller, now: UnixMillis, name: &str) -> Result<Review, ApiError> {
+    if !caller.grants().iter().any(|grant| caller.may(Right::ReadTokens, grant.scope)) {
+        caller.require_right(Right::ReadTokens, GrantScope::Cluster)?;
+    }
+
+    let entries = state.list_access(now)?;
+    let person = Person::find(state, &entries, parse_name(name)?.as_str())?;
+
+    let mut review = Review::default();
+    let mut all_paths = BTreeSet::new();
+    for mut entry in entries {
+        let Some(relation) = person.relation_to(&entry) else {
+            review.summary.unknown_creators +=
+                u32::from(has_unknown_creator(&entry, now) && may_list_entry(state, caller, &entry)?);
+            continue;
+        };
+
+        entry.paths.retain(|path| concerns_caller(caller, path));
+        all_paths.extend(entry.paths.iter().cloned());
+        if !may_list_entry(state, caller, &entry)? {
+            // Count only access to the caller's own accounts. Otherwise a tenant could probe who else uses the cluster.
+            review.summary.hidden += u32::from(!entry.paths.is_empty());
+            continue;
+        }
+
+        let relation = match relation {
+            Relation::Own => "own",
+            Relation::Created if descends_from_caller(state, caller, &person, &entry)? => "yours",
+            Relation::Created => "created",
+            Relation::Added => "added",
+            Relation::Provider => "provider",
+        };
+        let shown = show::entry(state, caller, &entry, summarize_access(&entry, now))?;
+        review.entries.insert(entry.item.key(), v1::AccessEntry { relation: relation.to_owned(), ..shown });
+    }
+
+    review.summary.stores = list_readable_stores(state, caller, &all_paths)?;
+    Ok(review)
+}
+
+/// Whether the entry is the caller's token, or is linked to the person only through that token. The person who leaves
+/// has often issued their successor's token. Revoking these would lock the caller out, and undo the rolls by which they
+/// took over the services' tokens.
+pub(super) fn descends_from_caller(
+    state: &State,
+    caller: &Caller,
+    person: &Person,
+    entry: &AccessEntry,
+) -> Result<bool, ApiError> {
+    let Some(token) = caller.token_id() else { return Ok(false) };
+    let Some(operator) = state.operator_with_id(token)? else { return Ok(false) };
+    let own_chain = state.chain_of_creators(&operator)?;
+
+    let mut since_person = entry.ownership.creators.iter().take_while(|creator| !person.holds(creator));
+    Ok(entry.item == AccessItem::OperatorToken(token) || since_person.any(|creator| Some(creator) == own_chain.first()))
+}
+
+/// Whether a path leads into an account or store that the caller administers.
+pub(super) fn concerns_caller(caller: &Caller, path: &AccessPath) -> bool {
+    let scope = match path {
+        AccessPath::Role(grant) | AccessPath::ReadOnlyRole(grant) => grant.scope,
+        AccessPath::Consumer(consumer) => GrantScope::Account(consumer.account),
+        AccessPath::Keys(_) => GrantScope::Cluster,
+    };
+    caller
+        .grants()
+        .iter()
+        .filter_map(|grant| grant.scope.intersect(scope))
+        .any(|shared| caller.may(Right::ReadTokens, shared))
+}
+
+fn has_unknown_creator(entry: &AccessEntry, now: UnixMillis) -> bool {
+    let is_issued = match entry.item {
+        AccessItem::OperatorToken(_) => entry.actor.as_ref().is_some_and(|actor| actor.subject.is_none()),
+        AccessItem::ConsumerToken(..) | AccessItem::ReadGrant(..) => true,
+        _ => false,
+    };
+    is_issued && entry.ownership.creators.is_empty() && entry.expires.is_none_or(|expires| now < expires)
+}
+
+/// What the entry allows anywhere.
+fn summarize_access(entry: &AccessEntry, now: UnixMillis) -> ValueAccess {
+    let mut access = ValueAccess::default();
+    if entry.expires.is_some_and(|expires| expires <= now) {
+        return access;
+    }
+
+    for path in &entry.paths {
+        match path {
+            AccessPath::Role(grant) => {
+                let allows = |right| grant.allows(right, grant.scope);
+                access.reads |= allows(Right::Bind);
+                access.changes |= allows(Right::ManageSecrets) || allows(Right::RunRotator);
+            }
+            AccessPath::ReadOnlyRole(_) => {}
+            AccessPath::Consumer(_) => access.reads = true,
+            AccessPath::Keys(domains) => access.reads |= !domains.is_empty(),
+        }
+    }
+    access
+}
+
+/// Names the stores that any of `paths` can read, among those that the caller sees.
+fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessPath>) -> Result<Vec<String>, ApiError> {
+    let mut reviewer = Reviewer::new(state);
+    let mut names = Vec::new();
+
+    for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))) {
+        let (account, _) = account?;
+        for store in read_all_pages(|after| state.stores(account, after, PAGE_MAX, |id| caller.sees_store(account, id)))
+        {
+            let (store, _) = store?;
+            for path in paths {
+                if reviewer.access_to_store(path, account, store)?.reads {
+                    names.push(state.name_scope(GrantScope::Store(account, store))?);
+                    break;
+                }
+            }
+        }
+    }
+
+    names.sort();
+    Ok(names)
+}

@@ -1,0 +1,136 @@
+//! Decides which access belongs to one person.
+//!
+//! The state has no record of a person. One name can be a cluster member, a member of several accounts, the name of
+//! tokens, and the e-mail address in logins. A [`Person`] joins these, ignoring case. It follows logins by their
+//! subject, so it also finds those under an earlier address.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::AccessEntry;
+use crate::{
+    AccessItem, MemberRef, RecordError, RuleRef, State,
+    limits::PAGE_MAX,
+    read_all_pages,
+    record::{Actor, RuleRecord, RuleResult, Subject},
+};
+
+/// The claims whose value identifies one user at the usual providers.
+const PERSONAL_CLAIMS: [&str; 5] = ["/sub", "/oid", "/email", "/upn", "/preferred_username"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// The person's own member, token, login, read grant or rule.
+    Own,
+    /// The person's account at an identity provider, or a rule that lets that account act as somebody else's member.
+    Provider,
+    /// A credential that the person created or rolled, directly or through other tokens.
+    Created,
+    /// Like `Created`, for a Worker version, node, issuer or rule.
+    Added,
+}
+
+pub struct Person {
+    /// In lower case.
+    name: String,
+    subjects: BTreeSet<Subject>,
+    /// The rules that match this person and nobody else.
+    rules: BTreeSet<RuleRef>,
+    /// Whether several people can sign in as a member of this name.
+    pub is_group: bool,
+}
+
+impl Person {
+    /// `name` is an e-mail address, the name of a member or token, or a subject.
+    pub fn find(state: &State, entries: &[AccessEntry], name: &str) -> Result<Self, RecordError> {
+        let mut person =
+            Self { name: name.to_lowercase(), subjects: BTreeSet::new(), rules: BTreeSet::new(), is_group: false };
+        let rules: Vec<_> = read_all_pages(|after| state.rules(None, after, PAGE_MAX)).collect::<Result<_, _>>()?;
+        person.is_group = person.names_group(&rules);
+
+        // Collect the subjects of their present and past logins. A subject is case-sensitive.
+        for actor in entries.iter().flat_map(|entry| entry.actor.iter().chain(&entry.ownership.creators)) {
+            if let Some(subject) = &actor.subject
+                && (actor.name.is_called(name) || subject.id == name || person.has_label_of(actor))
+            {
+                person.subjects.insert(subject.clone());
+            }
+        }
+
+        for (rule, record) in rules {
+            let Some((claim, value)) = find_personal_claim(&record) else { continue };
+            let subject = Subject { issuer: rule.issuer.clone(), id: value.to_owned() };
+            let is_for_own_member = matches!(&record.result, RuleResult::Login(terms) if person.owns(&terms.member));
+            if is_for_own_member || person.is_named(value) || person.subjects.contains(&subject) {
+                person.rules.insert(rule);
+                if claim == "/sub" {
+                    person.subjects.insert(subject);
+                }
+            }
+        }
+        Ok(person)
+    }
+
+    /// A member is a group's if one of its rules matches several users, or if two rules name different users of one
+    /// issuer.
+    fn names_group(&self, rules: &[(RuleRef, RuleRecord)]) -> bool {
+        let mut first_users = BTreeMap::new();
+        for (rule, record) in rules {
+            let RuleResult::Login(terms) = &record.result else { continue };
+            if !self.is_named(terms.member.name.as_str()) {
+                continue;
+            }
+
+            let is_shared = match find_personal_claim(record) {
+                Some((claim, user)) => *first_users.entry((&terms.member, &rule.issuer, claim)).or_insert(user) != user,
+                None => true,
+            };
+            if is_shared {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns `None` if the entry has nothing to do with this person.
+    pub fn relation_to(&self, entry: &AccessEntry) -> Option<Relation> {
+        let is_of_own_member = entry.members.iter().any(|member| self.owns(member));
+        let is_held = entry.actor.as_ref().is_some_and(|actor| self.holds(actor));
+
+        match &entry.item {
+            AccessItem::SsoUser(_) => is_held.then_some(Relation::Provider),
+            AccessItem::ConsumerToken(..) if self.is_named(&entry.name) => Some(Relation::Own),
+            _ if is_of_own_member || is_held => Some(Relation::Own),
+            AccessItem::Rule(rule) if self.rules.contains(rule) => Some(Relation::Provider),
+            _ if !entry.ownership.creators.iter().any(|creator| self.holds(creator)) => None,
+            item if item.revocation().is_some() => Some(Relation::Created),
+            _ => Some(Relation::Added),
+        }
+    }
+
+    /// Whether `actor` is one of this person's tokens or logins.
+    pub fn holds(&self, actor: &Actor) -> bool {
+        let has_subject = actor.subject.as_ref().is_some_and(|subject| self.subjects.contains(subject));
+        match &actor.member {
+            Some(member) => has_subject || self.owns(member),
+            None => self.is_named(actor.name.as_str()) || self.has_label_of(actor),
+        }
+    }
+
+    fn owns(&self, member: &MemberRef) -> bool {
+        self.is_named(member.name.as_str())
+    }
+
+    fn has_label_of(&self, actor: &Actor) -> bool {
+        types::PrincipalName::split_label(actor.name.as_str()).is_some_and(|(label, _)| self.is_named(label))
+    }
+
+    fn is_named(&self, name: &str) -> bool {
+        name.to_lowercase() == self.name
+    }
+}
+
+/// Returns the claim and value that restrict a rule to one user, if it has such a claim.
+fn find_personal_claim(rule: &RuleRecord) -> Option<(&'static str, &str)> {
+    let mut values = PERSONAL_CLAIMS.into_iter().filter_map(|claim| Some((claim, rule.claims.get(claim)?.as_str())));
+    values.find(|(_, value)| !value.ends_with('*'))
+}
