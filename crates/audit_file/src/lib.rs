@@ -83,6 +83,10 @@ pub struct AuditEntryLine {
     pub principal: AuditPrincipalLine,
     pub action: String,
     pub target: AuditTargetLine,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<AuditChangeLine>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub changes_left_out: u64,
     pub outcome: String,
     pub position: Option<String>,
     pub refusal: Option<String>,
@@ -191,6 +195,21 @@ pub struct AuditTargetLine {
     pub secret_names: Vec<String>,
 }
 
+/// One effect of a change. A side is null if the property or the object did not exist.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditChangeLine {
+    pub object: String,
+    pub field: String,
+    pub before: Option<String>,
+    pub after: Option<String>,
+}
+
+impl From<v1::AuditChange> for AuditChangeLine {
+    fn from(v1::AuditChange { object, field, before, after }: v1::AuditChange) -> Self {
+        Self { object, field, before: non_empty(before), after: non_empty(after) }
+    }
+}
+
 /// A count of similar calls that wrote nothing to the Raft log: reads, and calls that were rejected early.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCallLine {
@@ -278,6 +297,8 @@ impl From<v1::AuditEntry> for AuditEntryLine {
                 store_name: non_empty(target.store_name),
                 secret_names: target.secret_names,
             },
+            changes: entry.changes.into_iter().map(Into::into).collect(),
+            changes_left_out: entry.changes_left_out,
             outcome: entry.outcome,
             position: entry.position.map(|position| types::Position::from(position).to_string()),
             refusal: non_empty(entry.refusal),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use audit_file::{AuditCallLine, AuditEntryLine, AuditPrincipalLine, AuditTargetLine};
+use audit_file::{AuditCallLine, AuditChangeLine, AuditEntryLine, AuditPrincipalLine, AuditTargetLine};
 use runtime::RealClock;
 use types::{join_first, to_millis};
 
@@ -10,6 +10,7 @@ use types::{join_first, to_millis};
 const CALLS_SHOWN: usize = 3;
 /// The maximum number of secrets listed in an audit entry's table row. JSON output lists all of them.
 const SECRETS_SHOWN: usize = 2;
+const CHANGES_SHOWN: usize = 3;
 /// The maximum number of rollouts listed for an audit entry. One write may end a rollout and start another.
 const ROLLOUTS_SHOWN: usize = 2;
 
@@ -60,11 +61,35 @@ pub fn describe_caller(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) 
     }
 }
 
-/// Describes the most specific object that an entry is about, and what has happened to its rollouts.
+/// Describes the most specific object that an entry is about, and what has happened to it and its rollouts.
 pub fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
-    let object = describe_object(entry, shared);
+    let mut object = describe_object(entry, shared);
+    if !entry.changes.is_empty() {
+        let changes = describe_changes(entry, &object);
+        object = format!("{object} ({})", join_first(&changes, CHANGES_SHOWN));
+    }
+
     let rollouts = &entry.target.rollouts;
     if rollouts.is_empty() { object } else { format!("{object}: {}", join_first(rollouts, ROLLOUTS_SHOWN)) }
+}
+
+/// Describes each change as `field before -> after`. If the entry changed several objects, each is named once.
+fn describe_changes(entry: &AuditEntryLine, target: &str) -> Vec<String> {
+    let has_one_object = entry.changes.iter().all(|change| change.object == entry.changes[0].object);
+    let is_implied = has_one_object && !["-", "account ", "node:"].iter().any(|vague| target.starts_with(vague));
+
+    let mut texts = Vec::new();
+    let mut last_object = None;
+    for AuditChangeLine { object, field, before, after } in &entry.changes {
+        let effect = match (before, after) {
+            (Some(before), Some(after)) => format!("{field} {before} -> {after}"),
+            (Some(before), None) => format!("{field} was {before}"),
+            (None, after) => format!("{field} {}", after.as_deref().unwrap_or_default()),
+        };
+        let is_repeated = last_object.replace(object) == Some(object);
+        texts.push(if is_implied || is_repeated { effect } else { format!("{object}: {effect}") });
+    }
+    texts
 }
 
 fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
@@ -86,14 +111,18 @@ fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
         };
     }
     if let Some(consumer) = &target.consumer {
-        return target.binding.as_ref().map_or_else(|| consumer.clone(), |binding| format!("{consumer} {binding}"));
+        let part = target.binding.as_ref().or(target.member.as_ref()).or(target.token_id.as_ref());
+        return part.map_or_else(|| consumer.clone(), |part| format!("{consumer} {part}"));
     }
     if !target.secret_ids.is_empty() {
         return describe_secrets(target);
     }
+    if let Some(store) = target.source_store_name.as_ref().or(target.source_store_id.as_ref()) {
+        return format!("secret {} from {store}", join_first(&target.source_secret_ids, SECRETS_SHOWN));
+    }
 
-    let token = target.token_id.as_ref().map(|token| format!("token {token}{}", describe_permissions(target)));
-    let member = target.member.as_ref().map(|member| format!("{member}{}", describe_permissions(target)));
+    let token = target.token_id.as_ref().map(|token| format!("token {token}{}", describe_permissions(entry)));
+    let member = target.member.as_ref().map(|member| format!("{member}{}", describe_permissions(entry)));
     let store = target.store_name.as_ref().or(target.store_id.as_ref()).map(|store| format!("store {store}"));
     let account =
         target.account_name.as_ref().or(target.account_id.as_ref()).map(|account| format!("account {account}"));
@@ -126,11 +155,17 @@ fn describe_secrets(target: &AuditTargetLine) -> String {
 }
 
 /// Describes the permissions of a token or member, and the token's name.
-fn describe_permissions(target: &AuditTargetLine) -> String {
+fn describe_permissions(entry: &AuditEntryLine) -> String {
+    let target = &entry.target;
     let grants = if target.grants.is_empty() { target.grant.as_slice() } else { &target.grants };
     let name = target.token_name.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
     let reach = if target.reach.is_empty() { String::new() } else { format!(" within {}", target.reach.join(", ")) };
     let permission = target.permission.as_ref().map(|permission| format!(", to {permission}")).unwrap_or_default();
 
-    if grants.is_empty() { name + &permission } else { format!("{name}: {}{reach}{permission}", grants.join(", ")) }
+    // Newer entries list the roles among their changes, by name.
+    if grants.is_empty() || !entry.changes.is_empty() {
+        name + &permission
+    } else {
+        format!("{name}: {}{reach}{permission}", grants.join(", "))
+    }
 }

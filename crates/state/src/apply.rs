@@ -21,6 +21,7 @@
 
 mod access;
 mod backups;
+mod effects;
 mod entry;
 mod gate;
 mod identity_entry;
@@ -92,6 +93,7 @@ impl State {
             _ => time,
         };
         view.time = time;
+        let changes = effects::list_changes(&view)?;
 
         // Remove some of the expired records. The number is bounded, so that no command takes long.
         requests::sweep(&mut view)?;
@@ -105,7 +107,7 @@ impl State {
         let audit = if is_retry {
             None
         } else {
-            entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result)?
+            entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result, changes)?
         };
 
         // Commit. The state changes only from here on, where nothing can fail.
@@ -237,7 +239,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         if revokes {
             read_grants::remove_revoked_tokens(view)?;
         }
-        ownership::record_creator(view, identity, &command.body)?;
+        ownership::record_creator(view, identity.operator(), &command.body)?;
         Ok((body, view.change_set()?))
     });
 

@@ -152,6 +152,44 @@ pub struct AuditEntry {
     /// `None` if [`AuditTarget`] describes the target fully.
     #[serde(skip)]
     pub detail: Option<AuditDetail>,
+    /// Since feature level 10.
+    #[serde(skip)]
+    pub context: Option<Box<AuditContext>>,
+}
+
+/// What makes an entry readable after its targets are gone: their names at the time, and what happened to them. A name
+/// is empty if its target did not exist.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditContext {
+    pub account_name: String,
+    pub store_name: String,
+    /// In the order of [`AuditTarget::secrets`].
+    pub secret_names: Vec<String>,
+    pub source_store_name: String,
+    pub changes: Vec<AuditChange>,
+    /// The number of changes that did not fit.
+    pub changes_left_out: u64,
+}
+
+/// One property of an object, before and after a command. `None` means that the property or the object did not exist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditChange {
+    /// Whose auditors see this change. It can differ from the entry's own scope.
+    pub scope: GrantScope,
+    /// The secret that a binding points to.
+    pub secret: Option<SecretId>,
+    /// The object's kind and name, such as `secret prod/DB`.
+    pub object: String,
+    pub field: String,
+    pub before: Option<AuditValue>,
+    pub after: Option<AuditValue>,
+}
+
+/// Variants are encoded by index, so add new ones at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuditValue {
+    Text(String),
+    Time(UnixMillis),
 }
 
 /// Format byte for an entry without detail. The only format at feature levels 1 and 2.
@@ -172,11 +210,21 @@ const WITH_NODE_KEYS: u8 = 7;
 const WITH_SOURCES: u8 = 8;
 /// Format byte for an entry followed by an automatic rotation step and rollout events. Since level 9.
 const WITH_ROTATION: u8 = 9;
+/// Format byte for a context followed by an entry in one of the formats above. Since level 10.
+const WITH_CONTEXT: u8 = 10;
 
 impl AuditEntry {
     /// Returns the stored bytes: one format byte, then the fields in order as postcard. The format depends on which
     /// parts of the detail are set, and determines what follows the entry's own fields.
     pub fn encode(&self) -> Bytes {
+        let entry = self.encode_without_context();
+        match &self.context {
+            Some(context) => format::encode(WITH_CONTEXT, &(context, &entry[..])),
+            None => entry,
+        }
+    }
+
+    fn encode_without_context(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),
             Some(AuditDetail { rotation: Some(step), rollouts, .. }) => {
@@ -201,6 +249,15 @@ impl AuditEntry {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        if bytes.first().is_none_or(|format| *format < WITH_CONTEXT) {
+            return Self::decode_without_context(bytes);
+        }
+
+        let (context, entry): (_, Vec<u8>) = format::decode("an audit entry", WITH_CONTEXT, bytes)?;
+        Ok(Self { context: Some(context), ..Self::decode_without_context(&entry)? })
+    }
+
+    fn decode_without_context(bytes: &[u8]) -> Result<Self, FormatError> {
         let what = "an audit entry";
         match bytes.first() {
             Some(&PLAIN) => format::decode(what, PLAIN, bytes),
@@ -243,6 +300,10 @@ impl AuditEntry {
                 })
             }
         }
+    }
+
+    pub fn changes(&self) -> &[AuditChange] {
+        self.context.as_ref().map_or(&[], |context| &context.changes)
     }
 
     pub fn copied_from(&self) -> Option<&CopySources> {

@@ -153,6 +153,8 @@ features! {
     TokenReadGrants: level 10;
     /// A new read grant needs a member of the account, or one with a role there.
     LocalReadGrants: level 10;
+    /// Audit entries have the names of their targets, and the effects of the change.
+    AuditedEffects: level 10;
 }
 
 impl Feature {

@@ -274,6 +274,7 @@ pub fn begin_generation(
         request: None,
         origin: Origin { peer: "offline".to_owned(), request: String::new() },
         detail: None,
+        context: None,
     };
     let head = AuditHeadRecord { sequence: audit.sequence, hash: AuditEntry::hash_of(&audit.encode()) };
     state.control.set(TypedKey::AuditHead.encode(), Some(head.encode()));

@@ -58,8 +58,8 @@ pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, 
 pub use access_item::AccessItem;
 pub use apply::Halt;
 pub use audit::{
-    AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, CopySources,
-    NodePublicKeys,
+    AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights,
+    AuditTarget, AuditValue, CopySources, NodePublicKeys,
 };
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{

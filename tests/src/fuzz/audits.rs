@@ -66,6 +66,7 @@ fn chain(sequences: std::ops::RangeInclusive<u64>, mut previous: Hash) -> Vec<Au
             request: None,
             origin: Origin::default(),
             detail: None,
+            context: None,
         };
 
         let stored = entry.encode();

@@ -138,7 +138,7 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     let client = session.control()?;
 
     let mut file = destination.open()?;
-    let mut parts = client.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
+    let mut parts = client.export_audit(v1::ExportAuditRequest { filter: Some(filter), after: None }).await?;
     let bar =
         if destination.is_stdout() { ProgressBar::hidden() } else { session.out.show_spinner("exporting".to_owned()) };
 

@@ -26,6 +26,7 @@ fn entry(sequence: u64, previous: Hash, time: u64) -> AuditEntry {
         request: None,
         origin: Origin::default(),
         detail: None,
+        context: None,
     }
 }
 

@@ -1,7 +1,8 @@
 //! A [`Filter`] selects the requested entries, and a [`Visibility`] those that the caller may see.
 
 use state::{
-    AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RejectionKind, State,
+    AuditContext, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, CommandKind, GrantScope,
+    NotedPrincipal, RejectionKind, State,
 };
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
@@ -40,6 +41,43 @@ impl Visibility {
     pub(crate) fn covers(&self, reach: GrantScope) -> bool {
         self.0.iter().any(|scope| scope.covers(reach))
     }
+
+    /// Whether the caller may see everything in an entry, and therefore its stored bytes.
+    pub(crate) fn covers_entry(&self, entry: &AuditEntry) -> bool {
+        if matches!(entry.outcome, AuditOutcome::Noted { .. }) {
+            return self.is_whole();
+        }
+        self.covers(reach(entry)) && entry.changes().iter().all(|change| self.covers(change.scope))
+    }
+
+    /// Removes what the caller may not see from an entry. Returns `None` if nothing in it concerns the caller.
+    fn redact(&self, mut entry: AuditEntry) -> Option<AuditEntry> {
+        if let Some(context) = &mut entry.context {
+            context.changes.retain(|change| self.covers(change.scope));
+        }
+        if self.covers(reach(&entry)) {
+            return Some(entry);
+        }
+
+        if matches!(entry.outcome, AuditOutcome::Rejected(_)) {
+            return None;
+        }
+
+        // The entry is about something else, but may have touched the caller's scope: as the source of a copy, or as a
+        // login with a role there. Keep only that part.
+        let account = entry.target.account;
+        let sources = entry.detail.take().and_then(|detail| detail.copied_from);
+        let copied_from = sources.filter(|sources| self.covers(narrowest_scope(account, Some(sources.store))));
+        let account = if copied_from.is_some() { account } else { entry.changes().first()?.scope.account() };
+
+        entry.target = AuditTarget { account, ..AuditTarget::default() };
+        entry.detail = Some(AuditDetail { copied_from, ..AuditDetail::default() });
+        entry.context = entry.context.map(|context| {
+            let AuditContext { source_store_name, changes, .. } = *context;
+            Box::new(AuditContext { source_store_name, changes, ..AuditContext::default() })
+        });
+        Some(entry)
+    }
 }
 
 /// Returns the scope that an entry or a row is about.
@@ -67,11 +105,15 @@ fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
     entry.target.account.or(home).or(granted)
 }
 
-/// Lists the scopes of the roles that an entry mentions.
-fn roles_in(entry: &AuditEntry) -> impl Iterator<Item = GrantScope> {
+/// Lists the scopes of the roles and changes that an entry mentions.
+fn scopes_in(entry: &AuditEntry) -> impl Iterator<Item = GrantScope> {
     let detail = entry.detail.iter();
     let given = detail.clone().flat_map(|detail| detail.rights.iter().flat_map(|rights| &rights.grants));
-    detail.filter_map(|detail| detail.grant.as_ref()).chain(given).map(|grant| grant.scope)
+    detail
+        .filter_map(|detail| detail.grant.as_ref())
+        .chain(given)
+        .map(|grant| grant.scope)
+        .chain(entry.changes().iter().map(|change| change.scope))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -289,11 +331,8 @@ impl Filter {
             return (whole || !indexes.is_empty()).then_some((entry, indexes));
         }
 
-        let sees_source = entry
-            .copied_from()
-            .is_some_and(|sources| visibility.covers(narrowest_scope(entry.target.account, Some(sources.store))));
-        let is_visible = sees_source || visibility.covers(reach(&entry));
-        (is_visible && self.matches(&entry)).then_some((entry, Vec::new()))
+        let entry = visibility.redact(entry)?;
+        self.matches(&entry).then_some((entry, Vec::new()))
     }
 
     fn is_whole_but_actions(&self) -> bool {
@@ -316,6 +355,7 @@ impl Filter {
         };
         let secret = |wanted: &SecretId| {
             target.secrets.contains(wanted)
+                || entry.changes().iter().any(|change| change.secret == Some(*wanted))
                 || target.duplicated_from == Some(*wanted)
                 || entry.copied_from().is_some_and(|sources| sources.secrets.contains(wanted))
         };
@@ -323,10 +363,10 @@ impl Filter {
         self.principal.as_ref().is_none_or(|name| is_called(&entry.principal, name))
             && self.token.is_none_or(token)
             && (matches_if_set(self.account, entry_account(entry))
-                || roles_in(entry).any(|scope| scope.account() == self.account))
+                || scopes_in(entry).any(|scope| scope.account() == self.account))
             && (matches_if_set(self.store, target.store)
                 || entry.copied_from().map(|sources| sources.store) == self.store
-                || roles_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))
+                || scopes_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))
             && self.secret.as_ref().is_none_or(secret)
             && self.outcome.is_none_or(|outcome| outcome.matches(rejected))
             && matches_if_set(self.request, entry.request)

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use state::{
-    AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, ChangePhase, Grant, GrantScope,
-    MemberChange, Permission, RejectionKind, State,
+    AuditChange, AuditContext, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, AuditValue, CallRow,
+    ChangePhase, Grant, GrantScope, MemberChange, Permission, RejectionKind, State,
 };
 use types::SecretId;
 use wire::v1;
@@ -38,6 +38,10 @@ pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1
         ..Default::default()
     };
 
+    if let Some(context) = &entry.context {
+        add_context(&mut shown, context);
+    }
+
     match &entry.outcome {
         AuditOutcome::Done { position } => {
             shown.outcome = "done".to_owned();
@@ -62,6 +66,31 @@ pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1
         }
     }
     shown
+}
+
+fn add_context(shown: &mut v1::AuditEntry, context: &AuditContext) {
+    let target = shown.target.get_or_insert_default();
+    target.account_name.clone_from(&context.account_name);
+    target.store_name.clone_from(&context.store_name);
+    target.secret_names.clone_from(&context.secret_names);
+    target.source_store_name.clone_from(&context.source_store_name);
+
+    shown.changes = context.changes.iter().map(change).collect();
+    shown.changes_left_out = context.changes_left_out;
+}
+
+fn change(change: &AuditChange) -> v1::AuditChange {
+    let show = |value: &Option<AuditValue>| match value {
+        Some(AuditValue::Text(text)) => text.clone(),
+        Some(AuditValue::Time(time)) => runtime::date(time.get()),
+        None => String::new(),
+    };
+    v1::AuditChange {
+        object: change.object.clone(),
+        field: change.field.clone(),
+        before: show(&change.before),
+        after: show(&change.after),
+    }
 }
 
 fn principal(principal: &AuditPrincipal) -> v1::AuditPrincipal {
@@ -121,10 +150,11 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
     }
 }
 
-/// Adds the current names of an entry's targets, because people know their secrets by name. A name that cannot be read
-/// is omitted; the entry still has the id.
-pub(crate) fn with_names(state: &State, target: &AuditTarget, mut shown: v1::AuditEntry) -> v1::AuditEntry {
-    let Some(named) = &mut shown.target else { return shown };
+/// Adds the current names of an entry's targets, if the entry is too old to have recorded them. A name that cannot be
+/// read is omitted; the entry still has the id.
+pub(crate) fn with_names(state: &State, entry: &AuditEntry, mut shown: v1::AuditEntry) -> v1::AuditEntry {
+    let target = &entry.target;
+    let (None, Some(named)) = (&entry.context, &mut shown.target) else { return shown };
     named.account_name = text(target.account.and_then(|id| state.account(id).ok()?).map(|account| account.name));
     named.source_store_name =
         text(named.source_store_id.parse().ok().and_then(|id| state.store(id).ok()?).map(|store| store.name));

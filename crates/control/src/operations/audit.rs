@@ -70,7 +70,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
         scan(log, &span, |entry, stored| {
             filter
                 .pick(&visibility, entry)
-                .map(|entry| show::with_names(&state, &entry.target, show::entry(&entry, stored, false)))
+                .map(|entry| show::with_names(&state, &entry, show::entry(&entry, stored, false)))
         })
     })
     .await?;

@@ -294,7 +294,8 @@ async fn audit_export_forms_a_hash_chain() {
     }
 
     let parts = async |client: &Client, filter: v1::AuditFilter| {
-        let mut stream = client.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await.unwrap();
+        let mut stream =
+            client.export_audit(v1::ExportAuditRequest { filter: Some(filter), after: None }).await.unwrap();
         let mut parts = Vec::new();
         while let Some(part) = stream.next().await.unwrap() {
             parts.push(part);

@@ -201,7 +201,8 @@ fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Markup {
 }
 
 pub(crate) async fn export(request: &PageRequest) -> PageResult {
-    let parts = request.api.export_audit(v1::ExportAuditRequest { filter: Some(read_filter(request)?) }).await?;
+    let parts =
+        request.api.export_audit(v1::ExportAuditRequest { filter: Some(read_filter(request)?), after: None }).await?;
     let headers = [
         (header::CONTENT_TYPE, "application/jsonl"),
         (header::CONTENT_DISPOSITION, "attachment; filename=\"audit.jsonl\""),

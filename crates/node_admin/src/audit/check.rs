@@ -90,6 +90,8 @@ pub struct Checker {
     faults: Findings,
     /// The sequence numbers of rejections whose message differs from this build's wording.
     reworded: Findings,
+    /// The number of lines that lack the `changes` in their stored bytes.
+    without_changes: u64,
     /// The entry decoded from the most recent line. `take_entry` removes it.
     entry: Option<AuditEntry>,
 }
@@ -112,6 +114,7 @@ impl Checker {
             actual_head_hash: None,
             faults: Findings::default(),
             reworded: Findings::default(),
+            without_changes: 0,
             entry: None,
         }
     }
@@ -212,6 +215,13 @@ impl Checker {
     /// Returns whether a line's readable fields match its stored bytes. The hash does not cover the wording of a
     /// reason, which may vary between builds, so different wording is noted in the report but is not a fault.
     fn compare_fields(&mut self, mut expected: AuditEntryLine, mut line: AuditEntryLine) -> bool {
+        // An older CLI drops the changes, because it does not know the field. The report says so.
+        if line.changes.is_empty() && !expected.changes.is_empty() {
+            self.without_changes += 1;
+            expected.changes.clear();
+            expected.changes_left_out = 0;
+        }
+
         if expected.reason.is_none() {
             return line == expected;
         }
@@ -351,6 +361,13 @@ impl Checker {
 
         let mut checked = vec!["each entry against its stored bytes".to_owned(), "the hash chain".to_owned()];
         let mut not_checked = Vec::new();
+        if self.without_changes > 0 {
+            not_checked.push(format!(
+                "the `changes` of {} entries, which are only in their stored bytes: an older cinnabar wrote this \
+                 file, or they were removed",
+                self.without_changes
+            ));
+        }
         if !self.reworded.shown.is_empty() {
             let more = if self.reworded.more > 0 { format!(" and {} more", self.reworded.more) } else { String::new() };
             not_checked.push(format!(

@@ -38,6 +38,7 @@ fn chain(from: u64, to: u64, mut previous: Hash) -> Vec<AuditEntryLine> {
             request: None,
             origin: Origin::default(),
             detail: None,
+            context: None,
         };
         let stored = entry.encode();
         previous = AuditEntry::hash_of(&stored);

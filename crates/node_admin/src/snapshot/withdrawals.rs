@@ -5,7 +5,7 @@
 //! the restored state is written to disk. The revoked access therefore never works again, even briefly, and the audit
 //! log shows each withdrawal.
 //!
-//! An audit entry records a command's target, but not always its effect: it has no scopes or values. Such changes are
+//! An audit entry has no values, and describes scopes only as text. Changes to either are
 //! listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -225,7 +225,7 @@ impl Withdrawals {
                     target.secrets.first().map(|secret| BoundTo::Secret(*secret)).or(target.store.map(BoundTo::Store));
 
                 let unbind = Some(CommandBody::Unbind { consumer, name });
-                if bound == Some(saved.target.bound_to()) {
+                if entry.action == CommandKind::Bind && bound == Some(saved.target.bound_to()) {
                     self.cancel(unbind.as_ref());
                     return Ok(());
                 }

@@ -2,13 +2,13 @@
 
 use types::{AccountId, ConsumerRef, PrincipalName};
 
-use super::{Halt, Identity, View, access::operators, identity_entry};
+use super::{Halt, Identity, View, access::operators, effects, identity_entry};
 use crate::{
-    AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody,
-    CommandKind, CopySources, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin,
-    Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
+    AccountEdit, AuditChange, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command,
+    CommandBody, CommandKind, CopySources, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys,
+    Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
-    record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
+    record::{AuditHeadRecord, BindingTarget, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
 };
 
@@ -24,8 +24,11 @@ pub(crate) fn append_audit_entry(
     identity: Option<&Identity>,
     command: &Command,
     result: &Result<Reply, Rejection>,
+    changes: Vec<AuditChange>,
 ) -> Result<Option<AuditEntry>, Halt> {
-    if result.is_ok() && is_housekeeping(&command.body) {
+    // A rotator's survey is routine, unless it requests a repair.
+    let requests_repair = command.body.kind() == CommandKind::StepRotator && !changes.is_empty();
+    if result.is_ok() && is_housekeeping(&command.body) && !requests_repair {
         return Ok(None);
     }
 
@@ -53,7 +56,7 @@ pub(crate) fn append_audit_entry(
         target.account = own_account(&caller.token.grants, caller.member());
     }
 
-    let entry = AuditEntry {
+    let mut entry = AuditEntry {
         sequence: head.sequence + 1,
         previous: head.hash,
         index: view.index,
@@ -74,7 +77,11 @@ pub(crate) fn append_audit_entry(
         request: command.request.map(|request| request.id),
         origin: Origin { peer: truncate_text(&command.origin.peer), request: truncate_text(&command.origin.request) },
         detail,
+        context: None,
     };
+    if view.supports(Feature::AuditedEffects)? {
+        entry.context = Some(Box::new(effects::build_context(view, &entry, changes)?));
+    }
 
     view.put(key::AuditHead, &AuditHeadRecord { sequence: entry.sequence, hash: AuditEntry::hash_of(&entry.encode()) });
     Ok(Some(entry))
@@ -136,7 +143,8 @@ fn complete_detail(
     Ok(detail)
 }
 
-/// If the command succeeded on a rollout or a rotation group, lists all of the affected secrets in the audit target.
+/// If the command succeeded on a rollout, a binding or a rotation group, lists all of the affected secrets in the audit
+/// target.
 fn add_affected_secrets(
     view: &View<'_>,
     body: &CommandBody,
@@ -150,6 +158,13 @@ fn add_affected_secrets(
             if let Some(record) = view.state.rollout(account, rollout)? {
                 target.store = Some(record.store);
                 target.secrets = record.secrets.iter().map(|(secret, _)| *secret).collect();
+            }
+        }
+        CommandBody::Unbind { ref consumer, ref name } if view.supports(Feature::AuditedEffects)? => {
+            let removed = view.state.binding(consumer, name)?.map(|binding| binding.target);
+            target.store = removed.as_ref().map(BindingTarget::store);
+            if let Some(BindingTarget::Secret { secret, .. }) = removed {
+                target.secrets = vec![secret];
             }
         }
         CommandBody::RetryRollout { .. } if let ReplyBody::RolloutStarted { values, .. } = &reply.body => {

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
 use feed::SigningKey;
 use keeper::KeyName;
-use state::{AuditEntry, Right};
+use state::{AuditEntry, Right, record::AuditHeadRecord};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::{Hash, to_hex};
-use wire::{ErrorKind, reason, v1};
+use wire::{ErrorKind, parse::FieldError, reason, v1};
 
 use super::{AuditQuery, require_visibility, resolve_query};
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    audit::{acquire_reader_permit, filter::reach, peers::fetch_entries, prepare_log, show, unread},
+    audit::{acquire_reader_permit, peers::fetch_entries, prepare_log, show, unread},
     core::Core,
     error::{ApiError, corrupt},
     operations::send_part,
@@ -75,8 +75,11 @@ pub(crate) static EXPORT: Operation<v1::ExportAuditRequest, Parts> =
 /// caller's token is revoked, expires or loses an audit permission, it stops at the next read of the log.
 async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, ApiError> {
     let query = resolve_query(&core, &call, message.filter).await?;
+    let after = message.after.map(|after| parse_after(&after, &query)).transpose()?;
     let permits = (acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?);
-    tracing::info!(request = call.origin.request, peer = call.origin.peer, "exporting the audit log");
+    if after.is_none() {
+        tracing::info!(request = call.origin.request, peer = call.origin.peer, "exporting the audit log");
+    }
 
     let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     tokio::task::spawn_blocking(move || {
@@ -87,7 +90,7 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
             if send_part(&core, &sender, part) { Ok(()) } else { Err(ExportError::Closed) }
         };
 
-        match send_all(&core, &call, &query, |part| emit(Ok(part))) {
+        match send_all(&core, &call, &query, after, |part| emit(Ok(part))) {
             Ok(()) | Err(ExportError::Closed) => {}
             Err(ExportError::Rejected(error)) => {
                 let _ = emit(Err(error.with_request_id(request_id).into()));
@@ -98,11 +101,33 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
     Ok(ReceiverStream::new(receiver))
 }
 
+fn parse_after(after: &v1::AuditHead, query: &AuditQuery) -> Result<AuditHeadRecord, ApiError> {
+    if query.filter.since.is_some() {
+        return Err(FieldError::new("after", "cannot be combined with a start time").into());
+    }
+    let hash = after.hash.parse().map_err(|_| FieldError::new("after.hash", "must be 64 hex digits"))?;
+    let after = AuditHeadRecord { sequence: after.sequence, hash };
+
+    let head = query.state.audit_head()?;
+    if after.sequence >= head.sequence && after != head {
+        return Err(different_log(after));
+    }
+    Ok(after)
+}
+
+fn different_log(after: AuditHeadRecord) -> ApiError {
+    let message = format!(
+        "the audit log does not continue from entry {}: this is another cluster, or it was restored from a backup",
+        after.sequence
+    );
+    ApiError::new(ErrorKind::Precondition, message)
+}
+
 /// The error for entries missing from the middle or the end of the log. An export without them would look tampered
 /// with.
 fn missing_entries(from: u64, end: u64) -> ApiError {
     let message = format!(
-        "this node never received audit entries {from} to {}, and no other control node returned them: start any \
+        "this node does not have audit entries {from} to {}, and no other control node returned them: start any \
          nodes that are down, or export from a later time",
         end - 1
     );
@@ -120,6 +145,7 @@ fn send_all(
     core: &Core,
     call: &Call,
     query: &AuditQuery,
+    after: Option<AuditHeadRecord>,
     emit: impl Fn(v1::export_audit_reply::Part) -> Result<(), ExportError>,
 ) -> Result<(), ExportError> {
     use v1::export_audit_reply::Part;
@@ -140,7 +166,10 @@ fn send_all(
     let whole = visibility.is_whole() && filter.is_whole() && is_consecutive;
 
     let initial_cut = log.cut();
-    let mut cursor = find_first_sequence(core, &log, query, initial_cut, end)?;
+    let mut cursor = match after {
+        Some(after) => after.sequence + 1,
+        None => find_first_sequence(core, &log, query, initial_cut, end)?,
+    };
 
     // Send the header, with the keys that a verifier needs.
     let set = state.signer_set().map_err(corrupt)?;
@@ -149,7 +178,7 @@ fn send_all(
         cluster_id: core.cluster.to_string(),
         node_id: core.node.get(),
         node_name: core.name.to_string(),
-        held_from: if cursor < end && filter.since.is_none() { cursor } else { 0 },
+        held_from: if cursor < end && filter.since.is_none() && after.is_none() { cursor } else { 0 },
         whole,
         cut: initial_cut.map(|cut| show_cut(core, cut)),
         signers: signers
@@ -189,6 +218,13 @@ fn send_all(
             cursor = sequence + 1;
             let entry = decode_entry(sequence, &stored)?;
 
+            if let Some(after) = after
+                && sequence == after.sequence + 1
+                && entry.previous != after.hash
+            {
+                return Err(different_log(after).into());
+            }
+
             // Entries from other nodes must fit into this node's hash chain.
             let follows_last = || last.as_ref().is_none_or(|(_, last)| AuditEntry::hash_of(last) == entry.previous);
             if has_fetched && (!follows_last() || cursor == end && AuditEntry::hash_of(&stored) != head.hash) {
@@ -205,8 +241,7 @@ fn send_all(
 
             // The signed range also covers the entries that the filter omits.
             first.get_or_insert((sequence, entry.previous));
-            let is_fully_visible = visibility.is_whole()
-                || (visibility.covers(reach(&entry)) && !matches!(entry.outcome, state::AuditOutcome::Noted { .. }));
+            let is_fully_visible = visibility.covers_entry(&entry);
             if let Some(entry) =
                 filter.pick(visibility, entry).filter(|entry| filter.before.is_none_or(|before| entry.time < before))
             {

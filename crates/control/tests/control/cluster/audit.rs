@@ -9,7 +9,7 @@ use crate::harness::{Cluster, until, with_store};
 
 async fn export(client: &Client, since_ms: u64) -> Vec<v1::AuditEntry> {
     let filter = Some(v1::AuditFilter { since_ms, ..Default::default() });
-    let mut parts = client.export_audit(v1::ExportAuditRequest { filter }).await.unwrap();
+    let mut parts = client.export_audit(v1::ExportAuditRequest { filter, after: None }).await.unwrap();
     let mut entries = Vec::new();
     while let Some(part) = parts.next().await.unwrap() {
         if let Part::Entry(entry) = part {

@@ -8,11 +8,12 @@
 //! 1. An ownership record is deleted with its item.
 //! 2. The use of a credential changes its record at most once a day.
 
-use types::UnixMillis;
+use types::{PrincipalName, UnixMillis};
 
 use crate::{
-    AccessItem, CommandBody, Feature, Key, Keyspace, Modifier, Reason, RecordError, ReplyBody, State, TypedKey,
-    apply::{Halt, Identity, Verdict, View, reject},
+    AccessItem, CommandBody, Feature, Key, Keyspace, Modifier, Operator, Reason, RecordError, ReplyBody, State,
+    TypedKey,
+    apply::{Halt, Verdict, View, reject},
     digest::hash_parts,
     key,
     limits::{CREATORS_MAX, READS_NOTED_MAX},
@@ -38,6 +39,12 @@ impl State {
         Ok(self.read_control(make_key(&item.key()))?.unwrap_or_default())
     }
 
+    /// The creators that an item gets if `operator` creates it.
+    pub fn chain_of_creators(&self, operator: &Operator) -> Result<Vec<Actor>, RecordError> {
+        let earlier = self.ownership(&AccessItem::OperatorToken(operator.token.token_id))?.creators;
+        Ok(prepend_creator(self.actor(operator)?, earlier))
+    }
+
     /// Whether recording a use of this credential would change the state.
     pub fn is_new_use(&self, credential: &AccessItem) -> Result<bool, RecordError> {
         let exists = self.stored(&credential.key()).is_some();
@@ -56,12 +63,16 @@ fn make_key(item: &Key) -> key::Ownership {
     key::Ownership { item: *hash_parts("cinnabar owned item v1", &[item.as_bytes()]).as_bytes() }
 }
 
+pub(crate) fn read_name(view: &View<'_>, item: &AccessItem) -> Result<Option<PrincipalName>, Halt> {
+    Ok(view.read(make_key(&item.key()))?.and_then(|record| record.name))
+}
+
 fn start_of_day(time: UnixMillis) -> UnixMillis {
     UnixMillis::new(time.get() - time.get() % DAY_MS)
 }
 
 /// Records the caller as the creator of the items that a successful command has created or replaced.
-pub(crate) fn record_creator(view: &mut View<'_>, caller: &Identity, body: &CommandBody) -> Result<(), Halt> {
+pub(crate) fn record_creator(view: &mut View<'_>, caller: Option<&Operator>, body: &CommandBody) -> Result<(), Halt> {
     // These commands can put a new credential under an existing key. Other changes, such as a new label, keep the
     // creator.
     let replaces = matches!(
@@ -79,11 +90,8 @@ pub(crate) fn record_creator(view: &mut View<'_>, caller: &Identity, body: &Comm
             record_use(view, &credential)?;
             view.state.ownership(&credential)?.creators
         }
-        (None, Identity::Operator(operator)) => {
-            let earlier = view.state.ownership(&AccessItem::OperatorToken(operator.token.token_id))?.creators;
-            prepend_creator(view.state.actor(operator)?, earlier)
-        }
-        (None, _) => return Ok(()),
+        (None, Some(operator)) => view.state.chain_of_creators(operator)?,
+        (None, None) => return Ok(()),
     };
     let name = match (body, view.modifiers) {
         (_, [Modifier::NameToken(name)]) => Some(name.clone()),
@@ -112,8 +120,12 @@ fn find_admitting_credential(state: &State, body: &CommandBody) -> Result<Option
 }
 
 fn prepend_creator(creator: Actor, mut chain: Vec<Actor>) -> Vec<Actor> {
-    // A token that rolls itself must not make the chain longer.
-    chain.retain(|earlier| earlier.name != creator.name || earlier.member != creator.member);
+    // A token that has rolled itself remains one link, with its first id.
+    let is_same_holder = |earlier: &Actor| earlier.name == creator.name && earlier.member == creator.member;
+    if chain.first().is_some_and(is_same_holder) {
+        return chain;
+    }
+    chain.retain(|earlier| !is_same_holder(earlier));
 
     // Drop a recent link, preferably a token without a member. If the oldest were dropped, a person could erase their
     // own name by creating a long chain of tokens.

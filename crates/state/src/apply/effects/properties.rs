@@ -1,0 +1,352 @@
+//! Describes records by the properties that matter to an auditor. A record that does not exist has none.
+
+use types::{
+    AccountId, BindingName, Comment, ConsumerRef, KeyDomain, NodeId, Scope, ScopeSet, SecretId, SecretScopes, StoreId,
+    UnixMillis, WorkerName,
+};
+
+use super::find_store_name;
+use crate::{
+    AccessItem, AuditChange, AuditValue, Grant, GrantScope, Keyspace, MemberRef, Rights, RuleRef, TypedKey,
+    apply::{Halt, View, access::ownership},
+    key,
+    record::{BindingTarget, NodeRole, RuleResult, SecretRecord, Urgency},
+    state::own_account,
+};
+
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 19] = [
+    Keyspace::Secret,
+    Keyspace::Reminder,
+    Keyspace::Rotator,
+    Keyspace::StoreScopes,
+    Keyspace::StoreDomain,
+    Keyspace::Binding,
+    Keyspace::OperatorToken,
+    Keyspace::ConsumerToken,
+    Keyspace::JoinToken,
+    Keyspace::ReadGrant,
+    Keyspace::Member,
+    Keyspace::Rule,
+    Keyspace::Quota,
+    Keyspace::Limits,
+    Keyspace::WorkerLimits,
+    Keyspace::Worker,
+    Keyspace::Node,
+    Keyspace::Settings,
+    Keyspace::KeySettings,
+];
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Property {
+    scope: GrantScope,
+    secret: Option<SecretId>,
+    object: String,
+    field: &'static str,
+    pub(super) value: AuditValue,
+    /// Compared, but never logged: people paste secrets into comments, and the log cannot be edited.
+    comment: Option<Comment>,
+}
+
+impl Property {
+    /// Whether `old` is an earlier value of this property, which the same auditors may see.
+    pub(super) fn replaces(&self, old: &Self) -> bool {
+        self.field == old.field && self.scope == old.scope && self.secret == old.secret
+    }
+
+    pub(super) fn into_addition(self) -> AuditChange {
+        let Self { scope, secret, object, field, value, .. } = self;
+        AuditChange { scope, secret, object, field: field.to_owned(), before: None, after: Some(value) }
+    }
+}
+
+/// Builds the properties of one object.
+struct Object {
+    scope: GrantScope,
+    name: String,
+}
+
+impl Object {
+    fn property(&self, field: &'static str, value: AuditValue) -> Property {
+        Property { scope: self.scope, secret: None, object: self.name.clone(), field, value, comment: None }
+    }
+
+    fn text(&self, field: &'static str, value: impl ToString) -> Property {
+        self.property(field, AuditValue::Text(value.to_string()))
+    }
+
+    /// Leaves out the numbers that are not set.
+    fn numbers(&self, fields: &[(&'static str, Option<u64>)]) -> Vec<Property> {
+        fields.iter().filter_map(|(field, value)| Some(self.text(field, (*value)?))).collect()
+    }
+
+    fn expiry(&self, expires: Option<UnixMillis>) -> Property {
+        self.property("expires", expires.map_or_else(|| AuditValue::Text("never".to_owned()), AuditValue::Time))
+    }
+
+    /// Each role is visible to the auditors of the account or store that it applies to.
+    fn roles(&self, view: &View<'_>, grants: &[Grant]) -> Result<Vec<Property>, Halt> {
+        grants
+            .iter()
+            .map(|grant| Ok(Property { scope: grant.scope, ..self.text("role", view.state.name_grant(*grant)?) }))
+            .collect()
+    }
+}
+
+type Properties = Result<Vec<Property>, Halt>;
+
+pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
+    match key.clone() {
+        TypedKey::Secret { store, secret } => describe_secret(view, store, secret),
+        TypedKey::Reminder { store, secret } => describe_reminder(view, store, secret),
+        TypedKey::Rotator { store, secret } => describe_rotator(view, store, secret),
+        TypedKey::StoreScopes { store } => {
+            let scopes = view.read(key::StoreScopes { store })?.unwrap_or(ScopeSet::WORKERS);
+            describe_store(view, store, "scopes", join_scopes(scopes))
+        }
+        TypedKey::StoreDomain { store } => {
+            let domain = view.read(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global);
+            describe_store(view, store, "key_domain", domain.into())
+        }
+        TypedKey::Binding { consumer, name } => describe_binding(view, consumer, name),
+        TypedKey::OperatorToken { hash } => describe_operator_token(view, hash),
+        TypedKey::ConsumerToken { hash } => describe_consumer_token(view, hash),
+        TypedKey::JoinToken { hash } => describe_join_token(view, hash),
+        TypedKey::ReadGrant { consumer, member } => {
+            let object = Object {
+                scope: GrantScope::Account(consumer.account),
+                name: format!("read-grant {consumer} {}", member.name),
+            };
+            Ok(Vec::from_iter(
+                view.read(key::ReadGrant { consumer, member })?.map(|grant| object.expiry(grant.expires)),
+            ))
+        }
+        TypedKey::Member { member } => {
+            let object = Object { scope: member.home(), name: format!("member {}", member.name) };
+            object.roles(view, &read_roles(view, member)?)
+        }
+        TypedKey::Rule { rule } => describe_rule(view, rule),
+        TypedKey::Worker { account, worker } => describe_worker(view, account, worker),
+        TypedKey::Node { node } => describe_node(view, node),
+        _ => describe_settings(view, key),
+    }
+}
+
+fn name_secret(view: &View<'_>, record: &SecretRecord) -> Result<Object, Halt> {
+    let name = ["secret ", &find_store_name(view, record.store)?, "/", record.name.as_str()].concat();
+    Ok(Object { scope: GrantScope::Store(record.account, record.store), name })
+}
+
+fn describe_secret(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {
+    let Some(record) = view.read(key::Secret { store, secret })?.filter(|record| !record.deleting) else {
+        return Ok(Vec::new());
+    };
+    let object = name_secret(view, &record)?;
+
+    let scopes = view.scopes_of(&record)?;
+    let origin = if record.scopes == SecretScopes::from(scopes) { "" } else { " (inherited)" };
+    let scopes = object.property("scopes", AuditValue::Text(join_scopes(scopes) + origin));
+
+    let mut properties = vec![object.text("version", record.current.get()), scopes];
+    properties.extend(record.candidate.map(|candidate| object.text("candidate", candidate.get())));
+
+    if view.has(key::PlanExempt { secret }) {
+        properties.push(object.text("ignores_default_plan", true));
+    }
+    if !record.comment.as_str().is_empty() {
+        let length = object.text("comment", format!("{} bytes", record.comment.as_str().len()));
+        properties.push(Property { comment: Some(record.comment), ..length });
+    }
+    Ok(properties)
+}
+
+fn describe_reminder(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {
+    let Some(record) = view.live_secret(store, secret)? else { return Ok(Vec::new()) };
+    let Some(reminder) = view.read(key::Reminder { store, secret })?.map(|record| record.reminder) else {
+        return Ok(Vec::new());
+    };
+
+    let object = name_secret(view, &record)?;
+    let mut properties = object.numbers(&[("rotate_every_ms", reminder.rotate_every_ms)]);
+    properties.extend(reminder.expires.map(|expires| object.expiry(Some(expires))));
+    Ok(properties)
+}
+
+/// A repair skips the store's rollout plan, so the request for one must be audited.
+fn describe_rotator(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {
+    let requested = view.read(key::Rotator { store, secret })?.and_then(|rotator| rotator.requested);
+    Ok(match (view.live_secret(store, secret)?, requested) {
+        (Some(record), Some(Urgency::Repair)) => vec![name_secret(view, &record)?.text("repair", "requested")],
+        _ => Vec::new(),
+    })
+}
+
+fn describe_store(view: &View<'_>, store: StoreId, field: &'static str, value: String) -> Properties {
+    let Some(record) = view.read(key::Store { store })? else { return Ok(Vec::new()) };
+    let object = Object { scope: GrantScope::Store(record.account, store), name: format!("store {}", record.name) };
+    Ok(vec![object.text(field, value)])
+}
+
+fn describe_binding(view: &View<'_>, consumer: ConsumerRef, name: BindingName) -> Properties {
+    let Some(binding) = view.read(key::Binding { consumer: consumer.clone(), name: name.clone() })? else {
+        return Ok(Vec::new());
+    };
+    let object = Object {
+        scope: GrantScope::Store(consumer.account, binding.target.store()),
+        name: format!("binding {consumer} {name}"),
+    };
+
+    Ok(vec![match binding.target {
+        BindingTarget::Store { name, .. } => object.text("target", name),
+        BindingTarget::Secret { store, secret, name } => Property {
+            secret: Some(secret),
+            ..object.text("target", format!("{}/{name}", find_store_name(view, store)?))
+        },
+    }])
+}
+
+fn describe_operator_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
+    // Skip an expired token, which another account's command may evict to make room.
+    let record = view
+        .read(key::OperatorToken { hash })?
+        .filter(|record| record.expires.is_none_or(|expires| view.time < expires));
+    let Some(record) = record else { return Ok(Vec::new()) };
+    let token = record.token_id;
+    let terms = view.read(key::TokenTerms { token })?;
+    let member = terms.as_ref().and_then(|terms| terms.member.clone());
+    let object = Object {
+        scope: GrantScope::whole(own_account(&record.grants, member.as_ref())),
+        name: format!("token {} {token}", record.name),
+    };
+
+    let joined = view.read(key::JoinedRules { token })?.unwrap_or_default();
+    let mut grants = record.grants;
+    for member in member.into_iter().chain(joined.rules.into_iter().map(|(_, member)| member)) {
+        grants.extend(read_roles(view, member)?);
+    }
+    grants.sort_unstable();
+    grants.dedup();
+    if let Some(terms) = terms {
+        grants = Rights::new(terms.permission, grants, &terms.reach).grants().to_vec();
+    }
+
+    let mut properties = object.roles(view, &grants)?;
+    properties.push(object.expiry(record.expires));
+    if view.has(key::UsesReadGrants { token }) {
+        properties.push(object.text("uses_read_grants", true));
+    }
+    Ok(properties)
+}
+
+fn describe_consumer_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
+    let Some(record) = view.read(key::ConsumerToken { hash })? else { return Ok(Vec::new()) };
+    let object = Object {
+        scope: GrantScope::Account(record.consumer.account),
+        name: format!("consumer-token {} {}", record.consumer, record.token_id),
+    };
+
+    let name = ownership::read_name(view, &AccessItem::ConsumerToken(record.consumer, record.token_id))?;
+    Ok(name.map(|name| object.text("name", name)).into_iter().chain([object.expiry(record.expires)]).collect())
+}
+
+fn describe_join_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
+    let Some(record) = view.read(key::JoinToken { hash })?.filter(|record| record.is_usable(view.time)) else {
+        return Ok(Vec::new());
+    };
+    let object = Object { scope: GrantScope::Cluster, name: format!("join-token {}", record.token_id) };
+    Ok(vec![
+        object.text("node_role", name_node_role(record.role)),
+        object.text("uses_left", record.uses_left),
+        object.expiry(Some(record.expires)),
+    ])
+}
+
+fn describe_rule(view: &View<'_>, rule: RuleRef) -> Properties {
+    let object = Object { scope: GrantScope::Cluster, name: format!("rule {rule}") };
+    Ok(match view.read(key::Rule { rule })?.map(|record| record.result) {
+        Some(RuleResult::Login(terms)) => {
+            vec![object.text("member", terms.member.name), object.text("lifetime_ms", terms.lifetime_ms)]
+        }
+        Some(RuleResult::Consumer(consumer)) => vec![object.text("consumer", consumer)],
+        Some(RuleResult::Edge(_)) => vec![object.text("node_role", "edge")],
+        None => Vec::new(),
+    })
+}
+
+fn describe_worker(view: &View<'_>, account: AccountId, worker: WorkerName) -> Properties {
+    let object = Object { scope: GrantScope::Account(account), name: format!("worker {worker}") };
+    let Some(record) = view.read(key::Worker { account, worker })? else { return Ok(Vec::new()) };
+
+    let mut properties = vec![object.text("newest_version", record.newest)];
+    properties.extend(record.deployed().map(|version| object.text("deployed", version)));
+    properties.extend(record.routes.iter().map(|route| object.text("route", route)));
+    Ok(properties)
+}
+
+fn describe_node(view: &View<'_>, node: NodeId) -> Properties {
+    let Some(record) = view.read(key::Node { node })?.filter(|record| record.revoked.is_none()) else {
+        return Ok(Vec::new());
+    };
+    let object = Object { scope: GrantScope::Cluster, name: format!("node {}", record.name) };
+    Ok(vec![object.text("node_role", name_node_role(record.role))])
+}
+
+/// Describes the records that hold only numbers. A setting that is absent has its default.
+fn describe_settings(view: &View<'_>, key: &TypedKey) -> Properties {
+    let settings = |account| Object { scope: GrantScope::whole(account), name: "settings".to_owned() };
+    let properties = match *key {
+        TypedKey::Quota { account } => view.read(key::Quota { account })?.map(|quota| {
+            let object = settings(Some(account));
+            vec![
+                object.text("secrets", quota.secrets),
+                object.text("stores", quota.stores),
+                object.text("value_bytes", quota.value_bytes),
+            ]
+        }),
+        TypedKey::Limits { account } => view.read(key::Limits { account })?.map(|limits| {
+            settings(account).numbers(&[
+                ("tokens", limits.tokens.map(u64::from)),
+                ("undelete_window_ms", limits.undelete_window_ms),
+                ("undelete_secrets", limits.undelete_secrets.map(u64::from)),
+                ("undelete_bytes", limits.undelete_bytes),
+            ])
+        }),
+        TypedKey::WorkerLimits { account } => view.read(key::WorkerLimits { account })?.map(|limits| {
+            let object = settings(Some(account));
+            vec![
+                object.text("worker_version_bytes", limits.version_bytes),
+                object.text("worker_versions", limits.versions),
+            ]
+        }),
+        TypedKey::KeySettings => view.read(key::KeySettings)?.map(|record| {
+            let object = settings(None);
+            vec![
+                object.text("rotate_kek_every_ms", record.kek_every_ms.unwrap_or(0)),
+                object.text("reseal_after_rotation", record.reseal_after_rotation),
+            ]
+        }),
+        TypedKey::Settings => view
+            .read(key::Settings)?
+            .map(|record| vec![settings(None).text("feature_level", record.feature_level.get())]),
+        _ => None,
+    };
+    Ok(properties.unwrap_or_default())
+}
+
+fn read_roles(view: &View<'_>, member: MemberRef) -> Result<Vec<Grant>, Halt> {
+    Ok(view.read(key::Member { member })?.map(|record| record.grants).unwrap_or_default())
+}
+
+fn join_scopes(scopes: ScopeSet) -> String {
+    if scopes.is_empty() {
+        return "none".to_owned();
+    }
+    Vec::from_iter(scopes.iter().map(Scope::name)).join(",")
+}
+
+const fn name_node_role(role: NodeRole) -> &'static str {
+    match role {
+        NodeRole::Control => "control",
+        NodeRole::Edge => "edge",
+        NodeRole::Relay => "relay",
+    }
+}
