@@ -1,6 +1,9 @@
 //! Runs `audit list` and `audit export`. The binary runs `audit verify`, because that needs the code that encodes the
 //! entries.
 
+mod follow;
+mod sink;
+
 use std::path::Path;
 
 use audit_file::{AuditEnd, AuditEntryLine, AuditLine};
@@ -132,8 +135,12 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
 }
 
 pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<(), Failure> {
-    let AuditExport { file, force, filters, data: _ } = arguments;
+    let AuditExport { file, force, filters, cursor_file, .. } = arguments;
     let filter = build_filter(session, filters)?;
+    if let Some(cursor_file) = cursor_file {
+        return follow::run(session, filter, file.as_deref().unwrap_or(Path::new("-")), &cursor_file).await;
+    }
+
     let destination = Destination::choose(file.as_deref().unwrap_or(Path::new("-")), Some(force))?;
     let client = session.control()?;
 
@@ -159,9 +166,7 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
         };
 
         bar.inc(1);
-        let text = serde_json::to_string(&line)
-            .map_err(|error| Failure::failed(format!("cannot write an entry as JSON: {error}")))?;
-        file.write((text + "\n").as_bytes())?;
+        file.write(&encode_line(&line)?)?;
     }
     bar.finish_and_clear();
 
@@ -180,4 +185,10 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
             .say("this file cannot be verified because a filter or your token's permissions excluded some entries");
     }
     Ok(())
+}
+
+fn encode_line(line: &AuditLine) -> Result<Vec<u8>, Failure> {
+    let text = serde_json::to_string(line)
+        .map_err(|error| Failure::failed(format!("cannot write an entry as JSON: {error}")))?;
+    Ok((text + "\n").into_bytes())
 }

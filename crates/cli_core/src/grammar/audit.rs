@@ -93,6 +93,13 @@ pub struct AuditExport {
     /// Overwrite an existing file, or write to a device
     #[arg(long)]
     pub force: bool,
+    /// Keep appending new entries, one per line, for shipping to a SIEM. After a restart, a file gets each entry
+    /// exactly once, and a pipe at least once. --since applies only to the first start
+    #[arg(long, requires = "cursor_file", conflicts_with_all = ["force", "before", "from_data"])]
+    pub follow: bool,
+    /// Where --follow saves its position
+    #[arg(long, value_name = "FILE", requires = "follow")]
+    pub cursor_file: Option<PathBuf>,
     /// Any filter other than a time range makes the file unverifiable.
     #[command(flatten)]
     pub filters: AuditFilters,

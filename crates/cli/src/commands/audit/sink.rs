@@ -1,0 +1,133 @@
+//! The file or pipe to which `audit export --follow` appends.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::{
+        fd::AsFd,
+        unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt},
+    },
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use audit_file::AuditLine;
+use cli_core::Failure;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use wire::v1;
+
+/// Enough for the last complete line and a partial one, each of the largest size.
+const TAIL_BYTES: u64 = 8 << 20;
+const ENTRY_START: &[u8] = br#"{"line":"entry""#;
+const DRAIN_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) struct Sink {
+    path: PathBuf,
+    file: File,
+    /// False for stdout, pipes and devices, which cannot be read back.
+    is_log_file: bool,
+}
+
+impl Sink {
+    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+        let is_stdout = path == Path::new("-");
+        let is_log_file = !is_stdout && (path.is_file() || !path.exists());
+        let file = if is_stdout {
+            io::stdout().as_fd().try_clone_to_owned().map(File::from)
+        } else if is_log_file {
+            open_log_file(path)
+        } else {
+            File::options().write(true).open(path)
+        };
+
+        Ok(Self { path: path.to_owned(), file: file.map_err(|error| explain_error(path, &error))?, is_log_file })
+    }
+
+    /// Returns the last entry in the file, after removing a partial line that a crash has left.
+    pub(super) fn recover_last_entry(&mut self) -> Result<Option<v1::AuditHead>, Failure> {
+        if !self.is_log_file {
+            return Ok(None);
+        }
+        recover_last_entry(&self.file).map_err(|error| explain_error(&self.path, &error))
+    }
+
+    /// Starts a new file if logrotate has moved this one away.
+    pub(super) fn reopen_if_rotated(&mut self) -> Result<(), Failure> {
+        let inode = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|metadata| metadata.ino());
+        if self.is_log_file && inode(fs::metadata(&self.path)) != inode(self.file.metadata()) {
+            *self = Self::open(&self.path)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
+        self.file.write_all(line).map_err(|error| explain_error(&self.path, &error))
+    }
+
+    /// Waits until everything written is on disk, or has been read from the pipe. What is still in a pipe would be lost
+    /// with its reader.
+    pub(super) async fn wait_until_delivered(&self) -> Result<(), Failure> {
+        while !try_deliver(&self.file).map_err(|error| explain_error(&self.path, &error))? {
+            #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
+            tokio::time::sleep(DRAIN_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+fn open_log_file(path: &Path) -> io::Result<File> {
+    let file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
+    file.try_lock().map_err(|_| io::Error::other("another export is writing to it"))?;
+
+    // A new file must survive a power cut, because the cursor will.
+    if let Some(dir) = path.canonicalize()?.parent() {
+        File::open(dir)?.sync_all()?;
+    }
+    Ok(file)
+}
+
+fn recover_last_entry(file: &File) -> io::Result<Option<v1::AuditHead>> {
+    let length = file.metadata()?.len();
+    let start = length.saturating_sub(TAIL_BYTES);
+    let mut tail = vec![0; (length - start) as usize];
+    file.read_exact_at(&mut tail, start)?;
+
+    // Never cut or extend a file that something else wrote. After a power cut, the partial line may read as zeros.
+    let foreign = || io::Error::other("it was not written by `audit export --follow`: choose a new file");
+    let mut lines = tail.rsplit(|byte| *byte == b'\n');
+    let partial = lines.next().unwrap_or_default();
+    let last = match lines.next().map(serde_json::from_slice) {
+        Some(Ok(AuditLine::Entry(entry))) => Some(v1::AuditHead { sequence: entry.sequence, hash: entry.hash }),
+        None if start == 0 => None,
+        _ => return Err(foreign()),
+    };
+    if !partial.iter().zip(ENTRY_START).all(|(found, expected)| found == expected || (*found == 0 && last.is_some())) {
+        return Err(foreign());
+    }
+
+    file.set_len(length - partial.len() as u64)?;
+    Ok(last)
+}
+
+/// Syncs a file. For a pipe, returns whether its reader has emptied it.
+fn try_deliver(file: &File) -> io::Result<bool> {
+    let kind = file.metadata()?.file_type();
+    if kind.is_file() {
+        file.sync_data()?;
+    }
+    if !kind.is_fifo() {
+        return Ok(true);
+    }
+
+    let mut pipe = [PollFd::new(file, PollFlags::empty())];
+    poll(&mut pipe, Some(&Timespec::default()))?;
+    if pipe[0].revents().contains(PollFlags::ERR) {
+        return Err(io::ErrorKind::BrokenPipe.into());
+    }
+    Ok(rustix::io::ioctl_fionread(file)? == 0)
+}
+
+fn explain_error(path: &Path, error: &io::Error) -> Failure {
+    let name = if path == Path::new("-") { Path::new("stdout") } else { path };
+    Failure::failed(format!("cannot append to {}: {error}", name.display()))
+}
