@@ -16,3 +16,16 @@ pub const SESSION: &str = "cbs_";
 pub const SIGNED_TOKEN: &str = "eyJ";
 /// The prefix of the audience claim in a JSON Web Token that is meant for a Cinnabar cluster.
 pub const AUDIENCE: &str = "cinnabar:";
+
+const SECRET_PREFIXES: [&str; 6] = [OPERATOR_TOKEN, CONSUMER_TOKEN, JOIN_TOKEN, RECOVERY_KEY, SIGN_IN_CODE, SESSION];
+
+/// Whether `text` begins like one of Cinnabar's tokens or keys.
+pub fn has_token_prefix(text: &str) -> bool {
+    SECRET_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+}
+
+/// Whether `text` contains all or most of a token or key. A name such as `cbc_key` does not count.
+pub fn contains_token(text: &str) -> bool {
+    let is_payload = |rest: &str| rest.bytes().take_while(u8::is_ascii_alphanumeric).count() >= 40;
+    text.contains("cb") && SECRET_PREFIXES.iter().any(|prefix| text.split(prefix).skip(1).any(is_payload))
+}

@@ -9,7 +9,7 @@ use std::{fmt, str::FromStr, time::Duration};
 use types::{
     AccountId, AccountName, BindingName, ChainId, ClusterId, Comment, ConsumerKind, ConsumerName, Generation, Hash,
     KekEpoch, KeyDomain, Position, PrincipalName, RequestId, Revision, Scope, ScopeSet, SecretId, SecretName,
-    SecretScopes, StoreId, StoreName, VALUE_BYTES_MAX, Version, is_visible,
+    SecretScopes, StoreId, StoreName, VALUE_BYTES_MAX, Version, is_visible, prefixes,
 };
 
 use crate::{ErrorKind, GET_MANY_MAX, PAGE_MAX, PAGE_USUAL, PublicError, internal, reason, v1};
@@ -79,6 +79,14 @@ pub fn required<T>(field: &str, value: Option<T>) -> Result<T, FieldError> {
 
 /// Parses a text into a checked type of the crate `types`, such as a name.
 pub fn name<T: TryFrom<String, Error: fmt::Display>>(field: &str, text: String) -> Result<T, FieldError> {
+    // Names are stored unencrypted, and are copied into the audit log.
+    if prefixes::contains_token(&text) {
+        return Err(FieldError::new(
+            field,
+            "contains a token. To revoke a token, pipe it to `cinnabar token revoke -`",
+        ));
+    }
+
     let is_empty = text.is_empty();
     T::try_from(text).map_err(|error| match is_empty {
         true => FieldError { public_reason: reason::FIELD_EMPTY, ..FieldError::new(field, "is empty") },
@@ -89,6 +97,9 @@ pub fn name<T: TryFrom<String, Error: fmt::Display>>(field: &str, text: String) 
 /// Parses the name of a new operator or pipeline. It must not be mistakable for another name in the audit log.
 pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldError> {
     let name: PrincipalName = name(field, text)?;
+    if prefixes::has_token_prefix(name.as_str()) || PrincipalName::split_label(name.as_str()).is_some() {
+        return Err(FieldError::new(field, "looks like a token or the name of a login: choose another name"));
+    }
     if name.is_of_system() {
         return Err(FieldError::new(field, "is reserved for system entries in the audit log: choose another name"));
     }

@@ -120,8 +120,13 @@ async fn add(
     })?;
     let (context_flag, note) = if is_current { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
 
-    // Discover the other control nodes, if the cluster is already running and the token may list them.
-    if !no_token && let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
+    // Discover the other control nodes, if the cluster is already running and the token may list them. Ask first,
+    // because a denial would appear in the audit log.
+    if !no_token
+        && let Ok(allowed) = client.list_allowed(v1::ListAllowedRequest::default()).await
+        && allowed.operations.iter().any(|operation| operation == "cluster.members")
+        && let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await
+    {
         let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
         added.remember_members(reply.members.into_iter().map(|member| member.address));
     }

@@ -259,8 +259,9 @@ impl Caller {
 
     /// Builds an error that names the role that the caller lacks.
     fn rejection(right: Right, scope: &str) -> ApiError {
-        // The last role in the table is the least privileged one.
-        let needed = right.roles().iter().last().map_or_else(
+        // Suggest the least privileged role that would do.
+        let count_rights = |role: &state::Role| Right::ALL.iter().filter(|right| right.roles().contains(*role)).count();
+        let needed = right.roles().iter().min_by_key(count_rights).map_or_else(
             || "only cluster nodes have this permission".to_owned(),
             |role| format!("it needs the role {} for {scope}", role.name()),
         );

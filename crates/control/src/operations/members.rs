@@ -12,7 +12,7 @@ use wire::{
 
 use super::{
     page_token, parse_page,
-    tokens::{GrantTarget, show_grant, show_reach},
+    tokens::{GrantTarget, check_name_not_reserved, show_grant, show_reach},
 };
 use crate::{
     api::{
@@ -123,6 +123,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -
     let roles = GrantTarget::read_all("roles", message.roles, true)?;
 
     change_member(&core, &call, &target, |state, caller, member| {
+        check_name_not_reserved(caller, &member.name)?;
         let grants =
             roles.iter().map(|role| role.resolve(state, caller, member.home())).collect::<Result<Vec<Grant>, _>>()?;
         Ok(CommandBody::CreateMember { member, grants })
@@ -184,7 +185,7 @@ async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> 
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
 
     change_member(&core, &call, &target, |state, caller, member| {
-        let grant = role.resolve(state, caller, member.home())?;
+        let grant = role.resolve_held(state, caller, &member)?;
         Ok(CommandBody::RevokeRole { member, grant })
     })
     .await

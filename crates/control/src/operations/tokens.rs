@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use seal::OperatorToken;
 use state::{
-    AccessItem, CommandBody, CommandKind, Grant, GrantScope, Modifier, Operator, Permission, Reply, ReplyBody, Right,
-    Role, State, TokenHolder, limits::PAGE_MAX,
+    AccessItem, CommandBody, CommandKind, Grant, GrantScope, MemberRef, Modifier, Operator, Permission, Reply,
+    ReplyBody, Right, Role, State, TokenHolder, limits::PAGE_MAX,
 };
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
@@ -26,6 +26,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
+    cluster::bootstrap::FIRST_OPERATOR,
     core::Core,
     error::{ApiError, unexpected},
     keys,
@@ -101,6 +102,27 @@ impl GrantTarget {
     pub(super) fn read_all(field: &str, grants: Vec<v1::TokenGrant>, has_home: bool) -> Result<Vec<Self>, FieldError> {
         let read = |(index, grant)| Self::read(&format!("{field}.{index}"), grant, has_home);
         grants.into_iter().enumerate().map(read).collect()
+    }
+
+    /// Like [`GrantTarget::resolve`], but also finds a role that the member holds in a deleted store.
+    pub(super) fn resolve_held(&self, state: &State, caller: &Caller, member: &MemberRef) -> Result<Grant, ApiError> {
+        let held = state.member(member)?.map(|record| record.grants).unwrap_or_default();
+        let live = self.resolve(state, caller, member.home());
+        let Some(wanted) = &self.reach.store else { return live };
+        if live.as_ref().is_ok_and(|grant| held.contains(grant)) {
+            return live;
+        }
+
+        let whole_account =
+            ReachTarget { account: self.reach.account.clone(), store: None }.resolve(state, caller, member.home())?;
+        for grant in held.into_iter().filter(|grant| grant.role == self.role && whole_account.covers(grant.scope)) {
+            let GrantScope::Store(account, store) = grant.scope else { continue };
+            let name = state.deleted_store_record(account, store)?.map(|deleted| deleted.store.name);
+            if wanted.id == Some(store) || (name.is_some() && wanted.name == name) {
+                return Ok(grant);
+            }
+        }
+        live
     }
 
     /// Resolves the grant's account or store among those that the caller can see.
@@ -191,6 +213,14 @@ fn may_call_on(caller: &Caller, token: &Operator) -> bool {
     token.is_managed_by(|scope| caller.may_call(scope))
 }
 
+/// The manual tells operators to revoke the cluster's own tokens by name. A tenant must not make those names ambiguous.
+pub(super) fn check_name_not_reserved(caller: &Caller, name: &PrincipalName) -> Result<(), FieldError> {
+    if [FIRST_OPERATOR, "recovery"].contains(&name.as_str()) && !caller.may(Right::ManageTokens, GrantScope::Cluster) {
+        return Err(FieldError::new("name", "is reserved for a token of the cluster: choose another name"));
+    }
+    Ok(())
+}
+
 /// Finds the token with this name among those that the caller may change.
 fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result<TokenId, ApiError> {
     let is_match = |token: &Operator| {
@@ -258,6 +288,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
                 TokenHolder::Member(member)
             }
             (None, Some(name)) => {
+                check_name_not_reserved(caller, name)?;
                 let grants = grant_targets.iter().map(|grant| grant.resolve(state, caller, GrantScope::Cluster));
                 let grants = grants.collect::<Result<Vec<_>, _>>()?;
                 for grant in &grants {

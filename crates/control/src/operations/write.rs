@@ -15,7 +15,9 @@
 //!    once more in the newest state, where it may refer to something else.
 
 use futures::future::BoxFuture;
-use state::{Command, CommandBody, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State};
+use state::{
+    Command, CommandBody, CommandKind, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State,
+};
 use types::{KeyDomain, RequestId};
 use wire::ErrorKind;
 
@@ -169,6 +171,14 @@ pub(crate) async fn commit_command(
     let find = |state: &State, caller: &Caller| {
         let body = plan(state, caller)?;
         authorize_command(core, state, caller, &body)?;
+
+        // A name that matches nothing may be a pasted secret. Keep it out of the Raft log and the audit log.
+        if refers_by_name(body.kind())
+            && let Err(error) = rehearse_command(core, state, caller, &body)
+            && error.kind == ErrorKind::NotFound
+        {
+            return Err(error);
+        }
         Ok(body)
     };
     commit(core, call, find, |_, _, body| Ok(body.clone())).await
@@ -182,6 +192,30 @@ pub(crate) fn authorize_command(
     body: &CommandBody,
 ) -> Result<(), ApiError> {
     convert_check_result(state.authorize_body(caller.principal(), body, core.now()))
+}
+
+/// Whether the command contains the name of an existing object as the caller typed it, instead of a resolved id.
+const fn refers_by_name(kind: CommandKind) -> bool {
+    use CommandKind as Kind;
+    matches!(
+        kind,
+        Kind::DeleteMember
+            | Kind::GrantRole
+            | Kind::RevokeRole
+            | Kind::CreateToken
+            | Kind::CreateReadGrant
+            | Kind::RevokeReadGrant
+            | Kind::DeleteConsumer
+            | Kind::CreateConsumerToken
+            | Kind::RollConsumerToken
+            | Kind::RevokeConsumerToken
+            | Kind::Bind
+            | Kind::Unbind
+            | Kind::CreateRule
+            | Kind::DeleteRule
+            | Kind::DeleteIssuer
+            | Kind::DeleteWorker
+    )
 }
 
 /// Dry-runs a command on this state, and returns any rejection that `apply` would give. Call this before work that is

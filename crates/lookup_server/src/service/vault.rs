@@ -104,7 +104,12 @@ impl VaultApi {
             }
             Route::SealStatus => return Ok(build_response(StatusCode::OK, &health())),
             Route::Leader => return Ok(build_response(StatusCode::OK, &json!({ "ha_enabled": false }))),
-            Route::RevokeSelf => return authenticate().map(|_| json_response(StatusCode::NO_CONTENT, Body::empty())),
+            // An edge cannot revoke. Many clients call this on exit and would fail on an error, so respond with a
+            // warning.
+            Route::RevokeSelf => {
+                let warning = "nothing was revoked: run `cinnabar token revoke -`, or delete the issuer rule";
+                return authenticate().map(|_| build_response(StatusCode::OK, &json!({ "warnings": [warning] })));
+            }
             Route::Login => self.log_in(&head, body).await.map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::RenewSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::LookupSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_lookup()))?,
