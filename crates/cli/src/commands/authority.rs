@@ -1,6 +1,8 @@
 //! Runs `cluster ca show|rotate|finish`.
 
-use cli_core::{CaCommand, Failure, Session, trust::store_authorities};
+use std::path::Path;
+
+use cli_core::{CaCommand, Destination, Failure, Session, trust::store_authorities};
 use display::{some_or_dash, time_or_none};
 use serde::Serialize;
 use types::{join_first, to_millis};
@@ -48,6 +50,14 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
 
     match command {
         CaCommand::Show => print_authorities(session, client.show_authority(v1::ShowAuthorityRequest {}).await?),
+        CaCommand::Export { file, force } => {
+            let destination = Destination::choose(file.as_deref().unwrap_or(Path::new("-")), Some(force))?;
+            let reply = client.show_authority(v1::ShowAuthorityRequest {}).await?;
+
+            let mut file = destination.open()?;
+            file.write(client::trust_pem(&reply).as_bytes())?;
+            file.finish()
+        }
         CaCommand::Rotate { keep, yes } => {
             session.confirm("rotating the CA invalidates unused join tokens and", yes)?;
 
@@ -83,7 +93,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
 fn advise_reissue(session: &Session) {
     session.out.say(
         "consumer certificates issued by an old CA will be rejected once it is no longer trusted. Reissue them \
-         now, and distribute the new CA file (identity/ca.pem on any node). The cluster does not track these \
+         now, and distribute the new CA file (`cinnabar cluster ca export`). The cluster does not track these \
          certificates",
     );
 }

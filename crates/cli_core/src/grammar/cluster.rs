@@ -76,6 +76,14 @@ pub enum ClusterCommand {
 pub enum CaCommand {
     /// Show the trusted CAs and the nodes that need a new certificate
     Show,
+    /// Write the trusted CA certificates in PEM format, for `--ca` and other clients
+    Export {
+        /// The output file. Defaults to stdout, as does `-`
+        file: Option<PathBuf>,
+        /// Overwrite an existing file, or write to a device
+        #[arg(long)]
+        force: bool,
+    },
     /// Rotate the CA.
     ///
     /// Nodes renew their certificates automatically. The old CA stays trusted for the --keep period, or longer if a
