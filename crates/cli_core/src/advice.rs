@@ -239,7 +239,9 @@ mod tests {
 
     #[test]
     fn invalid_name_error_omits_protocol_field_path() {
-        let rejection = parse::new_secret(v1::NewSecret { name: "no.dots".into(), ..Default::default() }).unwrap_err();
+        let rejection =
+            parse::new_secret(v1::NewSecret { name: "no.dots".into(), value: "v".into(), ..Default::default() })
+                .unwrap_err();
         let error = rejection.under("secrets[0]").into();
         let failure = Failure::from(ClientError {
             call: "secrets.create",

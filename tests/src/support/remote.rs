@@ -72,6 +72,19 @@ impl Fixture {
         run
     }
 
+    /// Adds a context for the token in the file `~/NAME`, for use in [`Fixture::run`].
+    pub async fn add_context(&self, name: &str) {
+        let control = self.fleet.address("control-1");
+        self.run(0, &[], &format!("cinnabar context add {name} --control {control} --ca ~/ca.pem <~/{name}")).await;
+    }
+
+    /// Runs an operator's command that must exit with `code`, and returns its error output.
+    pub async fn reject(&self, code: i32, line: &str) -> String {
+        let run = self.fleet.cli.try_run(&self.expand(line).split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(run.code, code, "{line}: {run:?}");
+        run.stderr
+    }
+
     pub fn spawn(&self, line: &str, edges: &str) -> Server {
         let line = self.expand(line);
         let [ca, token, config] = ["~/ca.pem", "~/token", "~/own.toml"].map(|path| self.expand(path));

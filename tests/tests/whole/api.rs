@@ -1,6 +1,10 @@
 //! The gRPC and REST APIs and the dashboard, through our own clients.
 
+mod access;
+mod access_review;
+mod audit;
 mod dashboard;
+mod empty_values;
 mod encodings;
 mod environments;
 mod matrix;

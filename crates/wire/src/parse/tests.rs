@@ -78,6 +78,7 @@ fn scope_list_accepts_only_known_names_and_keywords() {
 #[test]
 fn new_secret_errors_name_the_field_and_never_the_value() {
     let good = || v1::NewSecret {
+        allow_empty: false,
         name: "A".into(),
         value: b"canary".to_vec(),
         scopes: vec!["workers".into()],
@@ -85,7 +86,8 @@ fn new_secret_errors_name_the_field_and_never_the_value() {
     };
     assert_eq!(new_secret(good()).unwrap().1, b"canary");
     let empty = v1::NewSecret { value: vec![], ..good() };
-    assert!(new_secret(empty).is_ok(), "an empty value is a value");
+    assert!(new_secret(empty.clone()).is_err());
+    assert!(new_secret(v1::NewSecret { allow_empty: true, ..empty }).is_ok());
 
     let cases = [
         (v1::NewSecret { name: "a.b".into(), ..good() }, "name", Code::InvalidArgument),

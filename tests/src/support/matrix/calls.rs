@@ -399,6 +399,14 @@ fn people() -> Vec<Call> {
         call("Members.Create", |tenant, _| {
             v1::CreateMemberRequest { member: tenant.member(tenant.member), ..Default::default() }.encode_to_vec()
         }),
+        call("Access.List", |tenant, _| {
+            v1::ListAccessRequest { target: tenant.store().map(v1::list_access_request::Target::Store), page: None }
+                .encode_to_vec()
+        }),
+        call("Access.Offboard", |_, _| {
+            v1::OffboardRequest { person: "nobody@example.com".into(), revoke_created: true }.encode_to_vec()
+        }),
+        call("Access.FindToken", |_, _| v1::FindTokenRequest::default().encode_to_vec()),
         call("Members.List", |tenant, _| {
             v1::ListMembersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
         }),

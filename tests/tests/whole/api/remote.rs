@@ -167,6 +167,11 @@ async fn developer_reads_require_grant_and_are_logged() {
 
     fixture.operate("consumer grant create shop developers").await;
     fixture.operate("role revoke developers super-administrator").await;
+
+    // Without a role in the account, the grant still works, but only if the account is named.
+    fixture.run(4, &[], exec).await;
+    assert_eq!(fixture.run(0, &[("CINNABAR_ACCOUNT", "shop")], exec).await.stdout, "one\n");
+    fixture.operate("role grant developers reporter@shop").await;
     assert_eq!(fixture.run(0, &[], exec).await.stdout, "one\n");
     fixture.run(4, &[], &exec.replace("shop", "web")).await;
 
@@ -251,7 +256,8 @@ async fn ci_read_recipes_work_without_control_plane() {
             .run(
                 code,
                 job,
-                "set -o pipefail; { { GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 >&3 | cat >&2; } 3>&1",
+                "set -o pipefail; { { printf Runner.Worker >/proc/self/comm; GITHUB_ACTIONS=true bash -e ~/step; \
+                 exit; } 2>&1 >&3 | cat >&2; } 3>&1",
             )
             .await
     };
@@ -270,6 +276,12 @@ async fn ci_read_recipes_work_without_control_plane() {
     }
     assert!(run_step(4, &job[..3], &step).await.stderr.contains("id-token: write"));
 
+    // Masking can be turned off, and a parent other than the runner gets no value.
+    assert_eq!(run_step(0, &job, &format!("export CINNABAR_GITHUB_MASK=off\n{step}")).await.stderr, "");
+    fixture.write("step", &step);
+    let elsewhere = fixture.run(0, &job, "{ GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 | cat").await.stdout;
+    assert!(elsewhere.contains("not masked") && !elsewhere.contains("add-mask"), "{elsewhere}");
+
     let now = runtime::RealClock::wall_millis() / 1000;
     let ca = fixture.expand("~/ca.pem");
     for (seconds, id, code, expected) in
@@ -284,6 +296,23 @@ async fn ci_read_recipes_work_without_control_plane() {
         ];
         let run = fixture.run(code, &job, &script).await;
         expect_text(run.stdout + &run.stderr, expected).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: creates a PID namespace"]
+async fn service_container_gets_no_mask_commands() {
+    let fixture = Fixture::start(1, FleetOptions::default()).await;
+    fixture.issue_token("shop").await;
+    let reader =
+        format!("cinnabar exec shop --edge {} --ca ~/ca.pem --token-file ~/token -- true", fixture.url("edge-1"));
+
+    // A service container has no step variables. Compose can pass them in, but its output still goes to a log.
+    for variables in ["", "RUNNER_TEMP=~ GITHUB_OUTPUT=~/ca.pem"] {
+        let script =
+            format!("unshare --pid --fork --mount-proc env GITHUB_ACTIONS=true {variables} {reader} 2>&1 | cat");
+        let log = fixture.run(0, &[], &script).await.stdout;
+        assert!(log.contains("not masked") && !log.contains("add-mask"), "{log}");
     }
 }
 

@@ -300,3 +300,30 @@ async fn entra_sign_in_handles_userinfo_failures_and_group_overage() {
     assert_eq!(entra.list_roles(&ana).await, "unauthenticated");
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offboarding_follows_the_subject_and_remembers_groups() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let google = Vendor::register(node.operator(), true).await;
+    google.add_rule("deployer", &[("hd", "acme.example")]).await;
+    let sign_in = async |sub: &str, email: &str| {
+        google.sign_in(json!({"sub": sub, "email": email, "email_verified": true, "hd": "acme.example"})).await.unwrap()
+    };
+    let before_rename = sign_in("1", "a@acme.example").await;
+    let ana = sign_in("1", "ana@acme.example").await;
+    let bob = sign_in("2", "bob@acme.example").await;
+
+    let person = "ANA@acme.example".to_owned();
+    google.operator.offboard(v1::OffboardRequest { person: person.clone(), revoke_created: true }).await.unwrap();
+    for (login, roles) in [(before_rename, "unauthenticated"), (ana, "unauthenticated"), (bob, "deployer")] {
+        assert_eq!(google.list_roles(&login).await, roles);
+    }
+
+    let request = v1::ListAccessRequest { target: Some(v1::list_access_request::Target::Person(person)), page: None };
+    let remaining = google.operator.list_access(request).await.unwrap().entries;
+    assert_eq!(
+        Vec::from_iter(remaining.iter().map(|entry| format!("{} {}", entry.kind, entry.paths.join(",")))),
+        ["sso-user deployer"]
+    );
+}

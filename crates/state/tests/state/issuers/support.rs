@@ -111,6 +111,10 @@ impl Fixture {
 pub(crate) fn expire_logins(logins: usize) {
     let mut fixture = Fixture::with_issuers();
     fixture.add_rule(Preset::Github, "/repository_id", login_result(LOGINS_MAX, LOGINS_MAX));
+
+    // The rule's last use outlasts its logins, so record it before taking the baseline.
+    let credentials = vec![state::AccessItem::Rule(rule_ref(Preset::Github))];
+    fixture.apply_as_node(CommandBody::NoteCredentialUses { credentials });
     let list_records = |state: &State| -> Vec<_> {
         state
             .records()
