@@ -9,7 +9,7 @@
 #
 # Set these in the repository's settings:
 #   variables  CINNABAR_CONTROL   HOST:PORT of a control node
-#              CINNABAR_CA        the cluster's CA certificate (`identity/ca.pem` on a control node)
+#              CINNABAR_CA        the cluster's CA certificate (`cinnabar cluster ca export`)
 #              CLOUDFLARE_ACCOUNT_ID, STORE_ID   32 hex digits each: `cinnabar account list`, `cinnabar store list`
 #   secrets    API_KEY_VALUE      the secret value, for the `wrangler` job
 #              DEV_VARS           NAME=VALUE lines, for the `cinnabar` job

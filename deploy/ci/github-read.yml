@@ -7,7 +7,7 @@
 #
 # Set these variables in the repository's settings:
 #   CINNABAR_EDGE   one or more https://HOST:PORT, separated by commas
-#   CINNABAR_CA     the cluster's CA certificate (`identity/ca.pem` on any node)
+#   CINNABAR_CA     the cluster's CA certificate (`cinnabar cluster ca export`)
 name: Tests
 
 on:

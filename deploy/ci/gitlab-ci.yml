@@ -9,7 +9,7 @@
 #
 # Set these in the project's CI/CD variables. Mask and protect the secret ones:
 #   CINNABAR_CONTROL       HOST:PORT of a control node
-#   CINNABAR_CA_FILE       type File: the cluster's CA certificate (`identity/ca.pem` on a control node)
+#   CINNABAR_CA_FILE       type File: the cluster's CA certificate (`cinnabar cluster ca export`)
 #   CINNABAR_AUDIENCE      the text after `login` in `cinnabar issuer audiences`
 #   CLOUDFLARE_ACCOUNT_ID, STORE_ID   32 hex digits each: `cinnabar account list`, `cinnabar store list`
 #   API_KEY_VALUE          the secret value, for the `wrangler` job

@@ -8,7 +8,7 @@
 #
 # Set these in the project's CI/CD variables:
 #   CINNABAR_EDGE              one or more https://HOST:PORT, separated by commas
-#   CINNABAR_CA_FILE           type File: the cluster's CA certificate (`identity/ca.pem` on any node)
+#   CINNABAR_CA_FILE           type File: the cluster's CA certificate (`cinnabar cluster ca export`)
 #   CINNABAR_LOOKUP_AUDIENCE   the text after `lookup` in `cinnabar issuer audiences`
 test:
   tags: [cinnabar]
