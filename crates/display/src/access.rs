@@ -41,7 +41,7 @@ pub fn describe_entry(entry: &v1::AccessEntry) -> EntryCells {
     let ownership = entry.ownership.as_ref();
     let name = match entry.kind.as_str() {
         "member" if entry.account.is_empty() => format!("{} (cluster)", entry.name),
-        "member" => format!("{} ({})", entry.name, entry.account),
+        "member" | "consumer-token" | "read-grant" => format!("{} ({})", crate::or_dash(&entry.name), entry.account),
         _ => crate::or_dash(&entry.name),
     };
     let creator = match entry.kind.as_str() {
@@ -59,11 +59,12 @@ pub fn describe_entry(entry: &v1::AccessEntry) -> EntryCells {
 }
 
 /// The relations in a person's review, each with its heading.
-pub const RELATIONS: [(&str, &str); 5] = [
+pub const RELATIONS: [(&str, &str); 6] = [
     ("own", "Their own access"),
+    ("linked", "Members of another name that only they can sign in as (offboard those names too, if they are theirs)"),
     ("created", "Credentials that they created or rolled, directly or through other tokens"),
-    ("yours", "Your token, which came from them, and what it created (roll it once, since they have seen it)"),
-    ("added", "Workers, nodes, issuers and rules that they added (review these)"),
+    ("yours", "Your token, which came from them, and what it created (roll it, and revoke what you did not create)"),
+    ("added", "Workers, nodes, issuers and rules that they added, and credentials from those rules (review these)"),
     ("provider", "Their access through an identity provider (disable them there)"),
 ];
 
@@ -91,11 +92,21 @@ pub fn list_review_notes(review: &v1::ListAccessReply) -> Vec<String> {
     notes
 }
 
-pub fn describe_out_of_reach(count: u32) -> String {
-    format!(
-        "this person still has access through members or credentials that you do not manage ({count}): ask a \
-         cluster administrator to offboard them"
-    )
+/// Explains why the person may still have access after an offboarding, if that is so.
+pub fn describe_incomplete(reply: &v1::OffboardReply) -> Option<String> {
+    if reply.out_of_reach > 0 {
+        return Some(format!(
+            "this person still has access through members or credentials that you do not manage ({}): ask a \
+             cluster administrator to offboard them",
+            reply.out_of_reach
+        ));
+    }
+
+    let member = types::escape_invisible(reply.linked_members.first()?);
+    Some(format!(
+        "the member {member} still has tokens, and only this person can sign in as it. If it is theirs, offboard \
+         that name too. Otherwise, delete the rule that names them"
+    ))
 }
 
 /// Sorts a review for people: by kind, then by name.

@@ -100,6 +100,22 @@ impl<'a> Reviewer<'a> {
         Ok(access)
     }
 
+    /// Whether `path` could read a store before it was deleted. Roles and bindings outlast a deletion.
+    pub fn could_read_deleted(
+        &mut self,
+        path: &AccessPath,
+        account: AccountId,
+        store: StoreId,
+    ) -> Result<bool, RecordError> {
+        let AccessPath::Consumer(consumer) = path else { return Ok(self.access_to_store(path, account, store)?.reads) };
+        for key::Binding { name, .. } in self.state.keys_of(&Prefix::bindings(consumer)) {
+            if self.state.reach_of_binding(consumer, &name)? == GrantScope::Store(account, store) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// What `path` allows on at least one value that a consumer gets. Other consumers of the same stores do not count.
     pub fn access_to_consumer(
         &mut self,

@@ -3,7 +3,7 @@
 use cli_core::{AccessCommand, AccessTarget, Failure, Output, Session};
 use client::Client;
 use display::{
-    access::{PROVIDER_NOTE, RELATIONS, describe_entry, describe_out_of_reach, list_review_notes, sort_entries},
+    access::{PROVIDER_NOTE, RELATIONS, describe_entry, describe_incomplete, list_review_notes, sort_entries},
     non_empty, or_dash, time_or_none,
 };
 use serde::Serialize;
@@ -74,13 +74,10 @@ pub(super) async fn run(session: &Session, command: AccessCommand) -> Result<(),
     match command {
         AccessCommand::List(target) => list(session, &client, target).await,
         AccessCommand::Offboard { person, revoke_created, yes, wait } => {
-            let reply = offboard(session, &client, v1::OffboardRequest { person, revoke_created }, yes).await?;
+            let reply = offboard(session, &client, v1::OffboardRequest { person, revoke_created }, yes, wait).await?;
             session.wait_if(wait, &client, reply.receipt).await?;
 
-            match reply.out_of_reach {
-                0 => Ok(()),
-                count => Err(Failure::failed(describe_out_of_reach(count))),
-            }
+            describe_incomplete(&reply).map_or(Ok(()), |problem| Err(Failure::failed(problem)))
         }
     }
 }
@@ -98,7 +95,10 @@ async fn list(session: &Session, client: &Client, target: AccessTarget) -> Resul
         return out.json(&ReviewJson::from(review));
     }
 
-    if matches!(target, Target::Person(_)) && !review.entries.is_empty() {
+    if matches!(target, Target::Person(_)) {
+        if review.entries.is_empty() {
+            out.say("none");
+        }
         print_by_relation(out, &review.entries)?;
         print_stores(out, "Stores whose values they can read", &review.stores)?;
     } else {
@@ -114,6 +114,7 @@ async fn offboard(
     client: &Client,
     request: v1::OffboardRequest,
     yes: bool,
+    wait: bool,
 ) -> Result<v1::OffboardReply, Failure> {
     if session.global.account.is_some() {
         return Err(Failure::usage(
@@ -125,7 +126,14 @@ async fn offboard(
     let target = Target::Person(request.person.clone());
     let before = fetch_review(client, target.clone()).await?;
     if before.entries.is_empty() && before.hidden == 0 {
-        return Err(Failure::with_kind(ErrorKind::NotFound, "nobody with this name holds or has created any access"));
+        // An earlier run may have removed everything, and then timed out while it waited for an edge.
+        if wait {
+            session.wait_if(wait, client, client.offboard(request).await?.receipt).await?;
+        }
+        return Err(Failure::with_kind(
+            ErrorKind::NotFound,
+            "nothing belongs to this name: it is misspelt, or already offboarded",
+        ));
     }
 
     // Print the stores now, because they cannot be listed once the access is gone.

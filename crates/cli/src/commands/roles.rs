@@ -14,6 +14,7 @@ struct MemberRow {
     member: String,
     account_id: String,
     roles: Vec<String>,
+    read_grants: Vec<String>,
     token_ids: Vec<String>,
     created: String,
     modified: String,
@@ -25,6 +26,7 @@ impl MemberRow {
             member: member.name,
             account_id: out.name_or_id(&member.account_name, &member.account_id).to_owned(),
             roles: member.roles.iter().map(|grant| describe_grant(out, grant)).collect(),
+            read_grants: member.read_grants,
             token_ids: member.token_ids,
             created: format_time(member.created_ms),
             modified: format_time(member.modified_ms),
@@ -36,6 +38,7 @@ impl MemberRow {
             ("member", self.member.clone()),
             ("home", self.home()),
             ("roles", or_dash(&self.roles.join(", "))),
+            ("read grants", or_dash(&self.read_grants.join(", "))),
             ("tokens", or_dash(&self.token_ids.join(", "))),
             ("created", self.created.clone()),
             ("modified", self.modified.clone()),
@@ -100,13 +103,14 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
             let rows: Vec<MemberRow> =
                 members.await?.into_iter().map(|member| MemberRow::new(session.out, member)).collect();
 
-            session.out.rows(&["member", "home", "roles", "tokens", "modified"], &rows, |row| {
+            session.out.rows(&["member", "home", "roles", "tokens", "modified", "read grants"], &rows, |row| {
                 vec![
                     row.member.clone(),
                     row.home(),
                     or_dash(&row.roles.join(",")),
                     row.token_ids.len().to_string(),
                     row.modified.clone(),
+                    or_dash(&row.read_grants.join(",")),
                 ]
             })
         }

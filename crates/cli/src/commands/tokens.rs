@@ -122,6 +122,9 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             deliver_new_token(session, None, async { Ok(client.roll_token(request).await?) }).await
         }
         TokenCommand::Recover { .. } => Err(Failure::failed("this is not an operator command")),
+        TokenCommand::Revoke { token } if types::prefixes::contains_token(&token) => {
+            Err(Failure::usage("nothing was revoked: pipe a token's text to `cinnabar token revoke -`"))
+        }
         TokenCommand::Revoke { token } if token == "-" => revoke_by_text(session, &client).await,
         TokenCommand::Revoke { token } => {
             client.revoke_token(v1::RevokeTokenRequest { token_id: token.clone(), ..Default::default() }).await?;

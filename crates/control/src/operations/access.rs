@@ -5,14 +5,17 @@ mod offboard;
 mod person;
 mod show;
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use seal::{ConsumerToken, JoinToken, OperatorToken};
 use state::{
     AccessItem, GrantScope, Key, Reason, RecordError, Right, State,
     review::{AccessEntry, AccessPath, Reviewer, ValueAccess},
 };
-use types::UnixMillis;
+use types::{ConsumerRef, UnixMillis, WorkerVersionId};
 use wire::{
     ErrorKind, parse,
     v1::{self, list_access_request::Target},
@@ -38,7 +41,7 @@ use crate::{
 /// A review before it is split into pages.
 #[derive(Default)]
 struct Review {
-    entries: std::collections::BTreeMap<Key, v1::AccessEntry>,
+    entries: BTreeMap<Key, v1::AccessEntry>,
     summary: v1::ListAccessReply,
 }
 
@@ -95,17 +98,43 @@ fn review_consumer(
 ) -> Result<Review, ApiError> {
     let consumer = resolve::consumer(state, caller, &parse_required("consumer", Some(consumer))?)?;
     caller.require(GrantScope::Account(consumer.account))?;
-    if state.consumer(&consumer)?.is_none() {
+    let consumers = list_with_worker_versions(state, &consumer)?;
+    if consumers.is_empty() {
         return Err(from_rejection(Reason::NoConsumer { consumer }.into()));
     }
 
     let mut reviewer = Reviewer::new(state);
-    let mut review = collect_entries(state, caller, now, |path| reviewer.access_to_consumer(path, &consumer))?;
-    for store in reviewer.stores_read_by(&consumer)? {
-        review.summary.stores.push(state.name_scope(GrantScope::Store(consumer.account, *store))?);
+    let mut review = collect_entries(state, caller, now, |path| {
+        let mut access = ValueAccess::default();
+        for consumer in &consumers {
+            access |= reviewer.access_to_consumer(path, consumer)?;
+        }
+        Ok(access)
+    })?;
+
+    let mut stores = BTreeSet::new();
+    for consumer in &consumers {
+        for store in reviewer.stores_read_by(consumer)? {
+            stores.insert(state.name_scope(GrantScope::Store(consumer.account, *store))?);
+        }
     }
-    review.summary.stores.sort();
+    review.summary.stores = Vec::from_iter(stores);
     Ok(review)
+}
+
+/// Lists the consumer of this name, and those of a Worker of this name. Each running version has its own.
+fn list_with_worker_versions(state: &State, wanted: &ConsumerRef) -> Result<Vec<ConsumerRef>, ApiError> {
+    let mut found = Vec::new();
+    for consumer in state::read_all_pages(|after| state.consumers(wanted.account, after, state::limits::PAGE_MAX)) {
+        let (consumer, _) = consumer?;
+        let is_version = consumer.name.as_str().split_once('.').is_some_and(|(worker, version)| {
+            worker == wanted.name.as_str() && version.parse::<WorkerVersionId>().is_ok()
+        });
+        if consumer == *wanted || (consumer.kind == wanted.kind && is_version) {
+            found.push(consumer);
+        }
+    }
+    Ok(found)
 }
 
 /// Collects the unexpired entries to which `evaluate` gives any access, each with only the paths that do so.

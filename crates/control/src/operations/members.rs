@@ -1,9 +1,9 @@
 //! Members: people and pipelines that hold roles.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use state::{CommandBody, CommandKind, Grant, GrantScope, MemberRef, Right, State};
-use types::{AccountId, PrincipalName};
+use types::{AccountId, ConsumerRef, PrincipalName};
 use wire::{
     ErrorKind,
     parse::{self, AccountTarget, FieldError, IdOrName, StoreTarget},
@@ -69,10 +69,30 @@ fn show_home(account: Option<AccountId>) -> String {
     account.map(|account| account.to_string()).unwrap_or_default()
 }
 
+type ReadGrants = BTreeMap<MemberRef, Vec<ConsumerRef>>;
+
+/// Groups the valid read grants by member. The state indexes them only by consumer.
+fn collect_read_grants(state: &State) -> Result<ReadGrants, ApiError> {
+    let mut grants = ReadGrants::new();
+    for (consumer, member) in state.list_read_grants(None) {
+        let expires = state.read_grant(&consumer, &member)?.and_then(|grant| grant.expires);
+        if expires.is_none_or(|expires| state.last_time() < expires) {
+            grants.entry(member).or_default().push(consumer);
+        }
+    }
+    Ok(grants)
+}
+
 /// Converts a member's current record to its API message. Returns `None` if the member has been deleted.
-fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMember>, ApiError> {
+fn show_member(state: &State, member: &MemberRef, grants: &ReadGrants) -> Result<Option<v1::RoleMember>, ApiError> {
     let Some(record) = state.member(member)? else { return Ok(None) };
+    let mut read_grants = Vec::new();
+    for consumer in grants.get(member).into_iter().flatten() {
+        read_grants.push(format!("{}/{consumer}", state.name_scope(GrantScope::Account(consumer.account))?));
+    }
+
     Ok(Some(v1::RoleMember {
+        read_grants,
         account_id: show_home(member.account),
         account_name: show_reach(state, member.home())?.account_name,
         name: member.name.to_string(),
@@ -107,7 +127,8 @@ async fn change_member(
                 name: member.name.to_string(),
                 ..Default::default()
             };
-            Some(show_member(&core.consensus.local_state(), &member)?.unwrap_or_else(deleted))
+            let state = core.consensus.local_state();
+            Some(show_member(&state, &member, &collect_read_grants(&state)?)?.unwrap_or_else(deleted))
         }
         _ => None,
     };
@@ -145,7 +166,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRequest) -> R
 
     let is_visible = |member: &MemberRef| caller.may_call(member.home());
     let found = state.members(home, after.as_ref(), size, is_visible)?;
-    let members = found.items.iter().map(|(member, _)| show_member(state, member));
+    let grants = collect_read_grants(state)?;
+    let members = found.items.iter().map(|(member, _)| show_member(state, member, &grants));
     let members = members.filter_map(Result::transpose).collect::<Result<_, _>>()?;
     Ok(v1::ListMembersReply { members, next_page: page_token(found.next) })
 }
@@ -160,7 +182,7 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Re
 
     let missing =
         || ApiError::new(ErrorKind::NotFound, format!("no member {}", target.name)).with_reason(reason::UNKNOWN_MEMBER);
-    show_member(state, &member)?.ok_or_else(missing)
+    show_member(state, &member, &collect_read_grants(state)?)?.ok_or_else(missing)
 }
 
 pub(crate) static GRANT: Operation<v1::GrantRoleRequest, v1::MemberReply> =

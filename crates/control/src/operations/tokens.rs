@@ -336,7 +336,7 @@ fn show_new_token(
     let expires = state.operator_by_id(stored_id)?.and_then(|record| record.expires);
 
     // A caller that has just rolled its own token can no longer be identified, and gets no details.
-    let details = match (state.operator(token.hash())?, Caller::identify(&state, call, core.now())) {
+    let details = match (state.operator_with_id(stored_id)?, Caller::identify(&state, call, core.now())) {
         (Some(operator), Ok(caller)) => Some(show_token(&state, &caller, &operator)?),
         _ => None,
     };

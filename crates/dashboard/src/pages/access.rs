@@ -1,15 +1,17 @@
 //! Access reviews of a store, a service or a person, and offboarding.
 
-use display::access::{
-    PROVIDER_NOTE, RELATIONS, describe_entry, describe_out_of_reach, list_review_notes, sort_entries,
-};
+use display::access::{PROVIDER_NOTE, RELATIONS, describe_entry, describe_incomplete, list_review_notes, sort_entries};
 use maud::{Markup, html};
 use wire::v1::{self, list_access_request::Target};
 
-use super::{consumers, members::tabbed_page, services};
+use super::{
+    consumers,
+    members::{tabbed_page, url_of_person},
+    services,
+};
 use crate::{
     problem::Problem,
-    request::{PageRequest, PageResult, add_query, quote},
+    request::{PageRequest, PageResult, quote},
     ui::{
         self, Tone,
         form::{Form, checkbox, input},
@@ -32,10 +34,6 @@ pub(crate) async fn review_consumer(request: &PageRequest) -> PageResult {
         .breadcrumb(&name, services::make_url(request, ""))
         .command(request.command(format!("access list --consumer {name}")))
         .show(render_review(request, &review))
-}
-
-pub(crate) fn url_of_person(request: &PageRequest, name: &str) -> String {
-    add_query(&request.url("/people"), &[("person", name)])
 }
 
 pub(crate) async fn review_person(request: &PageRequest) -> PageResult {
@@ -91,8 +89,8 @@ pub(crate) async fn offboard(request: &PageRequest) -> PageResult {
     let remaining = v1::ListAccessReply { stores, ..fetch_review(request, Target::Person(person.clone())).await? };
 
     let outcome = html! {
-        @if reply.out_of_reach > 0 {
-            (ui::callout(Tone::Bad, html! { p { (ui::capitalise(&describe_out_of_reach(reply.out_of_reach))) "." } }))
+        @if let Some(problem) = describe_incomplete(&reply) {
+            (ui::callout(Tone::Bad, html! { p { (ui::user_text(&ui::capitalise(&problem))) "." } }))
         } @else {
             p { "Their own access is removed. " (PROVIDER_NOTE) }
         }
@@ -141,7 +139,7 @@ fn render_table(entries: &[v1::AccessEntry]) -> Markup {
                     span.name { (ui::principal(&cells.name)) }
                     small { (entry.kind) " " code title=(entry.token_id) { (ui::short_id(&entry.token_id)) } }
                 }
-                td { (cells.ability) small { (ui::user_text(&entry.paths.join(", "))) } }
+                td { (cells.ability) br; small { (ui::user_text(&entry.paths.join(", "))) } }
                 td.wide { (ui::principal(&cells.creator)) }
                 td.wide { (cells.last_use) }
             }

@@ -161,7 +161,7 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
                 }
                 td.wide {
                     (ui::when(token.created_ms))
-                    small { "by " (ui::principal(describe_creator(token.ownership.as_ref()))) }
+                    br; small { "by " (ui::principal(describe_creator(token.ownership.as_ref()))) }
                 }
                 td.wide { (describe_last_use(token.ownership.as_ref())) }
                 td { (ui::when(token.expires_ms)) }

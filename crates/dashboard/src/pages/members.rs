@@ -3,10 +3,10 @@
 use maud::{Markup, html};
 use wire::{ErrorKind, v1};
 
-use super::{access::url_of_person, accounts};
+use super::accounts;
 use crate::{
     fields::Fields,
-    request::{PageRequest, PageResult, finish, quote},
+    request::{PageRequest, PageResult, add_query, finish, quote},
     ui::{
         self,
         command_template::ROLE_TARGET,
@@ -167,7 +167,8 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
                                 }
                             }
                         }
-                        @if member.roles.is_empty() { span.faint { "none" } }
+                        @for consumer in &member.read_grants { div.chip { "reads " (ui::user_text(consumer)) } }
+                    @if member.roles.is_empty() && member.read_grants.is_empty() { span.faint { "none" } }
                     }
                 }
                 td.wide { (member.token_ids.len()) }
@@ -250,4 +251,8 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
 
     // Continue with what the person still has.
     finish(&url_of_person(request, &request.form.text("member")), "member-deleted", None)
+}
+
+pub(crate) fn url_of_person(request: &PageRequest, name: &str) -> String {
+    add_query(&request.url("/people"), &[("person", name)])
 }

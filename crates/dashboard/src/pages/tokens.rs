@@ -46,7 +46,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 td.wide { (ui::chips(&token.grants.iter().map(describe_grant).collect::<Vec<_>>(), "none")) }
                 td.wide {
                     (ui::when(token.created_ms))
-                    small { "by " (ui::principal(describe_creator(token.ownership.as_ref()))) }
+                    br; small { "by " (ui::principal(describe_creator(token.ownership.as_ref()))) }
                 }
                 td.wide { (describe_last_use(token.ownership.as_ref())) }
                 td.wide {

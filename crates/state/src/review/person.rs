@@ -21,11 +21,15 @@ const PERSONAL_CLAIMS: [&str; 5] = ["/sub", "/oid", "/email", "/upn", "/preferre
 pub enum Relation {
     /// The person's own member, token, login, read grant or rule.
     Own,
+    /// A member of another name that only this person can sign in as, or one of its tokens. It may be theirs, or a
+    /// group's that has shrunk to one person, so only an operator can decide.
+    Linked,
     /// The person's account at an identity provider, or a rule that lets that account act as somebody else's member.
     Provider,
     /// A credential that the person created or rolled, directly or through other tokens.
     Created,
-    /// Like `Created`, for a Worker version, node, issuer or rule.
+    /// Like `Created`, for a Worker version, node, issuer or rule. Also a credential that came from a login under such
+    /// a rule.
     Added,
 }
 
@@ -35,6 +39,7 @@ pub struct Person {
     subjects: BTreeSet<Subject>,
     /// The rules that match this person and nobody else.
     rules: BTreeSet<RuleRef>,
+    linked_members: BTreeSet<MemberRef>,
     /// Whether several people can sign in as a member of this name.
     pub is_group: bool,
 }
@@ -42,8 +47,13 @@ pub struct Person {
 impl Person {
     /// `name` is an e-mail address, the name of a member or token, or a subject.
     pub fn find(state: &State, entries: &[AccessEntry], name: &str) -> Result<Self, RecordError> {
-        let mut person =
-            Self { name: name.to_lowercase(), subjects: BTreeSet::new(), rules: BTreeSet::new(), is_group: false };
+        let mut person = Self {
+            name: name.to_lowercase(),
+            subjects: BTreeSet::new(),
+            rules: BTreeSet::new(),
+            linked_members: BTreeSet::new(),
+            is_group: false,
+        };
         let rules: Vec<_> = read_all_pages(|after| state.rules(None, after, PAGE_MAX)).collect::<Result<_, _>>()?;
         person.is_group = person.names_group(&rules);
 
@@ -56,18 +66,33 @@ impl Person {
             }
         }
 
-        for (rule, record) in rules {
-            let Some((claim, value)) = find_personal_claim(&record) else { continue };
+        for (rule, record) in &rules {
+            let Some((claim, value)) = find_personal_claim(record) else { continue };
             let subject = Subject { issuer: rule.issuer.clone(), id: value.to_owned() };
             let is_for_own_member = matches!(&record.result, RuleResult::Login(terms) if person.owns(&terms.member));
             if is_for_own_member || person.is_named(value) || person.subjects.contains(&subject) {
-                person.rules.insert(rule);
+                person.rules.insert(rule.clone());
                 if claim == "/sub" {
                     person.subjects.insert(subject);
                 }
             }
         }
+
+        person.linked_members = person.find_linked_members(&rules);
         Ok(person)
+    }
+
+    /// Finds the members whose rules all name this person.
+    fn find_linked_members(&self, rules: &[(RuleRef, RuleRecord)]) -> BTreeSet<MemberRef> {
+        let mut theirs = BTreeSet::new();
+        let mut others = BTreeSet::new();
+        for (rule, record) in rules {
+            if let RuleResult::Login(terms) = &record.result {
+                let members = if self.rules.contains(rule) { &mut theirs } else { &mut others };
+                members.insert(terms.member.clone());
+            }
+        }
+        &theirs - &others
     }
 
     /// A member is a group's if one of its rules matches several users, or if two rules name different users of one
@@ -81,7 +106,13 @@ impl Person {
             }
 
             let is_shared = match find_personal_claim(record) {
-                Some((claim, user)) => *first_users.entry((&terms.member, &rule.issuer, claim)).or_insert(user) != user,
+                Some((claim, user)) => {
+                    let (first_claim, first_user) =
+                        *first_users.entry((&terms.member, &rule.issuer)).or_insert((claim, user));
+                    // One rule may have the person's address, and another their subject.
+                    let is_alias = first_claim != claim && (self.is_named(first_user) || self.is_named(user));
+                    first_user != user && !is_alias
+                }
                 None => true,
             };
             if is_shared {
@@ -94,6 +125,7 @@ impl Person {
     /// Returns `None` if the entry has nothing to do with this person.
     pub fn relation_to(&self, entry: &AccessEntry) -> Option<Relation> {
         let is_of_own_member = entry.members.iter().any(|member| self.owns(member));
+        let is_of_linked_member = entry.members.iter().any(|member| self.linked_members.contains(member));
         let is_held = entry.actor.as_ref().is_some_and(|actor| self.holds(actor));
 
         match &entry.item {
@@ -101,10 +133,24 @@ impl Person {
             AccessItem::ConsumerToken(..) if self.is_named(&entry.name) => Some(Relation::Own),
             _ if is_of_own_member || is_held => Some(Relation::Own),
             AccessItem::Rule(rule) if self.rules.contains(rule) => Some(Relation::Provider),
-            _ if !entry.ownership.creators.iter().any(|creator| self.holds(creator)) => None,
-            item if item.revocation().is_some() => Some(Relation::Created),
-            _ => Some(Relation::Added),
+            _ if let Some(relation) = self.relation_as_creator(entry) => Some(relation),
+            AccessItem::Member(_) | AccessItem::OperatorToken(_) if is_of_linked_member => Some(Relation::Linked),
+            _ => None,
         }
+    }
+
+    fn relation_as_creator(&self, entry: &AccessEntry) -> Option<Relation> {
+        // Another person's login ends with its rule, which is listed instead.
+        let is_login = |actor: &Actor| actor.subject.is_some();
+        if entry.actor.as_ref().is_some_and(is_login) {
+            return None;
+        }
+
+        // A login's creator is whoever added its rule. That person has not seen the login, or what it created.
+        let creators = &entry.ownership.creators;
+        let since_person = &creators[..creators.iter().position(|creator| self.holds(creator))?];
+        let has_seen_it = entry.item.revocation().is_some() && !since_person.iter().any(is_login);
+        Some(if has_seen_it { Relation::Created } else { Relation::Added })
     }
 
     /// Whether `actor` is one of this person's tokens or logins.

@@ -258,3 +258,36 @@ async fn role_is_never_widened_and_can_always_be_revoked() {
     fixture.operate("store delete shop --force --yes").await;
     assert_eq!(fixture.operate("role revoke ana admin@shop/shop").await["roles"], json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offboarding_reports_what_only_an_operator_can_decide() {
+    let fixture = start().await;
+    let signer = Signer::register(&fixture.fleet.cli, "generic").await;
+    for line in [
+        "role grant fay super-administrator",
+        "issuer rule create generic/fay --claim sub=fay@example.com --member fay",
+        "role grant jobs deployer@shop",
+    ] {
+        fixture.operate(line).await;
+    }
+    add_user(&fixture, "fay", "--member fay").await;
+
+    // A login under a rule that she added creates a token. Then the rule and the store are deleted.
+    let audience = text(&fixture.operate("issuer audiences").await, "login");
+    fixture.write("jwt", &signer.sign(&audience, &json!({ "sub": "job" })));
+    let script = [
+        "cinnabar issuer rule create generic/job --claim sub=job --member jobs",
+        &format!("cinnabar context add job --no-token --ca ~/ca.pem --control {}", fixture.fleet.address("control-1")),
+        "cinnabar -c job login --oidc --id-token-file ~/jwt",
+        "cinnabar -c job consumer token create shop --expires-in 5m",
+        "cinnabar role revoke jobs --all --yes",
+    ];
+    fixture.run(0, &[], &script.join(" && ")).await;
+    fixture.operate("store delete shop --force --yes").await;
+
+    assert!(fixture.reject(1, "access offboard fay@example.com --yes").await.contains("fay still has tokens"));
+    let outcome = fixture.operate("access offboard fay --revoke-created --yes").await;
+    assert_eq!(summarize(&outcome["after"]), "added consumer-token");
+    assert!(outcome["before"]["stores"].as_array().unwrap().contains(&json!("shop/shop (deleted)")));
+    assert_ne!(fixture.operate("audit list --principal FAY").await["entries"], json!([]));
+}

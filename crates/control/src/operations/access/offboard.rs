@@ -75,8 +75,7 @@ async fn remove_until_done(
     ))
 }
 
-/// Proposes every command, even after one has failed, and returns the first failure. An item that is already gone is
-/// none.
+/// Proposes every command, even after one has failed, and returns the first error other than "not found".
 async fn propose_all(core: &Core, call: &Call, principal: Principal, bodies: Vec<CommandBody>) -> Result<(), ApiError> {
     let proposals: Vec<_> = bodies.into_iter().map(|body| core.propose(call, principal, body)).collect();
     let results: Vec<_> = stream::iter(proposals).buffer_unordered(CONCURRENT_REVOCATIONS).collect().await;
@@ -93,11 +92,17 @@ fn plan_removals(
     let entries = state.list_access(now)?;
     let person = Person::find(state, &entries, parse_name(&message.person)?.as_str())?;
 
-    let reply = v1::OffboardReply { out_of_reach: 0, receipt: Some(state.position().into()) };
+    let reply = v1::OffboardReply { receipt: Some(state.position().into()), ..Default::default() };
     let mut plan = Plan { principal: caller.principal(), revocations: Vec::new(), member_deletions: Vec::new(), reply };
     for entry in entries {
         let is_removed = match person.relation_to(&entry) {
             Some(Relation::Own) => true,
+            Some(Relation::Linked) if let AccessItem::Member(member) = &entry.item => {
+                if caller.may_call(member.home()) && !state.member_tokens(member).is_empty() {
+                    plan.reply.linked_members.push(entry.name);
+                }
+                continue;
+            }
             Some(Relation::Created) => message.revoke_created && !descends_from_caller(state, caller, &person, &entry)?,
             _ => false,
         };

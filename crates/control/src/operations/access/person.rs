@@ -46,6 +46,7 @@ pub(super) fn review(state: &State, caller: &Caller, now: UnixMillis, name: &str
 
         let relation = match relation {
             Relation::Own => "own",
+            Relation::Linked => "linked",
             Relation::Created if descends_from_caller(state, caller, &person, &entry)? => "yours",
             Relation::Created => "created",
             Relation::Added => "added",
@@ -127,13 +128,26 @@ fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessP
     let mut names = Vec::new();
 
     for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))) {
-        let (account, _) = account?;
+        let (account, record) = account?;
         for store in read_all_pages(|after| state.stores(account, after, PAGE_MAX, |id| caller.sees_store(account, id)))
         {
             let (store, _) = store?;
             for path in paths {
                 if reviewer.access_to_store(path, account, store)?.reads {
                     names.push(state.name_scope(GrantScope::Store(account, store))?);
+                    break;
+                }
+            }
+        }
+
+        // Deleting a store does not change the passwords that it held.
+        for store in
+            read_all_pages(|after| state.deleted_stores(account, after, PAGE_MAX, |id| caller.sees_store(account, id)))
+        {
+            let (store, deleted) = store?;
+            for path in paths {
+                if reviewer.could_read_deleted(path, account, store)? {
+                    names.push(format!("{}/{} (deleted)", record.name, deleted.record.store.name));
                     break;
                 }
             }

@@ -72,7 +72,6 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
     view.put(key::Login { token }, &LoginRecord { rule: rule.clone(), made: view.index, expires });
     view.put(key::LoginUntil { until: expires, token }, &());
 
-    ownership::record_use(view, &AccessItem::OperatorToken(token))?;
     sso_users::record_sign_in(view, login, &joined)?;
     Ok(ReplyBody::LoggedIn { expires })
 }

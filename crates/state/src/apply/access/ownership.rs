@@ -108,12 +108,13 @@ pub(crate) fn record_creator(view: &mut View<'_>, caller: Option<&Operator>, bod
     Ok(())
 }
 
-/// Finds the join token or rule that admits a new node. Whoever created it has added the node.
+/// Finds the join token or rule that admits a new node or login, which inherits its creators.
 fn find_admitting_credential(state: &State, body: &CommandBody) -> Result<Option<AccessItem>, RecordError> {
     Ok(match body {
         CommandBody::EnrolNode(enrol) => {
             state.join_token(enrol.token)?.map(|token| AccessItem::JoinToken(token.token_id))
         }
+        CommandBody::LogIn(login) => Some(AccessItem::Rule(login.matched.rule.clone())),
         CommandBody::AdmitEdge { admission, .. } => Some(AccessItem::Rule(admission.matched.rule.clone())),
         _ => None,
     })
