@@ -68,9 +68,14 @@ impl Visibility {
         let account = entry.target.account;
         let sources = entry.detail.take().and_then(|detail| detail.copied_from);
         let copied_from = sources.filter(|sources| self.covers(narrowest_scope(account, Some(sources.store))));
-        let account = if copied_from.is_some() { account } else { entry.changes().first()?.scope.account() };
+        let scope = match &copied_from {
+            Some(sources) => narrowest_scope(account, Some(sources.store)),
+            None => entry.changes().first()?.scope,
+        };
+        let store = if let GrantScope::Store(_, store) = scope { Some(store) } else { None };
 
-        entry.target = AuditTarget { account, ..AuditTarget::default() };
+        entry.target =
+            AuditTarget { account: scope.account(), store, token: entry.target.token, ..AuditTarget::default() };
         entry.detail = Some(AuditDetail { copied_from, ..AuditDetail::default() });
         entry.context = entry.context.map(|context| {
             let AuditContext { source_store_name, changes, .. } = *context;
@@ -268,7 +273,9 @@ impl UnresolvedFilter {
 /// Whether `name` in a filter refers to this principal.
 fn is_called(principal: &AuditPrincipal, name: &str) -> bool {
     match principal {
-        AuditPrincipal::Operator { name: own, .. } => own.is_called(name),
+        AuditPrincipal::Operator { name: own, .. } => {
+            own.is_called(name) || own.as_str().to_lowercase() == name.to_lowercase()
+        }
         AuditPrincipal::Node { node } => name.strip_prefix("node:").is_some_and(|id| id == node.to_string()),
         AuditPrincipal::System => name == "system",
         AuditPrincipal::Unknown => name == "unknown",

@@ -79,7 +79,7 @@ fn add_context(shown: &mut v1::AuditEntry, context: &AuditContext) {
     shown.changes_left_out = context.changes_left_out;
 }
 
-fn change(change: &AuditChange) -> v1::AuditChange {
+pub(crate) fn change(change: &AuditChange) -> v1::AuditChange {
     let show = |value: &Option<AuditValue>| match value {
         Some(AuditValue::Text(text)) => text.clone(),
         Some(AuditValue::Time(time)) => runtime::date(time.get()),

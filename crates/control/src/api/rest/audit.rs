@@ -345,6 +345,17 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
     if let Some(source) = target.duplicated_from {
         add_detail("duplicated_from_id", json!(source.to_string()));
     }
+    if let Some(context) = &entry.context {
+        if !context.store_name.is_empty() {
+            add_detail("store_name", json!(context.store_name));
+        }
+        if !context.secret_names.is_empty() {
+            add_detail("secret_names", json!(context.secret_names));
+        }
+        if !context.changes.is_empty() {
+            add_detail("changes", context.changes.iter().map(encode_change).collect());
+        }
+    }
     if target.value_modified {
         add_detail("value_modified", json!(true));
     }
@@ -402,6 +413,11 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
         resource_type,
         details,
     }
+}
+
+fn encode_change(change: &state::AuditChange) -> Value {
+    let v1::AuditChange { object, field, before, after } = audit::show::change(change);
+    json!({ "object": object, "field": field, "before": before, "after": after })
 }
 
 /// Builds the event for one row of a note.
