@@ -104,11 +104,13 @@ impl VaultApi {
             }
             Route::SealStatus => return Ok(build_response(StatusCode::OK, &health())),
             Route::Leader => return Ok(build_response(StatusCode::OK, &json!({ "ha_enabled": false }))),
-            // An edge cannot revoke. Many clients call this on exit and would fail on an error, so respond with a
-            // warning.
+            // An edge cannot revoke. Clients call this on exit, and some fail on any status but 204.
             Route::RevokeSelf => {
-                let warning = "nothing was revoked: run `cinnabar token revoke -`, or delete the issuer rule";
-                return authenticate().map(|_| build_response(StatusCode::OK, &json!({ "warnings": [warning] })));
+                authenticate()?;
+                let warning = r#"299 - "nothing was revoked: use cinnabar token revoke, or delete the issuer rule""#;
+                let mut response = json_response(StatusCode::NO_CONTENT, Body::empty());
+                response.headers_mut().insert(http::header::WARNING, http::HeaderValue::from_static(warning));
+                return Ok(response);
             }
             Route::Login => self.log_in(&head, body).await.map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::RenewSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_login()))?,
