@@ -128,7 +128,10 @@ pub(crate) async fn choose_addresses(
             Box::pin(session.control()?.describe_login(wire::v1::DescribeLoginRequest {})).await?.lookup_addresses;
     }
     if addresses.is_empty() {
-        return Err(Failure::usage("no edge is known: pass `--edge https://HOST:PORT`, or set CINNABAR_EDGE"));
+        return Err(Failure::with_kind(
+            wire::ErrorKind::Unavailable,
+            "no edge is known: pass `--edge https://HOST:PORT`, or set CINNABAR_EDGE",
+        ));
     }
     Ok(addresses)
 }
