@@ -66,6 +66,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ("control/src/audit/filter.rs", "one word out of a list"),
     ("control/src/audit/reads.rs", "ids of one length, numbers and names, each checked by its type"),
     ("cli/src/commands/apps/local_edge.rs", "a response from this machine's own edge, into a type that serde derives"),
+    ("cli/src/commands/audit/sink.rs", "the last line of its own output, into the type that `audit verify` reads"),
     ("cli/src/import/api.rs", "a bounded response from an API that the operator chose, into serde-derived types"),
     ("cli_core/src/job_identity.rs", "a bounded response from the job's own CI system, into a serde-derived type"),
     ("edge/src/workers.rs", "JSON of the signed state, by the library's own function"),

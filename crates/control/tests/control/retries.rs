@@ -55,7 +55,12 @@ fn pick_fields(response: &impl std::fmt::Debug) -> Vec<String> {
 
     let text = format!("{response:#?}");
     let receipt = text.lines().skip_while(|line| !line.contains("receipt:")).find(|line| line.contains("revision:"));
-    text.lines().map(str::trim).filter(is_compared).chain(receipt).map(str::to_owned).collect()
+    let mut fields: Vec<_> =
+        text.lines().map(str::trim).filter(is_compared).chain(receipt).map(str::to_owned).collect();
+
+    // A token's details repeat its id, but only for as long as the token exists.
+    fields.dedup_by(|next, first| next == first && first.starts_with("token_id"));
+    fields
 }
 
 async fn retry_all(client: &Client, sent: &[Sent]) {

@@ -390,3 +390,33 @@ async fn exposed_worker_secret_is_reported_while_in_use() {
     expect(false, &[]).await;
     put_secret(&rest, &worker, "KEY", "other").await.result();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_secret_may_start_empty_but_is_never_blanked() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let worker = format!("/accounts/{}/workers/scripts/web", with_store(&node.operator()).await.account_id);
+    let rest = Rest::operator(&fixture, &node);
+    upload(&rest, &worker, json!({}), "export default {}").await.result();
+
+    for value in ["", "", "one"] {
+        put_secret(&rest, &worker, "KEY", value).await.result();
+    }
+    assert_eq!(put_secret(&rest, &worker, "KEY", "").await.error().0, 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn access_review_finds_a_worker_by_its_name() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let worker = format!("/accounts/{}/workers/scripts/web", with_store(&node.operator()).await.account_id);
+    let rest = Rest::operator(&fixture, &node);
+    upload(&rest, &worker, json!({}), "export default {}").await.result();
+    put_secret(&rest, &worker, "KEY", "one").await.result();
+
+    let consumer =
+        v1::ConsumerRef { account: ACCOUNT.into(), kind: v1::ConsumerKind::Worker.into(), name: "web".into() };
+    let request =
+        v1::ListAccessRequest { target: Some(v1::list_access_request::Target::Consumer(consumer)), page: None };
+    assert_eq!(node.operator().list_access(request).await.unwrap().stores, [format!("{ACCOUNT}/worker-secrets")]);
+}

@@ -336,11 +336,11 @@ async fn account_quota_is_enforced_on_writes() {
     assert!(quota.stores_max > 2, "what is not named stays: {quota:?}");
 
     rejected(
-        client.create_secrets(create(vec![item("A", ""), item("B", ""), item("C", "")])).await,
+        client.create_secrets(create(vec![item("A", "v"), item("B", "v"), item("C", "v")])).await,
         ErrorKind::QuotaExceeded,
     );
-    client.create_secrets(create(vec![item("A", ""), item("B", "")])).await.unwrap();
-    rejected(client.create_secrets(create(vec![item("C", "")])).await, ErrorKind::QuotaExceeded);
+    client.create_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
+    rejected(client.create_secrets(create(vec![item("C", "v")])).await, ErrorKind::QuotaExceeded);
 
     let wide = v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(1 << 32), ..Default::default() };
     rejected(client.set_quota(wide).await, ErrorKind::InvalidArgument);

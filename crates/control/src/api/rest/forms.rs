@@ -97,7 +97,7 @@ fn new_secrets(bytes: &[u8]) -> Result<Read, ApiError> {
         let (new, value) = parse::new_secret(message)?;
         drop(Zeroizing::new(value));
         let (said, mut response) = secret(&new.name, new.scopes, &new.comment);
-        response["value"] = json!("");
+        response["value"] = json!("hidden");
         all.push_str(&said);
         again.push(response);
     }
