@@ -274,3 +274,22 @@ fn cannot_retire_user_of_another_rotation_group() {
         assert!(rejection.to_string().contains("belongs to another rotation"), "{rejection}");
     }
 }
+
+#[test]
+fn survey_is_audited_only_when_it_requests_a_repair() {
+    let mut model = Model::new(0);
+    model.fixture.root(change(RotatorChange::Rotate { is_leaked: false })).result.unwrap();
+    model.run_rotation();
+
+    for (missing, is_audited) in [(vec![], false), (vec!["user-0".to_owned()], true)] {
+        let step = RotatorStep::Survey(UserSurvey { missing, ..Default::default() });
+        let applied = model.fixture.root(CommandBody::StepRotator {
+            account: account("acme"),
+            store: store("main"),
+            secret: secret("KEY"),
+            step,
+        });
+        applied.result.unwrap();
+        assert_eq!(applied.audit.is_some(), is_audited);
+    }
+}
