@@ -46,6 +46,7 @@ async fn fill(operator: &Operator, count: usize) {
             name: name_secret(number),
             value: vec![b'v'; 64],
             comment: comment.into(),
+            allow_empty: false,
             scopes: Vec::new(),
         };
 
