@@ -24,6 +24,7 @@ mod route;
 mod scope;
 mod sealed;
 mod text;
+pub mod variables;
 pub mod vault_path;
 
 pub use backoff::{Backoff, jitter_between};
@@ -35,8 +36,9 @@ pub use ids::{
     TokenId, ValueId, WorkerVersionId, uuid_of,
 };
 pub use names::{
-    AccountName, BindingName, CONTROL_SERVER_NAME, Comment, ConsumerName, IssuerName, KeyDomain, NameError, NodeName,
-    ORIGINAL_USER, PrincipalName, RuleName, SecretName, StoreName, WorkerName, is_visible, name_store_binding,
+    AccountName, BindingName, CONTROL_SERVER_NAME, Comment, ConsumerName, EnvironmentName, IssuerName, KeyDomain,
+    NameError, NodeName, ORIGINAL_USER, PrincipalName, ProjectName, RuleName, SecretName, StoreName, WorkerName,
+    is_visible, name_store_binding,
 };
 pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version,

@@ -132,6 +132,12 @@ name!(
     ConsumerName, "a consumer name", 255, "letters, digits, '-', '_' and '.' (not first)",
     |index, c| is_word_char(c) || c == '.' && index > 0);
 name!(
+    /// The name of a project, which groups the apps that run the same program.
+    ProjectName, "a project name", 255, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
+name!(
+    /// The name of an app's environment, such as `staging`.
+    EnvironmentName, "an environment name", 63, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
+name!(
     /// The name of a worker, unique in its account.
     WorkerName, "a worker name", 200, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
 name!(
