@@ -309,8 +309,10 @@ async function inspect(name) {
  * @param {number} secrets
  */
 async function previewApp(name, secrets) {
-    await follow(link("Services"), link("Create app"));
+    await follow(link("Apps"), link("Create app"));
     await field("Name").fill(name);
+    await field("Project").fill("shop");
+    await field("Environment").fill(name.split("-")[1]);
     const lines = Array.from({ length: secrets }, (_, number) => `TOKEN_${number}=${process.env.MARKER}`);
     await field("Lines to import").fill(["PORT=8080", `NAME=${name}`, ...lines].join("\n"));
     await button("Preview").click();
@@ -327,7 +329,9 @@ async function environments() {
         if (secrets === 2) await inspect("app");
         await follow(button("Create app"));
     }
-    await inspect("service");
+    await inspect("variables");
+    await follow(link("Apps"));
+    await inspect("projects");
     await follow(link("Secrets"), link("Compare stores"));
     await field("default").uncheck();
     await field("shop-staging").check();
@@ -348,6 +352,13 @@ async function dailyWork() {
     await button("Preview").click();
     await see("client_max_body_size");
     problems.push(...problems.splice(0).filter((problem) => !problem.includes("status of 413")));
+
+    await follow(link("Apps"), link("staging shop-staging"));
+    await field("New value of TOKEN_0").fill(`${process.env.MARKER}-edited`);
+    await field("New value of PORT").fill("9090");
+    await follow(button("Save changes"));
+    await see("Changes saved.");
+    assert.equal(await field("New value of PORT").inputValue(), "9090");
 
     await follow(link("Secrets"), link("shop-dev"));
     for (const name of ["PORT", "TOKEN_1"]) await field(`Select ${name}`).check();

@@ -31,6 +31,16 @@ impl InUse {
         });
     }
 
+    /// Reports the service as unable to restart while `attempt` is a failure that waiting for the edge will not fix.
+    pub(crate) fn note_restart<T>(&self, attempt: Result<T, cli_core::Failure>) -> Result<T, cli_core::Failure> {
+        let is_blocked = attempt.as_ref().is_err_and(|failure| !failure.is_transient());
+        self.0.send_if_modified(|current| match current {
+            Some(report) => std::mem::replace(&mut report.restart_blocked, is_blocked) != is_blocked,
+            None => false,
+        });
+        attempt
+    }
+
     /// Marks every value in the report as pending, which means that the service is not yet known to work with it.
     pub(crate) fn mark_all_pending(&self) {
         self.0.send_modify(|current| {

@@ -74,8 +74,8 @@ impl Launch {
         let edge = EdgeReader::new(session, consumer, &arguments.source, kind, instance).await?;
 
         let mut launch = Self::default();
-        launch.fill_with_usable(&edge, arguments, &[], &[]).await?;
-        if launch.values.is_empty() && launch.skipped.is_empty() {
+        launch.fill_with_usable(&edge, arguments, None, &[]).await?;
+        if launch.values.is_empty() && launch.skipped.is_empty() && !arguments.preserve_env {
             session.out.say(&format!(
                 "{0} has no readable secrets, so none are passed to the command. Bind one with `cinnabar bind {0} \
                  VAR=STORE/NAME`",
@@ -85,8 +85,8 @@ impl Launch {
         Ok((edge, launch))
     }
 
-    /// Prepares the next start of a supervised command. Fails unless every variable in `held` has a value and the
-    /// program is still runnable. Candidates in `failed` are replaced by their fallback versions.
+    /// Prepares the next start of a supervised command. Fails if a requested variable is missing, if one in `held` has
+    /// become unusable, or if the program is no longer runnable. Candidates in `failed` are replaced by their fallback versions.
     pub(crate) async fn read_again(
         edge: &EdgeReader,
         arguments: &ExecArgs,
@@ -94,7 +94,7 @@ impl Launch {
         failed: &[Candidate],
     ) -> Result<Self, Failure> {
         let mut launch = Self::default();
-        let read = launch.fill_with_usable(edge, arguments, held, failed).await;
+        let read = launch.fill_with_usable(edge, arguments, Some(held), failed).await;
         let Err(failure) = read.and_then(|()| launch.check_program(&arguments.command)) else { return Ok(launch) };
 
         for NamedCandidate { name, candidate } in &launch.candidates {
@@ -113,7 +113,7 @@ impl Launch {
         &mut self,
         edge: &EdgeReader,
         arguments: &ExecArgs,
-        held: &[Variable],
+        held: Option<&[Variable]>,
         failed: &[Candidate],
     ) -> Result<(), Failure> {
         let outcome = self.fill(edge, arguments, held, failed).await;
@@ -145,16 +145,13 @@ impl Launch {
         &mut self,
         edge: &EdgeReader,
         arguments: &ExecArgs,
-        held: &[Variable],
+        held: Option<&[Variable]>,
         failed: &[Candidate],
     ) -> Result<(), Failure> {
         let VariableChoice { variables, skipped, .. } = choose_variables(edge, arguments, held).await?;
-        let wanted = variables.iter().map(|variable| v1::Wanted {
-            binding: variable.binding.clone(),
-            secret: variable.secret.clone(),
-            which: None,
-        });
-        let wanted: Vec<_> = wanted
+        let wanted: Vec<_> = variables
+            .iter()
+            .map(Variable::to_wanted)
             .map(|wanted| failed.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted))
             .collect();
         let outcomes = edge.get_many(wanted.clone()).await?;
@@ -299,37 +296,13 @@ impl Launch {
     }
 }
 
-/// Chooses the command's variables from the current bindings. Fails if a variable in `held` is missing.
+/// Chooses the command's variables from the current bindings. `held` has those of the running command, if there is one.
 pub(crate) async fn choose_variables(
     edge: &EdgeReader,
     arguments: &ExecArgs,
-    held: &[Variable],
+    held: Option<&[Variable]>,
 ) -> Result<VariableChoice, Failure> {
-    let listed = edge.list_bound().await?;
-
-    let requested = arguments
-        .only
-        .iter()
-        .map(|name| name.trim())
-        .chain(arguments.map.iter().filter_map(|text| Some(text.split_once('=')?.1)));
-    if let Some(missing) =
-        requested.into_iter().find_map(|name| listed.unreadable.iter().find(|entry| entry.binding == name))
-    {
-        return Err(Failure::with_kind(ErrorKind::Absent, format!("{}: {}", missing.binding, missing.reason)));
-    }
-
-    let excluded = listed.exclusions.iter().map(display::describe_exclusion);
-    // Add the notes on excluded secrets to an error, because they may explain why a requested secret is missing.
-    let explain = |failure: Failure| failure.prefixed(&excluded.clone().map(|note| note + "\n").collect::<String>());
-    let mut chosen = variables::choose(&listed.bound, &arguments.only, &arguments.map, held).map_err(explain)?;
-
-    if arguments.only.is_empty() {
-        chosen.skipped.splice(0..0, excluded);
-        chosen
-            .skipped
-            .extend(listed.unreadable.iter().map(|entry| format!("{} was skipped: {}", entry.binding, entry.reason)));
-    }
-    Ok(chosen)
+    variables::choose(&edge.list_bound().await?, &arguments.into(), held)
 }
 
 /// The space that Linux allows for a program's arguments and environment, in bytes.
@@ -425,8 +398,14 @@ mod tests {
     /// Each secret is given as (name, size in KiB, is required).
     fn launch_with(secrets: &[(&str, usize, bool)]) -> Launch {
         let make_value = |&(name, size, is_required): &(&str, usize, bool)| {
-            let variable =
-                Variable { name: name.into(), binding: name.into(), secret: String::new(), tag: 0, is_required };
+            let variable = Variable {
+                name: name.into(),
+                binding: name.into(),
+                secret: String::new(),
+                tag: 0,
+                is_required,
+                predates_app: false,
+            };
             Assignment { variable, value: Zeroizing::new(vec![b'x'; size << 10]) }
         };
         Launch { values: secrets.iter().map(make_value).collect(), skipped: Vec::new(), candidates: Vec::new() }

@@ -1,5 +1,5 @@
-//! Delivers secrets from an edge to a service: [`exec()`] as environment variables, [`render()`] as files, and [`get`]
-//! and [`watch`] on stdout.
+//! Delivers secrets from an edge to a service: [`exec()`] as environment variables, [`render()`] as files, and [`get`],
+//! [`watch`] and [`export()`] on stdout.
 //!
 //! `exec --on-change restart` and `render --watch` keep running beside the service. They apply new values, and report
 //! the versions in use and failed rollout candidates to the edge.
@@ -13,6 +13,7 @@ mod credential;
 mod edge_choice;
 mod edge_reader;
 mod exec;
+mod export;
 mod github_log;
 mod in_use;
 mod launch;
@@ -21,7 +22,7 @@ mod render;
 mod supervise;
 mod variables;
 
-use cli_core::{ExecArgs, Failure, Global, LookupArgs, RenderArgs, Session};
+use cli_core::{AppExport, ExecArgs, Failure, Global, LookupArgs, RenderArgs, Session};
 use futures::future::LocalBoxFuture;
 
 pub use render::plan::Plan as RenderConfig;
@@ -30,6 +31,11 @@ pub use supervise::read_command_line;
 /// Starts a command with secrets in its environment.
 pub fn exec(global: &Global, arguments: ExecArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
     Session::run(global, async move |session| exec::run(session, arguments).await)
+}
+
+/// Prints an app's variables with their values.
+pub fn export(global: &Global, arguments: AppExport) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Session::run(global, async move |session| export::run(session, arguments).await)
 }
 
 /// Writes secrets to files.

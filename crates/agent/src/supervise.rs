@@ -121,7 +121,7 @@ async fn run_and_restart(
         let (exit_sender, child_exit) = oneshot::channel();
         let early_report = Box::pin(report_early(edge, in_use, health.clone(), child_exit));
         let next_start =
-            Box::pin(restart::prepare_next(session.out, edge, &mut following, arguments, &held, &mut health));
+            Box::pin(restart::prepare_next(session.out, edge, &mut following, arguments, &held, &mut health, in_use));
         let outcome = tokio::select! {
             biased;
             outcome = supervisor.monitor_command(next_start, exit_sender) => outcome,

@@ -18,8 +18,8 @@ use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
 use cli_core::{
-    AuditCommand, Cli, ClusterCommand, Command, Failure, GatewayCommand, Global, NodeCommand, Output, RotatorCommand,
-    SnapshotCommand, TokenCommand, WorkerCommand,
+    AppCommand, AuditCommand, Cli, ClusterCommand, Command, Failure, GatewayCommand, Global, NodeCommand, Output,
+    RotatorCommand, SnapshotCommand, TokenCommand, WorkerCommand,
 };
 use node_admin::{audit, init, keepers, leave, recover, snapshot};
 use runtime::listen::PassedSockets;
@@ -104,6 +104,7 @@ async fn run_command(global: &Global, command: Command, passed: PassedSockets) -
         Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(&config, edge).await,
         Command::Rotator(RotatorCommand::Run(arguments)) => rotator::run(global, arguments).await,
         Command::Exec(arguments) => agent::exec(global, arguments).await,
+        Command::App(AppCommand::Export(arguments)) => agent::export(global, arguments).await,
         Command::Render(arguments) => agent::render(global, arguments).await,
         Command::Get(arguments) => agent::get(global, arguments).await,
         Command::Watch(arguments) => agent::watch(global, arguments).await,

@@ -5,6 +5,7 @@
 
 mod access;
 mod accounts;
+mod app;
 mod audit;
 mod bench;
 mod cluster;
@@ -35,10 +36,11 @@ pub use accounts::{
     AccountCommand, BindingCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand,
     StoreCommand,
 };
+pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, ExportForm};
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
-pub use exec::{EdgeArgs, ExecArgs, OnChange, RenderArgs};
+pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
 pub use gateway::GatewayCommand;
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
 pub use keeper::{KeeperCommand, KeeperPkcs11};
@@ -48,11 +50,11 @@ pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 pub use rotator::{RotatorCommand, RotatorRunArgs};
-pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs, UsageArgs};
+pub use secret::{FileArgs, FileForm, ImportArgs, References, SecretCommand, SourceArgs, UsageArgs};
 pub use secrets_store::{
     AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
 };
-pub use setup::{AppAccess, AppCommand, AppCreate, InitArgs, JoinArgs, MachineArgs};
+pub use setup::{InitArgs, JoinArgs, MachineArgs};
 pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
 

@@ -163,6 +163,8 @@ impl Session {
         let config = self
             .with_retries_until_timeout(config, format!("the control node of context {name}"))
             .changes_seen(self.changed.clone());
+        let out = self.out;
+        let config = config.on_warning(move |warning| out.relay_warning(warning));
         Client::new(config.expiry_seen(self.token_expires_in_ms.clone())).map_err(explain_bad_context)
     }
 

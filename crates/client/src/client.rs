@@ -21,7 +21,7 @@ use wire::{ErrorKind, PublicError, REQUEST_ID_METADATA};
 
 use crate::{
     ClientError, Config, ConfigError, Retries, Token,
-    config::{Patience, ReaderLabel, Remote},
+    config::{Patience, ReaderLabel, Remote, WarningHandler},
     connect::{self, Route},
     error::{deadline_exceeded, to_public_error},
     retry,
@@ -51,6 +51,7 @@ struct Shared {
     retries: Retries,
     patience: Option<Patience>,
     changes_seen: Option<Arc<AtomicBool>>,
+    on_warning: Option<WarningHandler>,
 }
 
 /// A call's request id and retry rules.
@@ -136,14 +137,25 @@ impl Client {
         let reader = config.reader.clone();
         let patience = config.patience.clone();
         let changes_seen = config.changes_seen.clone();
+        let on_warning = config.on_warning.clone();
         let remote = config.remote.clone();
         let poll_interval = config.trust_asked_every;
 
         let trust = Trust::new(config)?;
         let current = AtomicUsize::new(0);
         let turn = AtomicUsize::new(0);
-        let shared =
-            Arc::new(Shared { trust, servers, current, turn, remote, reader, retries, patience, changes_seen });
+        let shared = Arc::new(Shared {
+            trust,
+            servers,
+            current,
+            turn,
+            remote,
+            reader,
+            retries,
+            patience,
+            changes_seen,
+            on_warning,
+        });
         let client = Self { shared, timeout, token: token.clone(), uses_retry_callback: true };
 
         if let Some(poll_interval) = poll_interval {
@@ -231,6 +243,7 @@ impl Client {
                 Some(Ok(response)) => {
                     trace("ok");
                     self.note_trust(&response);
+                    self.relay_warnings(&response);
                     if policy.changes
                         && let Some(seen) = &self.shared.changes_seen
                     {
@@ -284,6 +297,14 @@ impl Client {
             if deadline.saturating_duration_since(Instant::now()) < ATTEMPT_MIN.min(self.timeout / 10) {
                 return Err(error);
             }
+        }
+    }
+
+    fn relay_warnings<A>(&self, response: &Response<A>) {
+        let Some(WarningHandler(handle)) = &self.shared.on_warning else { return };
+        for warning in response.metadata().get_all(wire::WARNING_METADATA).iter().filter_map(|text| text.to_str().ok())
+        {
+            handle(warning);
         }
     }
 

@@ -92,6 +92,16 @@ impl fmt::Debug for Patience {
     }
 }
 
+/// The callback that receives warnings. See [`Config::on_warning`].
+#[derive(Clone)]
+pub(crate) struct WarningHandler(pub(crate) Arc<dyn Fn(&str) + Send + Sync>);
+
+impl fmt::Debug for WarningHandler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WarningHandler(..)")
+    }
+}
+
 /// How the client describes itself to edges. Set by [`Config::reader`].
 #[derive(Clone, Debug)]
 pub(crate) struct ReaderLabel {
@@ -119,6 +129,7 @@ pub struct Config {
     pub(crate) timeout: Duration,
     pub(crate) retries: Retries,
     pub(crate) patience: Option<Patience>,
+    pub(crate) on_warning: Option<WarningHandler>,
     pub(crate) changes_seen: Option<Arc<AtomicBool>>,
     pub(crate) connections: usize,
     pub(crate) trust_seen: Option<Arc<AtomicU32>>,
@@ -149,6 +160,7 @@ impl Config {
             timeout: DEFAULT_TIMEOUT,
             retries: Retries::default(),
             patience: None,
+            on_warning: None,
             changes_seen: None,
             connections: 1,
             trust_seen: None,
@@ -196,6 +208,13 @@ impl Config {
     #[must_use]
     pub fn patience(mut self, should_retry: impl Fn(&ClientError) -> bool + Send + Sync + 'static) -> Self {
         self.patience = Some(Patience(Arc::new(should_retry)));
+        self
+    }
+
+    /// Calls `handle` with each warning about a successful change, such as a variable that an app will not get.
+    #[must_use]
+    pub fn on_warning(mut self, handle: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.on_warning = Some(WarningHandler(Arc::new(handle)));
         self
     }
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 pub(crate) mod accounts;
+pub(crate) mod apps;
 pub(crate) mod audit;
 pub(crate) mod bindings;
 pub(crate) mod browse;

@@ -1,5 +1,7 @@
 //! An in-process gRPC client for the public API of the control node that hosts the dashboard.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use http::{HeaderValue, header};
@@ -40,11 +42,13 @@ pub(crate) struct Api {
     /// The browser's connection, passed on so that the audit log and the rate limits see the browser's address.
     peer: Option<Peer>,
     authorization: Option<HeaderValue>,
+    /// The node's warnings about the changes made through this client.
+    warnings: Arc<Mutex<Vec<String>>>,
 }
 
 impl Api {
-    pub(crate) const fn new(operations: Router, peer: Option<Peer>) -> Self {
-        Self { operations, peer, authorization: None }
+    pub(crate) fn new(operations: Router, peer: Option<Peer>) -> Self {
+        Self { operations, peer, authorization: None, warnings: Arc::default() }
     }
 
     /// Returns a client that sends `credential`, a session or token, with each call. The node validates it.
@@ -79,12 +83,20 @@ impl Api {
 
         match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
             Some(status) if status.code() == Code::Ok => {
+                let warnings =
+                    head.headers.get_all(wire::WARNING_METADATA).iter().filter_map(|text| text.to_str().ok());
+                self.warnings.lock().unwrap_or_else(PoisonError::into_inner).extend(warnings.map(str::to_owned));
+
                 let frame = body.to_bytes();
                 Ok(frame.slice(PREFIX_BYTES.min(frame.len())..))
             }
             Some(status) => Err(PublicError::from_status(&status)),
             None => Err(internal_error(head.status)),
         }
+    }
+
+    pub(crate) fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) async fn export_audit(

@@ -95,6 +95,10 @@ impl Fields {
         self.0.iter().map(|(name, value)| (name.as_str(), String::from_utf8_lossy(value)))
     }
 
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
+    }
+
     pub(crate) fn has(&self, name: &str) -> bool {
         !self.bytes(name).is_empty()
     }

@@ -121,7 +121,7 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
         if head.method == Method::POST {
             request.form = Fields::from_body(&head.headers, body, route.bytes_max).await?;
         }
-        (route.page)(&request).await
+        frame::add_warnings(&request, (route.page)(&request).await?)
     };
     let mut response = handling.await.unwrap_or_else(|problem| frame::reject(&request, &problem));
 

@@ -47,7 +47,9 @@ macro_rules! list_routes {
 }
 
 static ROUTES: &[Route] = list_routes! {
-    GET "/" => accounts::open_secrets;
+    GET "/" => accounts::open_home;
+    GET "/apps" => accounts::open_apps;
+    GET "/secrets" => accounts::open_secrets;
     GET "/services" => accounts::open_services;
     GET "/rollouts" => accounts::open_rollouts;
     GET "/quota" => accounts::open_quota;
@@ -56,12 +58,21 @@ static ROUTES: &[Route] = list_routes! {
     GET "/accounts" => accounts::list;
     POST "/accounts" needs "accounts.create" => accounts::create;
 
-    GET "/accounts/{account}" needs "stores.list" => stores::open;
+    GET "/accounts/{account}" needs "stores.list" => apps::overview::open;
+    GET "/accounts/{account}/apps" needs "apps.list" => apps::overview::show;
+    GET "/accounts/{account}/new-app" needs "bindings.create_app" => apps::create::show;
+    POST "/accounts/{account}/new-app" needs "bindings.create_app" takes IMPORT_BYTES_MAX => apps::create::send;
+    GET "/accounts/{account}/apps/{kind}/{name}" needs "apps.show" => apps::detail::show;
+    POST "/accounts/{account}/apps/{kind}/{name}/values" needs "secrets.set_values" takes IMPORT_BYTES_MAX
+        => apps::values::save;
+    POST "/accounts/{account}/apps/{kind}/{name}/edit" needs "apps.change" => apps::detail::edit;
+    POST "/accounts/{account}/apps/{kind}/{name}/allow" needs "apps.change" => apps::detail::allow;
+    POST "/accounts/{account}/apps/{kind}/{name}/delete" needs "apps.delete" => apps::detail::delete;
+
+    GET "/accounts/{account}/secrets" needs "stores.list" => stores::open;
     GET "/accounts/{account}/stores" needs "stores.list" => stores::list;
     POST "/accounts/{account}/stores" needs "stores.create" => stores::create;
     GET "/accounts/{account}/compare" needs "stores.compare" => compare::show;
-    GET "/accounts/{account}/new-app" needs "bindings.create_app" => apps::show;
-    POST "/accounts/{account}/new-app" needs "bindings.create_app" takes IMPORT_BYTES_MAX => apps::send;
     GET "/accounts/{account}/stores/{store}/scopes" needs "stores.edit" => stores::show_scopes;
     POST "/accounts/{account}/stores/{store}/scopes" needs "stores.edit" => stores::set_scopes;
     GET "/accounts/{account}/search" needs "secrets.browse" => search::show;

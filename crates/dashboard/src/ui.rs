@@ -35,6 +35,7 @@ impl Tone {
 
 pub(crate) fn icon(name: &str) -> Markup {
     let path = match name {
+        "Apps" => "M4 4h7v7H4zM13 4h7v7h-7zM4 13h7v7H4zM13 13h7v7h-7z",
         "Secrets" => "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3M12 14.5v2",
         "Services" => "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
         "Rollouts" => "M4 20v-5h5v-5h5V5h6v15z",

@@ -2,6 +2,7 @@
 //! their wording consistent.
 
 pub mod access;
+pub mod apps;
 pub mod audit;
 pub mod holders;
 pub mod issuers;

@@ -167,6 +167,11 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "`cinnabar worker list` shows the error. Fix the code and run `wrangler deploy`",
         FindingKind::WorkerSecretOutdated =>
             "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
+        FindingKind::VariableConflict =>
+            "See the sources with `cinnabar app show APP`. Delete one, or choose with `cinnabar bind APP STORE/NAME`",
+        FindingKind::AppStoreDeleted =>
+            "Run `cinnabar store undelete STORE`, or delete the app too: `cinnabar app delete APP`",
+        FindingKind::RestartBlocked => "Its log has the cause. Restore the secret, or change the options and restart it",
         FindingKind::SecretsExposed =>
             "List the secrets with `cinnabar node exposure NODE`, and rotate each with `cinnabar secret set \
              STORE/NAME`",

@@ -6,6 +6,7 @@
 //! - `#` in a bare value without a blank before it, or within a quote or bracket. Some programs read a comment, others
 //!   a part of the value.
 //! - `$NAME` and `${NAME}` outside single quotes and backticks. Some programs replace them, others keep them.
+//!   The caller can choose either with [`References`].
 //! - In double quotes, any escape other than `\n` and `\r`. In single quotes or backticks, `\` before the closing
 //!   quote.
 //!
@@ -17,9 +18,12 @@
 use types::{CURLY_QUOTES, describe_invisible, is_visible};
 use zeroize::Zeroizing;
 
-use crate::{Entry, FileForm, ParseError, ParsedFile, check_name, is_surely_name};
+use crate::{
+    Entry, FileForm, ParseError, ParsedFile, References, check_name, is_surely_name,
+    references::{expand, has_reference, take_reference},
+};
 
-pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
+pub(super) fn parse(text: &str, form: FileForm, references: Option<References>) -> ParsedFile {
     // Normalise line breaks, so that a value does not depend on the editor that wrote the file.
     let text = Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n"));
     let mut rest = Cursor { text: &text, line: 1 };
@@ -43,7 +47,7 @@ pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
                 }
                 Some(name) => {
                     strays.report(&mut parsed.errors);
-                    read_entry(&mut rest, &name, form, &mut parsed);
+                    read_entry(&mut rest, &name, form, references, &mut parsed);
                     rest.skip_line();
                 }
             },
@@ -202,7 +206,13 @@ fn ends_like_base64(line: &str) -> bool {
 }
 
 /// Reads a secret's value, and leaves the cursor on its last line.
-fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut ParsedFile) {
+fn read_entry(
+    rest: &mut Cursor<'_>,
+    name: &str,
+    form: FileForm,
+    references: Option<References>,
+    parsed: &mut ParsedFile,
+) {
     let line = rest.line;
     let bad_name = check_name(line, name, is_surely_name(name));
     let is_valid = bad_name.is_none();
@@ -210,15 +220,16 @@ fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut Pa
 
     // What looks like a name may be one line of a multi-line secret. If in doubt, messages show the placeholder `NAME`.
     let shown = if is_valid || is_surely_name(name) { name } else { "NAME" };
+    let scope = ReferenceScope { references, earlier: &parsed.entries };
     let value = match form {
         FileForm::Docker => read_to_line_end(rest),
-        FileForm::Export => read_shell_word(rest),
+        FileForm::Export => read_shell_word(rest, scope),
         FileForm::Env | FileForm::Json => {
             let after_blank = rest.text.starts_with([' ', '\t']);
             rest.skip_blanks();
             match rest.peek() {
-                Some(quote @ ('\'' | '"' | '`')) => read_quoted(rest, shown, quote),
-                _ => read_bare(rest, shown, after_blank),
+                Some(quote @ ('\'' | '"' | '`')) => read_quoted(rest, shown, quote, scope),
+                _ => read_bare(rest, shown, after_blank, scope),
             }
         }
     };
@@ -236,8 +247,31 @@ fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut Pa
     }
 }
 
+/// What to do with the references in a value, and the entries that they can refer to.
+#[derive(Clone, Copy)]
+struct ReferenceScope<'a> {
+    references: Option<References>,
+    earlier: &'a [Entry],
+}
+
+impl ReferenceScope<'_> {
+    /// `quoting` explains how to keep a `$` literal by editing the file.
+    fn apply(self, text: &str, quoting: &str) -> Result<String, String> {
+        match self.references {
+            Some(References::Expand) => expand(text, self.earlier),
+            None if has_reference(text) => Err(advise_on_reference(quoting)),
+            Some(References::Keep) | None => Ok(text.to_owned()),
+        }
+    }
+}
+
 /// Reads a bare value, which ends at a comment or with the line.
-fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<String, String> {
+fn read_bare(
+    rest: &mut Cursor<'_>,
+    name: &str,
+    after_blank: bool,
+    scope: ReferenceScope<'_>,
+) -> Result<String, String> {
     let text = rest.line_text();
     if text.starts_with("-----BEGIN ") && !text.contains("-----END ") {
         // Skip the whole PEM block, so that its lines are not parsed as entries.
@@ -255,16 +289,14 @@ fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<Str
         let is_enclosed = value.starts_with(['{', '[']) || value.matches('"').count() % 2 == 1;
         if !follows_blank || is_enclosed {
             return Err(format!(
-                "some parsers treat this `#` as a comment and others do not: {}",
-                advise_quoting(name, text)
+                "some parsers treat this `#` as a comment and others do not: {}{}",
+                advise_quoting(name, text),
+                if follows_blank { "" } else { ". To keep it as a shell would, add --as export" }
             ));
         }
     }
 
     let value = value.trim_end_matches([' ', '\t']);
-    if has_variable(value) {
-        return Err(advise_on_variable(&advise_quoting(name, value)));
-    }
     if value.starts_with(CURLY_QUOTES) || value.ends_with(CURLY_QUOTES) {
         return Err(format!(
             "typographic quotes would become part of the value: {}, with straight quotes",
@@ -275,12 +307,12 @@ fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<Str
         Some(character) => {
             Err(format!("{character}: delete it. If it belongs to the value, {}", advise_quoting(name, value)))
         }
-        None => Ok(value.to_owned()),
+        None => scope.apply(value, &advise_quoting(name, value)),
     }
 }
 
 /// Reads a value in quotes. Only a comment may follow the closing quote.
-fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String, String> {
+fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char, scope: ReferenceScope<'_>) -> Result<String, String> {
     rest.advance(1);
     let Some(end) = rest.text.find(quote) else {
         rest.advance(rest.text.len());
@@ -333,14 +365,8 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
     if quote != '"' {
         return Ok(inner.to_owned());
     }
-    if has_variable(inner) {
-        return Err(if inner.contains('\\') {
-            advise_on_escapes(name, inner)
-        } else {
-            advise_on_variable(&advise_quoting(name, inner))
-        });
-    }
-    unescape_line_breaks(inner).ok_or_else(|| advise_on_escapes(name, inner))
+    let text = Zeroizing::new(unescape_line_breaks(inner).ok_or_else(|| advise_on_escapes(name, inner))?);
+    scope.apply(&text, &advise_quoting(name, &text))
 }
 
 /// Returns advice on how to quote a value unambiguously.
@@ -352,10 +378,10 @@ fn advise_quoting(name: &str, value: &str) -> String {
 }
 
 /// Returns advice about `$`. `quoting` explains how to keep it literal.
-fn advise_on_variable(quoting: &str) -> String {
+fn advise_on_reference(quoting: &str) -> String {
     format!(
-        "some parsers expand `$` as a variable. For a literal `$`, {quoting}. Otherwise replace the variable with \
-         its value"
+        "some parsers expand `$` as a variable. Add `--references expand` to use the values of earlier lines, or \
+         `--references keep` to store it literally. For a literal `$` in this value only, {quoting}"
     )
 }
 
@@ -371,12 +397,6 @@ fn advise_on_escapes(name: &str, inner: &str) -> String {
         "parsers disagree about `\\` in double quotes. If another program exported this file, add --as export. \
          Otherwise {quoting}"
     )
-}
-
-/// Returns whether some programs would replace a `$` by a variable's value.
-fn has_variable(text: &str) -> bool {
-    let starts = |after: &str| after.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '{' | '('));
-    text.match_indices('$').any(|(at, _)| starts(&text[at + 1..]))
 }
 
 fn is_control(c: char) -> bool {
@@ -420,7 +440,7 @@ fn read_to_line_end(rest: &mut Cursor<'_>) -> Result<String, String> {
 
 /// Reads one word as a shell does, such as `'it'\''s'`. Unlike a shell, decodes `\n` in double quotes, because secret
 /// managers export line breaks that way.
-fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
+fn read_shell_word(rest: &mut Cursor<'_>, scope: ReferenceScope<'_>) -> Result<String, String> {
     let mut value = Zeroizing::new(Vec::new());
     let mut quote = None;
     let mut was_quoted = false;
@@ -452,8 +472,10 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
                     _ => return Err(AMBIGUOUS_ESCAPE.to_owned()),
                 },
             ),
-            (_, '$') if has_variable(&format!("${}", rest.peek().unwrap_or(' '))) => {
-                return Err("a shell would expand `$` as a variable: write `\\$` if it belongs to the value".to_owned());
+            (_, '$') if has_reference(&format!("${}", rest.peek().unwrap_or(' '))) => {
+                let reference = take_reference(rest.line_text());
+                rest.advance(reference.len());
+                value.extend(Zeroizing::new(scope.apply(&format!("${reference}"), "write `\\$`")?).as_bytes());
             }
             (_, '`') | (None, ';' | '&' | '|' | '<' | '>' | '(' | ')') => {
                 return Err(format!(
@@ -525,6 +547,10 @@ fn read_dollar_quoted(rest: &mut Cursor<'_>, value: &mut Vec<u8>) -> Result<(), 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str, form: FileForm) -> ParsedFile {
+        super::parse(text, form, None)
+    }
 
     fn read(text: &str, form: FileForm) -> Vec<(String, String)> {
         let parsed = parse(text, form);

@@ -5,17 +5,21 @@
 //!
 //! **Invariants**
 //! 1. Messages never contain any part of a value, only the line number and, if known, the secret's name.
-//! 2. Environment variables are never expanded.
+//! 2. The result depends only on the file, never on the environment.
 
 mod env;
 mod json;
 pub mod locked;
+mod references;
 pub mod vault;
+mod write;
 
 use std::collections::BTreeMap;
 
 use types::escape_invisible;
 use zeroize::Zeroizing;
+
+pub use write::format_env_line;
 
 /// The form of a file of secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +37,7 @@ pub enum FileForm {
 pub struct Entry {
     /// A valid name for a secret.
     pub name: String,
-    /// The value has 1 to 65,536 bytes.
+    /// The value has up to 65,536 bytes, and may be empty.
     pub value: Zeroizing<Vec<u8>>,
     /// The secret's scopes, if the file specifies them. An empty list lets no service use the secret.
     pub scopes: Option<Vec<String>>,
@@ -67,6 +71,17 @@ pub struct ReadOptions {
     pub form: Option<FileForm>,
     /// Leave out names without a value.
     pub skip_empty: bool,
+    /// If `None`, a reference is an error.
+    pub references: Option<References>,
+}
+
+/// What to do with `${NAME}` outside single quotes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum References {
+    /// Replace it with the value from an earlier line.
+    Expand,
+    /// Store it literally.
+    Keep,
 }
 
 /// Returns the secrets of a file, or all its errors in line order.
@@ -80,15 +95,17 @@ pub fn parse(bytes: &[u8], options: ReadOptions) -> Result<Vec<Entry>, Vec<Parse
 
     let ParsedFile { mut entries, mut errors } = match options.form {
         None if begins_like_json(&text) => json::parse(&text),
-        None => env::parse(&text, FileForm::Env),
         Some(FileForm::Json) => json::parse(&text),
-        Some(form) => env::parse(&text, form),
+        form => env::parse(&text, form.unwrap_or(FileForm::Env), options.references),
     };
     if options.skip_empty {
         entries.retain(|entry| !entry.value.is_empty());
     }
 
     check_entries(&entries, &mut errors);
+    if text.trim_start().starts_with('[') {
+        check_template_is_filled(&entries, &mut errors);
+    }
     if entries.is_empty() && errors.is_empty() {
         errors.push(ParseError::new(0, "it contains no secrets"));
     }
@@ -114,12 +131,8 @@ fn begins_like_json(text: &str) -> bool {
 /// Checks what the cluster would reject, so that a dry run finds it too.
 fn check_entries(entries: &[Entry], errors: &mut Vec<ParseError>) {
     let mut seen = BTreeMap::new();
-    let mut empty = Vec::new();
     for Entry { name, value, line, scopes, comment } in entries {
         let mut report = |what| errors.push(ParseError::new(*line, what));
-        if value.is_empty() {
-            empty.push((*line, name.as_str()));
-        }
         if value.len() > types::VALUE_BYTES_MAX {
             report(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));
         }
@@ -133,6 +146,13 @@ fn check_entries(entries: &[Entry], errors: &mut Vec<ParseError>) {
             report(format!("{name} is already defined in line {before}"));
         }
     }
+}
+
+/// Rejects empty values in a JSON array. That is the form of the template from `--from-api`, in which they are values
+/// that a person has yet to fill in.
+fn check_template_is_filled(entries: &[Entry], errors: &mut Vec<ParseError>) {
+    let empty = entries.iter().filter(|entry| entry.value.is_empty());
+    let empty: Vec<_> = empty.map(|entry| (entry.line, entry.name.as_str())).collect();
 
     match empty.as_slice() {
         [] => {}
@@ -144,7 +164,7 @@ fn check_entries(entries: &[Entry], errors: &mut Vec<ParseError>) {
     }
 }
 
-const SKIP_EMPTY_ADVICE: &str = "An empty value usually means \"not set\": add --skip-empty to leave it out";
+const SKIP_EMPTY_ADVICE: &str = "Fill it in, or add --skip-empty to leave it out";
 
 /// Whether the text before `=` is clearly meant as a name, valid or not. Any other text may be part of a secret value.
 fn is_surely_name(text: &str) -> bool {
@@ -194,7 +214,7 @@ mod tests {
     use super::*;
 
     fn parse_as(text: &[u8], form: Option<FileForm>) -> Result<Vec<Entry>, Vec<ParseError>> {
-        parse(text, ReadOptions { form, skip_empty: false })
+        parse(text, ReadOptions { form, ..ReadOptions::default() })
     }
 
     fn shown(entries: &[Entry]) -> Vec<String> {
@@ -221,12 +241,11 @@ mod tests {
     fn errors_are_sorted_by_line_number() {
         for (text, wanted) in [
             ("A=s3cret\nA=s3cret2", &[(2, "A is already defined in line 1")][..]),
-            ("A=s3cret\n\nB=", &[(3, "B has no value")]),
-            ("A=\nB=s3cret\nC= # later", &[(1, "A (line 1), C (line 3)")]),
+            ("[\n{\"name\":\"B\",\"value\":\"\"}]", &[(2, "B has no value")]),
             ("a.b=s3cret", &[(1, "a.b: names may contain only letters, digits, `-` and `_`. a_b would work")]),
             (
                 "A=1\nH=s3#cret\nE=\napp.key=s3cret\nA=2",
-                &[(2, "H='…'"), (3, "E has no value"), (4, "app_key"), (5, "already defined in line 1")],
+                &[(2, "H='…'"), (4, "app_key"), (5, "already defined in line 1")],
             ),
             ("", &[(0, "no secret")]),
             ("# nothing\n", &[(0, "no secret")]),
@@ -260,11 +279,22 @@ mod tests {
     }
 
     #[test]
+    fn name_without_a_value_is_an_empty_variable() {
+        assert_eq!(shown(&parse_as(b"A=\nB= # later\nC=\"\"", None).unwrap()), ["A=", "B=", "C="]);
+        assert_eq!(shown(&parse_as(br#"{"A": ""}"#, None).unwrap()), ["A="]);
+    }
+
+    #[test]
     fn skip_empty_option_omits_entries_without_values() {
         let text = b"API_KEY=abc\nSENTRY_DSN=\nDEBUG_TOKEN= # only on staging\nPROXY=\"\"\n";
-        assert_eq!(shown(&parse(text, ReadOptions { form: None, skip_empty: true }).unwrap()), ["API_KEY=abc"]);
+        assert_eq!(
+            shown(&parse(text, ReadOptions { skip_empty: true, ..ReadOptions::default() }).unwrap()),
+            ["API_KEY=abc"]
+        );
         assert!(
-            parse(b"A=", ReadOptions { form: None, skip_empty: true }).err().unwrap()[0].what.contains("no secret")
+            parse(b"A=", ReadOptions { skip_empty: true, ..ReadOptions::default() }).err().unwrap()[0]
+                .what
+                .contains("no secret")
         );
     }
 
@@ -283,7 +313,7 @@ mod tests {
                 [None, Some(FileForm::Env), Some(FileForm::Json), Some(FileForm::Export), Some(FileForm::Docker)];
             let form = forms[usize::from(form)];
             if let Ok(entries) = parse_as(text.as_bytes(), form) {
-                prop_assert!(entries.iter().all(|entry| !entry.value.is_empty()));
+                prop_assert!(entries.iter().all(|entry| types::SecretName::new(&entry.name).is_ok()));
             }
         }
 

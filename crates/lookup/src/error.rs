@@ -73,11 +73,11 @@ pub enum LookupError {
     /// The credential names a consumer that this replica does not have.
     #[error("{consumer} does not exist in account {} (at position {position}). {MAY_BE_NEW}", consumer.account)]
     NoConsumer { consumer: ConsumerRef, position: Position },
-    #[error(
-        "{consumer} has no binding {binding} (at position {position}); a secret in a bound store is named \
-         STORE/{binding}"
-    )]
+    #[error("{consumer} has no binding {binding} (at position {position}), and no variable of that name")]
     NotBound { consumer: ConsumerRef, binding: BindingName, position: Position },
+    /// The name is that of a variable that conflicts or is withheld. `cause` says which.
+    #[error("{consumer} does not get the variable {variable}, because {cause}: read the secret as STORE/NAME")]
+    NotPassed { consumer: ConsumerRef, variable: BindingName, cause: &'static str },
     #[error("{consumer} has no binding to this path, or to the store that holds it")]
     PathNotBound { consumer: ConsumerRef },
     #[error("nothing readable exists at this path")]
@@ -202,7 +202,7 @@ impl LookupError {
             Self::PeerNotMapped { .. } | Self::OtherConsumer { .. } => ErrorKind::Denied,
             Self::PeerAmbiguous { .. } | Self::BadFrame { .. } | Self::Invalid(_) => ErrorKind::InvalidArgument,
             Self::Revoked { .. } | Self::Expired { .. } | Self::NoConsumer { .. } => ErrorKind::Revoked,
-            Self::NotBound { .. } | Self::PathNotBound { .. } => ErrorKind::NotBound,
+            Self::NotBound { .. } | Self::NotPassed { .. } | Self::PathNotBound { .. } => ErrorKind::NotBound,
             Self::ScopeNotAllowed { .. } => ErrorKind::ScopeNotAllowed,
             Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } | Self::NoSuchPath => {
                 ErrorKind::Absent
@@ -245,6 +245,9 @@ impl LookupError {
                 .with_argument("consumer", consumer)
                 .with_argument("binding", binding),
             Self::NoSuchSecret { .. } => error.with_reason(reason::NOT_IN_BOUND_STORE),
+            Self::NotPassed { consumer, .. } => {
+                error.with_reason(reason::VARIABLE_NOT_PASSED).with_argument("consumer", consumer)
+            }
             Self::UnknownSigningKey { is_callers: true } => {
                 error.with_reason(reason::SIGNING_KEY_UNKNOWN).with_retry_after(RETRY_AFTER)
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use state::{
     Propagated, RecordError,
     limits::PAGE_MAX,
-    record::{BindingTarget, SecretRecord},
+    record::{BindingTarget, BoundTo, SecretRecord},
 };
 use types::{
     AccountId, BindingName, ConsumerKind, ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes,
@@ -48,6 +48,7 @@ pub struct Listing {
     /// The bindings to single secrets that cannot be read.
     pub unreadable: Vec<Unreadable>,
     pub exclusions: Vec<v1::ScopeExclusion>,
+    pub app: Option<v1::BoundApp>,
     /// The position of the state from which the names were read.
     pub position: Position,
 }
@@ -100,7 +101,13 @@ impl Lookup {
             }
         })?;
 
-        let report = UseReport { tags, values, is_partial: report.partial, is_following: report.following };
+        let report = UseReport {
+            tags,
+            values,
+            is_partial: report.partial,
+            is_following: report.following,
+            is_blocked: report.restart_blocked,
+        };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
         Ok(v1::ReportUseReply { has_candidate })
     }
@@ -108,11 +115,13 @@ impl Lookup {
     /// Lists the consumers that `may_act_as` accepts and that have the given binding. If no binding is given, any
     /// binding qualifies. This is slow, because it reads all bindings in `accounts`. It is needed only for uids that
     /// map to several consumers.
+    ///
+    /// Variables do not count. Otherwise a new binding of one consumer could take over a name that another one reads.
     pub fn list_readers(
         &self,
         accounts: &BTreeSet<AccountId>,
         only_account: Option<&AccountTarget>,
-        binding: Option<&BindingName>,
+        wanted: Option<&LookupTarget>,
         may_act_as: impl Fn(&ConsumerRef) -> bool,
         freshness: FreshnessTarget,
     ) -> Result<BTreeSet<ConsumerRef>, LookupError> {
@@ -124,17 +133,14 @@ impl Lookup {
         let state = &view.state;
         let mut readers = BTreeSet::new();
         for account in accounts {
-            for found in state::read_all_pages(|after| state.bindings_of_account(*account, after, PAGE_MAX, |_| true)) {
+            for found in
+                state::read_all_pages(|after| state.bindings_of_account(*account, after, PAGE_MAX, |_, _| true))
+            {
                 let (consumer, name, _) = found?;
-                let named = || ConsumerTarget {
-                    account: only_account.cloned(),
-                    kind: consumer.kind,
-                    name: consumer.name.clone(),
-                };
-                if binding.is_none_or(|binding| name == *binding)
-                    && may_act_as(&consumer)
-                    && is_same_consumer(&named(), &consumer, state)?
-                {
+                let named =
+                    ConsumerTarget { account: only_account.cloned(), kind: consumer.kind, name: consumer.name.clone() };
+                let has_binding = wanted.is_none_or(|wanted| name == wanted.binding);
+                if has_binding && may_act_as(&consumer) && is_same_consumer(&named, &consumer, state)? {
                     readers.insert(consumer);
                 }
             }
@@ -183,7 +189,36 @@ fn list_readable(
         }
     }
 
-    Ok(Listing { bound: list.bound, unreadable, exclusions, consumer: consumer.clone(), position: view.position() })
+    let app = describe_app(view, consumer)?;
+    Ok(Listing {
+        bound: list.bound,
+        unreadable,
+        exclusions,
+        app,
+        consumer: consumer.clone(),
+        position: view.position(),
+    })
+}
+
+/// Returns what a reader needs, besides the bound names, to decide an app's variables.
+fn describe_app(view: &View, consumer: &ConsumerRef) -> Result<Option<v1::BoundApp>, RecordError> {
+    let state = &view.state;
+    let Some(mut app) = state.app(consumer)? else { return Ok(None) };
+
+    // A name that was denied in a state that the edge could not store is denied here too (guarantee P7).
+    if let Some(newer) = &view.unstored {
+        let allowed = newer.app(consumer)?.map(|app| app.allowed).unwrap_or_default();
+        app.allowed.retain(|name| allowed.contains(name));
+    }
+
+    let bindings = state.list_binding_targets(consumer)?.into_iter();
+    let own_bindings = bindings.filter(|(_, target)| target.bound_to() == BoundTo::Store(app.store));
+    Ok(Some(v1::BoundApp {
+        own_bindings: own_bindings.map(|(name, _)| name.into()).collect(),
+        allowed: app.allowed.into_iter().collect(),
+        strict: app.is_strict,
+        store_deleted: state.store(app.store)?.is_none(),
+    }))
 }
 
 struct ListBuilder<'a, V> {

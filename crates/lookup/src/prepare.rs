@@ -11,11 +11,12 @@ use std::{sync::atomic::AtomicBool, time::Duration};
 use seal::{DekWrap, ReadyValue, SealError, ValueContext};
 use seams::mutation::{self, Mutation};
 use state::{
-    Propagated,
-    record::{BindingTarget, DekRecord, SecretRecord, ValueRecord},
+    BoundSecret, Propagated,
+    record::{BindingRecord, BindingTarget, DekRecord, SecretRecord, ValueRecord},
 };
 use types::{
-    BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, UnixMillis, ValueId, Version, to_millis,
+    ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, UnixMillis, ValueId, Version, to_millis,
+    variables::{Origin, Status, Variable},
 };
 use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
 
@@ -148,12 +149,10 @@ pub(crate) fn check_permission<'a>(
     // A stale state may lack the binding, so check freshness first.
     check_freshness(serving, view, freshness)?;
 
-    let target = find_binding(state, &consumer, &wanted.binding)?;
-    let (store, id, secret) = resolve_secret(state, &consumer, wanted, target)?;
-    check_scope(state, &consumer, wanted, &secret)?;
+    let Granted { id, secret, .. } = find_granted(state, &consumer, wanted)?;
     check_not_revoked(view, &consumer, wanted, id)?;
 
-    Ok(Permitted { view, reader: consumer, store, id, secret })
+    Ok(Permitted { view, reader: consumer, store: secret.store, id, secret })
 }
 
 /// If the edge has received a newer state that it could not write to disk, checks that the newer state still grants the
@@ -165,20 +164,17 @@ pub(crate) fn check_not_revoked(
     id: SecretId,
 ) -> Result<(), LookupError> {
     let Some(newer) = &view.unstored else { return Ok(()) };
-    let target = find_binding(newer, consumer, &wanted.binding)?;
-    let (store, granted, secret) = resolve_secret(newer, consumer, wanted, target)?;
-    check_scope(newer, consumer, wanted, &secret)?;
+    let granted = find_granted(newer, consumer, wanted)?;
 
     // In the newer state, the requested name refers to another secret, whose value this edge cannot serve yet.
-    if granted != id {
+    if granted.id != id {
         return Err(LookupError::Unstored);
     }
 
     // If the binding was removed and recreated, and the secret was rotated, the new binding must not get the old value.
-    let read_created =
-        |state: &Propagated| state.binding(consumer, &wanted.binding).map(|record| record.map(|record| record.created));
-    let is_rotated = view.state.secret(store, id)?.is_none_or(|served| served.current != secret.current);
-    if is_rotated && read_created(newer)? != read_created(&view.state)? {
+    let is_rotated =
+        view.state.secret(granted.secret.store, id)?.is_none_or(|served| served.current != granted.secret.current);
+    if is_rotated && granted.bound_at != find_granted(&view.state, consumer, wanted)?.bound_at {
         return Err(LookupError::Unstored);
     }
     Ok(())
@@ -268,16 +264,67 @@ fn reject_stale(age: Age, limit: Duration, limit_name: &'static str) -> Result<(
     Ok(())
 }
 
-/// Finds the target of the consumer's binding.
-fn find_binding(
+/// A secret that a consumer's bindings and its scope let it read.
+struct Granted {
+    id: SecretId,
+    secret: SecretRecord,
+    /// When the binding that leads to the secret was created.
+    bound_at: Option<UnixMillis>,
+}
+
+/// Finds the secret that a lookup names. A single name is that of a binding, or else of a variable that `exec` passes.
+fn find_granted(state: &Propagated, consumer: &ConsumerRef, wanted: &LookupTarget) -> Result<Granted, LookupError> {
+    let binding = state.binding(consumer, &wanted.binding)?;
+    let is_single_binding = matches!(binding, Some(BindingRecord { target: BindingTarget::Secret { .. }, .. }));
+    if wanted.secret.is_none()
+        && !is_single_binding
+        && let Some(variable) = state.variable(consumer, wanted.binding.as_str())?
+    {
+        return grant_variable(state, consumer, wanted, variable);
+    }
+
+    let Some(BindingRecord { target, created }) = binding else {
+        let binding = wanted.binding.clone();
+        return Err(LookupError::NotBound { consumer: consumer.clone(), binding, position: state.position() });
+    };
+    let (id, secret) = resolve_secret(state, consumer, wanted, target)?;
+    check_scope(state, consumer, wanted, &secret)?;
+    Ok(Granted { id, secret, bound_at: Some(created) })
+}
+
+fn grant_variable(
     state: &Propagated,
     consumer: &ConsumerRef,
-    binding: &BindingName,
-) -> Result<BindingTarget, LookupError> {
-    let record = state.binding(consumer, binding)?;
-    let not_bound =
-        || LookupError::NotBound { consumer: consumer.clone(), binding: binding.clone(), position: state.position() };
-    Ok(record.ok_or_else(not_bound)?.target)
+    wanted: &LookupTarget,
+    variable: Variable<BoundSecret>,
+) -> Result<Granted, LookupError> {
+    let cause = match variable.status {
+        Status::Conflict => "several secrets have this name",
+        Status::Withheld(_) => "the name changes how programs run",
+        Status::Passed if is_uncovered(state, consumer, &variable)? => "the app's own store was deleted",
+        Status::Passed => {
+            let BoundSecret { binding, id, record } = variable.source.secret;
+            let bound_at = state.binding(consumer, &binding)?.map(|binding| binding.created);
+            return Ok(Granted { id, secret: record, bound_at });
+        }
+    };
+    Err(LookupError::NotPassed { consumer: consumer.clone(), variable: wanted.binding.clone(), cause })
+}
+
+/// Whether a shared value might supply the variable only because the app's own store was deleted.
+fn is_uncovered(
+    state: &Propagated,
+    consumer: &ConsumerRef,
+    variable: &Variable<BoundSecret>,
+) -> Result<bool, LookupError> {
+    if variable.source.origin != Origin::SharedStore {
+        return Ok(false);
+    }
+
+    match state.app(consumer)? {
+        Some(app) => Ok(state.store(app.store)?.is_none()),
+        None => Ok(false),
+    }
 }
 
 /// Finds the secret by the ids stored in the binding. The requested name is used only within a bound store.
@@ -286,7 +333,7 @@ fn resolve_secret(
     consumer: &ConsumerRef,
     wanted: &LookupTarget,
     target: BindingTarget,
-) -> Result<(StoreId, SecretId, SecretRecord), LookupError> {
+) -> Result<(SecretId, SecretRecord), LookupError> {
     let deleted = || LookupError::Deleted { consumer: consumer.clone(), binding: wanted.binding.clone() };
     let store = target.store();
 
@@ -294,7 +341,7 @@ fn resolve_secret(
         (BindingTarget::Secret { secret: id, .. }, None) => {
             let secret =
                 state.secret(store, id)?.filter(|secret| secret.account == consumer.account).ok_or_else(deleted)?;
-            Ok((store, id, secret))
+            Ok((id, secret))
         }
         (BindingTarget::Store { .. }, Some(name)) => {
             let named = state.secret_by_name(store, name)?.filter(|(_, secret)| secret.account == consumer.account);
@@ -302,7 +349,7 @@ fn resolve_secret(
                 let store_exists = state.store(store)?.is_some_and(|store| store.account == consumer.account);
                 return Err(if store_exists { no_such_secret(consumer, wanted, name) } else { deleted() });
             };
-            Ok((store, id, secret))
+            Ok((id, secret))
         }
         (BindingTarget::Secret { .. }, Some(_)) => {
             let reason = format!("must be empty, because {} is bound to a single secret", wanted.binding);

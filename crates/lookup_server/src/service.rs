@@ -299,7 +299,7 @@ impl Service {
         let exclusions = listed.exclusions;
         Ok(reply_with_permit(
             permit,
-            v1::ListBoundReply { consumer: Some(consumer), bound, position, unreadable, exclusions },
+            v1::ListBoundReply { consumer: Some(consumer), bound, position, unreadable, exclusions, app: listed.app },
         ))
     }
 

@@ -20,6 +20,7 @@
 //! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
 mod access;
+mod apps;
 mod backups;
 mod effects;
 mod entry;
@@ -55,8 +56,8 @@ use view::View;
 use workers::{WorkerRef, own_secrets};
 
 use crate::{
-    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Modifier, Principal, Reason, Rejection,
-    Reply, ReplyBody, SecretEdit, State, key,
+    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, Feature, LimitsEdit, Modifier, Principal, Reason,
+    Rejection, Reply, ReplyBody, SecretEdit, State, key,
 };
 
 impl State {
@@ -268,10 +269,13 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     preconditions::check(view, body)?;
     rotators::guard::reject_direct_write(view, body)?;
 
-    dispatch(view, identity, body)
+    let reply = dispatch(view, identity, body)?;
+    apps::guard::check_allowed_values(view, identity)?;
+    Ok(reply)
 }
 
 fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
+    let steps = apps::Steps { identity, handler: call_handler };
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
@@ -348,8 +352,16 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             Ok(ReplyBody::ConsumerTokenRevoked)
         }
         CommandBody::Bind { consumer, name, store, target, replace } => {
+            // Deploying a Worker also binds, but is not subject to this check.
+            if view.supports(Feature::ConsumerBindCheck)? {
+                apps::guard::check_may_bind_to(view, identity, consumer)?;
+            }
             consumers::bind(view, identity, consumer, name, *store, *target, *replace)
         }
+        CommandBody::CreateApp(new) => apps::create(view, &steps, new),
+        CommandBody::ChangeApp { consumer, edits } => apps::change(view, identity, consumer, edits),
+        CommandBody::DeleteApp { consumer } => apps::deletion::delete(view, &steps, consumer),
+        CommandBody::UndeleteApp { consumer } => apps::deletion::undelete(view, &steps, consumer),
         CommandBody::CreateReadGrant { consumer, member, expires } => {
             read_grants::create(view, consumer, member, *expires)
         }

@@ -14,6 +14,7 @@
 
 mod access;
 mod account_edit;
+mod apps;
 mod body;
 mod kek_rotation;
 mod keys;
@@ -34,6 +35,7 @@ use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
 pub use access::{Admission, IssuerEdit, NewLogin, RuleMatch, TokenHolder};
 pub use account_edit::{AccountEdit, LimitsEdit, WorkerLimitsEdit};
+pub use apps::{AppEdit, NewApp};
 pub use body::CommandBody;
 pub use kek_rotation::{KeyEdit, ResealCursor, ResealStep, ResealedValue};
 pub use keys::{KekStep, NewDek, NewEpoch, Rewrap};

@@ -155,6 +155,10 @@ features! {
     LocalReadGrants: level 10;
     /// Audit entries have the names of their targets, and the effects of the change.
     AuditedEffects: level 10;
+    /// A consumer that is bound to the whole store of its own name is an app.
+    Apps: level 10;
+    /// Binding to a consumer needs the permission to bind in every store that it already reads.
+    ConsumerBindCheck: level 10;
 }
 
 impl Feature {

@@ -63,10 +63,10 @@ pub use audit::{
 };
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
-    AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
+    AccountEdit, Admission, AppEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
     CommandKind, CopiedSecret, EnrolNode, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit, LimitsEdit,
-    MemberChange, MemberNote, Modifier, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode,
-    NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit,
+    MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin,
+    NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit,
     ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction, RolloutDecision,
     RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage, TokenHolder, UserSurvey,
     WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
@@ -90,9 +90,9 @@ pub use reads::{Read, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody};
 pub use state::{
-    Applied, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle, Operator, Page,
-    ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write,
-    read_all_pages,
+    Applied, BoundSecret, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle,
+    Operator, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused,
+    Write, read_all_pages,
 };
 pub use statement::{
     AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError,

@@ -24,6 +24,10 @@ pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
 /// Maximum number of tokens of one consumer. Several are allowed, so that old and new tokens can overlap while a fleet
 /// switches over.
 pub const TOKENS_PER_CONSUMER_MAX: u32 = 16;
+/// Maximum number of risky variable names that one app allows, chosen to fit one record.
+pub const ALLOWED_NAMES_MAX: usize = 200;
+/// Maximum number of deleted apps that an account can undelete.
+pub const DELETED_APPS_MAX: usize = 100;
 pub const READ_GRANTS_PER_CONSUMER_MAX: usize = 64;
 /// Maximum number of read tokens in the cluster. Deleting them all must fit into one change set, together with a
 /// consumer's rules and bindings.

@@ -6,6 +6,8 @@ use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
 };
 
+use crate::Keyspace;
+
 /// One traced read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Read {
@@ -14,6 +16,8 @@ pub struct Read {
     /// The first byte of the key or prefix.
     pub keyspace: u8,
     pub(crate) hash: u64,
+    /// Whether every change that could alter the result is recorded under `hash`.
+    pub(crate) is_tracked: bool,
 }
 
 thread_local! {
@@ -43,8 +47,30 @@ pub fn trace_reads<T>(query: impl FnOnce() -> T) -> (T, Vec<Read>) {
 #[inline]
 pub(crate) fn record_read(is_scan: bool, key: &[u8]) {
     if IS_TRACING.get() {
-        let read = Read { is_scan, keyspace: key.first().copied().unwrap_or_default(), hash: hash_of(key) };
+        let tracked = if is_scan { find_group(key) } else { Some(key) };
+        let keyspace = key.first().copied().unwrap_or_default();
+        let read = Read { is_scan, keyspace, hash: hash_of(tracked.unwrap_or(key)), is_tracked: tracked.is_some() };
         TRACED_READS.with_borrow_mut(|reads| reads.push(read));
+    }
+}
+
+/// Returns the prefix of the group that a key or prefix belongs to: one consumer's bindings, or one store's names. A
+/// lookup by variable name scans these, so changes to a group are tracked as a whole.
+pub(crate) fn find_group(key: &[u8]) -> Option<&[u8]> {
+    /// The keyspace and an id.
+    const OWNER_BYTES: usize = 1 + 16;
+    const BINDING: u8 = Keyspace::Binding.number();
+    const SECRET_NAME: u8 = Keyspace::SecretName.number();
+
+    match *key.first()? {
+        SECRET_NAME => key.get(..OWNER_BYTES),
+        BINDING => {
+            // The account is followed by the consumer's kind, and its zero-terminated name.
+            let name_start = OWNER_BYTES + 1;
+            let name_bytes = key.get(name_start..)?.iter().position(|byte| *byte == 0)?;
+            key.get(..=name_start + name_bytes)
+        }
+        _ => None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! The record types. Each is stored as one format byte, followed by its fields as postcard.
 
 mod access;
+mod apps;
 mod control;
 mod deleted;
 mod enrolment;
@@ -21,6 +22,7 @@ mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
+pub use apps::{AppRecord, DeletedAppRecord, DeletedAppStore};
 pub use control::{
     AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
     OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,

@@ -184,4 +184,8 @@ pub enum ReplyBody {
     LoginsRevoked { count: u32 },
     /// The record of an automatic rotation was changed.
     RotatorChanged,
+    /// The app was changed or undeleted.
+    AppChanged,
+    /// The app was deleted.
+    AppDeleted { is_store_deleted: bool },
 }

@@ -4,6 +4,7 @@
 //! **Concurrency**: Only [`State::apply`] changes records. A clone is cheap, because it shares all records with the
 //! original.
 
+mod apps;
 mod counted;
 mod deleted;
 mod domains;
@@ -29,6 +30,7 @@ use types::{
     UnixMillis,
 };
 
+pub use apps::BoundSecret;
 pub use deleted::DeletedStore;
 pub use evidence::{EdgeEvidence, Evidence, Obstacle, ReaderState, RolloutEvaluation};
 pub use kek_rotation::{KeptSecret, Unused};

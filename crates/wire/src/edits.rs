@@ -40,6 +40,7 @@ impl v1::SetValueRequest {
             create: Vec::new(),
             request_id,
             plan,
+            protect_shared: false,
         }
         .with_plain(vec![name])
     }

@@ -29,6 +29,9 @@ pub const TRUST_METADATA: &str = "cinnabar-trust";
 /// rotation.
 pub const TOKEN_EXPIRY_METADATA: &str = "cinnabar-token-expires-in-ms";
 
+/// The metadata with a warning about a change that has succeeded. A response may have several.
+pub const WARNING_METADATA: &str = "cinnabar-warning";
+
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.
 const MESSAGE_BYTES_MAX: usize = 2048;
 

@@ -50,6 +50,8 @@ reasons! {
         "The secret or store behind the binding was deleted.";
     NOT_IN_BOUND_STORE = "not_in_bound_store" []
         "The bound store has no secret of this name that the consumer may read.";
+    VARIABLE_NOT_PASSED = "variable_not_passed" [consumer]
+        "Several secrets have the variable's name, or the name is withheld.";
     KEY_MISSING = "key_missing" [] "This node does not have the key for the value yet.";
     SIGNING_KEY_UNKNOWN = "signing_key_unknown" []
         "This node does not have the key that signed the caller's JWT, and has requested it.";

@@ -53,6 +53,18 @@ impl v1::Secret {
     }
 }
 
+impl v1::VariableSource {
+    /// Names the secret for a message, as `STORE/NAME` if the caller may see it.
+    pub fn describe(&self) -> String {
+        match self.origin() {
+            _ if !self.secret_name.is_empty() => format!("{}/{}", self.store_name, self.secret_name),
+            v1::VariableOrigin::Binding => "a single binding".to_owned(),
+            v1::VariableOrigin::OwnStore => "the app's own secret".to_owned(),
+            _ => "another store's secret".to_owned(),
+        }
+    }
+}
+
 impl v1::WaitLiveReply {
     /// Whether every edge has the position. False if there is no edge, or if a control node did not respond, because
     /// its edges are then unknown.

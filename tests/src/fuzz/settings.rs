@@ -164,10 +164,7 @@ fn fuzz_import(bytes: &[u8]) -> Outcome {
             let value_bytes: usize = found.iter().map(|(_, length)| length).sum();
             // Allow 50% growth, because two bytes of a UTF-16 file can become three bytes of UTF-8.
             assert!(value_bytes <= bytes.len() * 3 / 2, "{value_bytes} bytes of values out of {}", bytes.len());
-            assert!(
-                found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()),
-                "{found:?}"
-            );
+            assert!(found.iter().all(|(name, _)| types::SecretName::new(name.as_str()).is_ok()), "{found:?}");
             Outcome::Read(format!("{} secrets", found.len()))
         }
         Err(errors) => Outcome::Rejected(errors.into_iter().map(|error| error.what).collect::<Vec<_>>().join("; ")),

@@ -102,6 +102,7 @@ impl Tenant {
             .await
             .unwrap();
         tenant.bind(fleet, binding).await;
+        client.create_app(v1::CreateAppRequest { consumer: tenant.app(), ..Default::default() }).await.unwrap();
 
         let new = v1::CreateMemberRequest { member: tenant.member(member), ..Default::default() };
         client.create_member(new).await.unwrap();
@@ -124,6 +125,10 @@ impl Tenant {
             kind: v1::ConsumerKind::Worker.into(),
             name: self.consumer.into(),
         })
+    }
+
+    fn app(&self) -> Option<v1::ConsumerRef> {
+        self.consumer().map(|consumer| v1::ConsumerRef { name: "app".into(), ..consumer })
     }
 
     fn member(&self, name: &str) -> Option<v1::MemberRef> {

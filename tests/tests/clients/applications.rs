@@ -43,7 +43,7 @@ async fn service_under_exec_survives_edge_outages() {
     let script = "trap 'exit 9' TERM; printf '%s ' \"$API_KEY\" >> seen; while :; do sleep 0.1; done";
     let mut command = cinnabar(&["exec", &format!("worker/{CONSUMER}"), "--edge"]);
     command.arg(socket).args(["-a", cluster.account(), "--timeout", "60s"]);
-    command.args(["--on-change", "restart", "--spread", "0s", "--", "sh", "-c", script]);
+    command.args(["--only", "API_KEY", "--on-change", "restart", "--spread", "0s", "--", "sh", "-c", script]);
     let log = fs::File::create(dir.path().join("log")).unwrap();
     let mut service = Service(command.current_dir(dir.path()).stdin(Stdio::null()).stderr(log).spawn().unwrap());
 
@@ -78,10 +78,10 @@ async fn service_under_exec_survives_edge_outages() {
     operator.set("API_KEY", value.as_bytes()).await;
     until("the service to get the new value", || has_seen(&both)).await;
 
-    // When a secret is unbound, the service must not be restarted without it.
+    // When a secret that `--only` names is unbound, the service must not be restarted without it.
     let cli = cluster.cli().await;
     cli.ok(&["unbind", &format!("worker/{CONSUMER}"), "API_KEY"]).await;
-    until("the service to keep the unbound value", || has_logged("API_KEY can no longer be read")).await;
+    until("the service to keep the unbound value", || has_logged("cannot read API_KEY")).await;
     assert_eq!(seen(), both);
 
     rustix::process::kill_process(rustix::process::Pid::from_child(&service.0), rustix::process::Signal::TERM).unwrap();

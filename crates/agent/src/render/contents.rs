@@ -60,7 +60,9 @@ impl Basis {
     }
 
     pub(super) fn is_outdated_by(&self, now: &v1::ListBoundReply) -> bool {
-        now.bound != self.listed.bound || (self.follows_position && now.position != self.listed.position)
+        now.bound != self.listed.bound
+            || now.app != self.listed.app
+            || (self.follows_position && now.position != self.listed.position)
     }
 }
 

@@ -7,6 +7,7 @@ use cli_core::{ExecArgs, Failure, Output};
 use super::{POLL_INTERVAL, rollout_health::RolloutHealth, tree};
 use crate::{
     edge_reader::{EdgeReader, Following},
+    in_use::InUse,
     launch::{Launch, choose_variables},
     variables::Variable,
 };
@@ -19,13 +20,14 @@ pub(super) async fn prepare_next(
     arguments: &ExecArgs,
     held: &[Variable],
     health: &mut RolloutHealth,
+    in_use: &InUse,
 ) -> Launch {
     let mut contested = Vec::new();
     loop {
         // Poll until a value changes. Ignore a change to a candidate that has already made the command fail.
         let poll = async || {
             health.sync_with_edge(edge).await?;
-            choose_variables(edge, arguments, held).await
+            in_use.note_restart(choose_variables(edge, arguments, Some(held)).await)
         };
         let mut listed = following.next(poll).await;
         listed.variables.retain(|variable| health.failed.iter().all(|candidate| candidate.tag != variable.tag));
@@ -54,7 +56,7 @@ pub(super) async fn prepare_next(
         } else {
             // A service that runs with old values is better than one that cannot start with the new ones.
             out.warn("the command could not start with its new values, so it continues with the old ones");
-            retry_until_ready(edge, following, arguments, held, health).await
+            retry_until_ready(edge, following, arguments, held, health, in_use).await
         };
 
         // The change may have been rolled back during the delay.
@@ -68,8 +70,8 @@ pub(super) async fn prepare_next(
 }
 
 /// Reports the candidates that made the command fail, and prepares a restart with the old values. The restart is not
-/// delayed, because the service is down. Fails if retrying would not help, for example when a secret is no longer
-/// bound.
+/// delayed, because the service is down. Fails if retrying would not help, for example when the candidate's secret
+/// is no longer bound.
 pub(super) async fn prepare_fallback(
     out: Output,
     edge: &EdgeReader,
@@ -78,6 +80,7 @@ pub(super) async fn prepare_fallback(
     held: &[Variable],
     health: &mut RolloutHealth,
 ) -> Result<Launch, Failure> {
+    let failed_tags: Vec<u64> = health.failed.iter().map(|candidate| candidate.tag).collect();
     if let Err(failure) = health.sync_with_edge(edge).await {
         out.warn(&format!("cannot report the failure; retrying: {failure}"));
     }
@@ -87,10 +90,19 @@ pub(super) async fn prepare_fallback(
         Err(failure) if failure.is_transient() => Err(failure),
         result => Ok(result),
     };
-    match try_once().await {
+    let launch = match try_once().await {
         Ok(result) => result,
         Err(_) => following.next(try_once).await,
+    }?;
+
+    // A start without the variable would prove nothing about its candidate.
+    let next = launch.variables();
+    let is_gone = |before: &&Variable| next.iter().all(|after| after.name != before.name);
+    if let Some(gone) = held.iter().filter(is_gone).find(|variable| failed_tags.contains(&variable.tag)) {
+        let message = format!("{} can no longer be read, so there is no value to fall back to", gone.name);
+        return Err(Failure::with_kind(wire::ErrorKind::NotBound, message));
     }
+    Ok(launch)
 }
 
 /// Retries until the command can start, and warns about what prevents it.
@@ -100,10 +112,11 @@ async fn retry_until_ready(
     arguments: &ExecArgs,
     held: &[Variable],
     health: &mut RolloutHealth,
+    in_use: &InUse,
 ) -> Launch {
     let read = async || {
         health.sync_with_edge(edge).await?;
-        read_launch(edge, arguments, held, health).await
+        in_use.note_restart(read_launch(edge, arguments, held, health).await)
     };
     following.next(read).await
 }
@@ -121,7 +134,8 @@ async fn read_launch(
     Launch::read_again(edge, arguments, held, &health.failed).await
 }
 
-/// Lists the variables whose value has changed. New secrets do not count: the command receives them at its next start.
+/// Lists the variables whose value has changed. New and deleted secrets do not count: they take effect at the
+/// next start.
 fn list_changed<'a>(held: &'a [Variable], now: &[Variable]) -> Vec<&'a str> {
     let has_changed =
         |before: &&Variable| find_variable(now, &before.name).is_some_and(|after| after.tag != before.tag);
@@ -157,6 +171,7 @@ mod tests {
                 secret: String::new(),
                 tag,
                 is_required: false,
+                predates_app: false,
             };
             tags.iter().map(make).collect()
         };

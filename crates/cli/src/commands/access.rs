@@ -48,7 +48,7 @@ impl From<v1::AccessEntry> for EntryJson {
 }
 
 #[derive(Serialize)]
-struct ReviewJson {
+pub(super) struct ReviewJson {
     entries: Vec<EntryJson>,
     hidden: u32,
     nodes: u32,
@@ -191,7 +191,7 @@ pub(super) async fn warn_of_remaining_access(
     Ok(())
 }
 
-async fn fetch_review(client: &Client, target: Target) -> Result<v1::ListAccessReply, client::ClientError> {
+pub(super) async fn fetch_review(client: &Client, target: Target) -> Result<v1::ListAccessReply, client::ClientError> {
     let mut review = v1::ListAccessReply::default();
     loop {
         let page = v1::Page { size: wire::PAGE_MAX as u32, token: review.next_page };
@@ -219,7 +219,7 @@ fn print_by_relation(out: Output, entries: &[v1::AccessEntry]) -> Result<(), Fai
     Ok(())
 }
 
-fn print_table(out: Output, entries: &[v1::AccessEntry]) -> Result<(), Failure> {
+pub(super) fn print_table(out: Output, entries: &[v1::AccessEntry]) -> Result<(), Failure> {
     let rows: Vec<_> = entries.iter().map(format_row).collect();
     out.rows(&["kind", "name", "can", "through", "created by", "last used", "token id"], &rows, Vec::clone)
 }

@@ -5,14 +5,15 @@ mod write;
 
 use std::{collections::BTreeMap, path::Path};
 
-use cli_core::{Context, Contexts, Failure, ImportArgs, Session, value};
+use cli_core::{Context, Contexts, Failure, ImportArgs, Output, Session, value};
 use client::Client;
 use display::{format_scopes, non_empty, or_dash, some_or_dash};
-use import_file::{Entry, ReadOptions, locked};
+use import_file::{Entry, locked};
 use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
+pub(super) use self::write::count_first_call;
 use super::{fetch, usage};
 use crate::import::{
     self,
@@ -71,7 +72,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         Some(url) => Some(list_remote_secrets(session, &arguments, url).await?),
         None => None,
     };
-    let read_options = ReadOptions { form: arguments.form.map(Into::into), skip_empty: arguments.skip_empty };
+    let read_options = arguments.reading.into();
     let entries =
         arguments.file.as_deref().map(|file| import::read(file, read_options, session.global.timeout)).transpose()?;
 
@@ -94,6 +95,14 @@ pub(super) fn review_file(session: &Session, arguments: &ImportArgs, entries: &[
         if let Some(warning) = value::find_hidden_part(value) {
             session.out.say(&format!("{name}: {warning}. The value is stored unchanged"));
         }
+    }
+
+    let empty: Vec<_> = entries.iter().filter(|entry| entry.value.is_empty()).map(|entry| entry.name.clone()).collect();
+    if !empty.is_empty() {
+        session.out.say(&format!(
+            "these have no value, and become empty variables if they are new: {}. --skip-empty leaves them out",
+            types::join_first(&empty, NAMES_SHOWN)
+        ));
     }
 
     if !arguments.plain.is_empty() {
@@ -210,6 +219,7 @@ fn is_for_another_server(token: &str, contexts: &Contexts, url: &str) -> bool {
 /// Pairs the source store's secrets with the values from a file. Fails if any secret has no value.
 fn match_values(session: &Session, source: Vec<RemoteSecret>, values: Vec<Entry>) -> Result<Vec<Entry>, Failure> {
     let mut values: BTreeMap<String, Entry> = values.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
+    values.retain(|_, entry| !entry.value.is_empty());
     let missing: Vec<_> =
         source.iter().map(|remote| remote.name.as_str()).filter(|name| !values.contains_key(*name)).collect();
     if !missing.is_empty() {
@@ -273,14 +283,20 @@ pub(super) async fn import_entries(
     let stored: BTreeMap<_, _> =
         fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
     let max_value_len = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
-    let (existing, new_secrets): (Vec<_>, Vec<_>) =
+    let (mut existing, new_secrets): (Vec<_>, Vec<_>) =
         entries.into_iter().partition(|entry| stored.contains_key(&entry.name));
     let total = existing.len() + new_secrets.len();
+    if arguments.update && !arguments.reading.force_empty {
+        keep_values_of_empty(session, &mut existing);
+    }
 
     let new_secrets: Vec<_> = new_secrets.into_iter().map(|entry| new_secret(entry, arguments)).collect();
     let values = existing.iter().map(|entry| new_value(entry, &stored[&entry.name])).collect();
     let mut calls = write::split_into_calls(&store, new_secrets.clone(), values);
     write::add_plan(&mut calls, &arguments.staging)?;
+    for call in &mut calls {
+        call.protect_shared = !arguments.reading.force_empty && call.create.iter().any(|new| new.value.is_empty());
+    }
 
     if arguments.dry_run || calls.len() > 1 {
         check_quota(client, &store.account, new_secrets.len(), max_value_len).await?;
@@ -317,6 +333,17 @@ pub(super) async fn import_entries(
     let receipt = write::send_calls(session, client, calls, &arguments.plain, arguments.wait).await?;
     session.wait_for_store_if(arguments.wait && receipt.is_some(), client, Some(store), receipt).await?;
     Ok(receipt)
+}
+
+/// Removes the updates that would blank a value. In a file that people share, `NAME=` usually means "not filled in".
+fn keep_values_of_empty(session: &Session, updates: &mut Vec<Entry>) {
+    let kept: Vec<_> = updates.extract_if(.., |entry| entry.value.is_empty()).map(|entry| entry.name).collect();
+    if !kept.is_empty() {
+        session.out.warn(&format!(
+            "these are empty in the file, and keep their existing values: {}. --force-empty blanks them",
+            types::join_first(&kept, NAMES_SHOWN)
+        ));
+    }
 }
 
 /// Checks the secrets that `--update` would overwrite, and warns about side effects on rollouts and consumers.
@@ -419,13 +446,13 @@ fn to_request_scopes(scopes: Vec<String>) -> Vec<String> {
     if scopes.is_empty() { vec![SCOPES_NONE.to_owned()] } else { scopes }
 }
 
-fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret {
+pub(super) fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret {
     v1::NewSecret {
         name: entry.name,
         value: entry.value.to_vec(),
         scopes: entry.scopes.map_or_else(|| arguments.scopes.clone(), to_request_scopes),
         comment: entry.comment.unwrap_or_else(|| arguments.comment.clone()),
-        ..Default::default()
+        allow_empty: entry.value.is_empty(),
     }
 }
 
@@ -439,7 +466,7 @@ fn new_value(entry: &Entry, current: &v1::Secret) -> v1::NewValue {
         // the file allows.
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),
-        ..Default::default()
+        allow_empty: entry.value.is_empty(),
     }
 }
 
@@ -490,7 +517,7 @@ fn show_plan(
     });
 
     let rows: Vec<ImportRow> = planned.chain(updated).collect();
-    print_rows(session, &rows)?;
+    print_rows(session.out, &rows)?;
     session.out.say("nothing was written: this was a dry run");
 
     if existing.is_empty() || arguments.update {
@@ -505,8 +532,12 @@ fn show_plan(
     ))
 }
 
-fn print_rows(session: &Session, rows: &[ImportRow]) -> Result<(), Failure> {
-    session.out.rows(&["name", "action", "version", "id", "scopes", "comment"], rows, |row| {
+pub(super) fn print_created(out: Output, secrets: Vec<v1::Secret>) -> Result<(), Failure> {
+    print_rows(out, &Vec::from_iter(secrets.into_iter().map(|secret| make_row(secret, Action::Create))))
+}
+
+fn print_rows(out: Output, rows: &[ImportRow]) -> Result<(), Failure> {
+    out.rows(&["name", "action", "version", "id", "scopes", "comment"], rows, |row| {
         vec![
             row.name.clone(),
             row.action.name().to_owned(),

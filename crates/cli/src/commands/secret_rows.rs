@@ -135,6 +135,13 @@ pub(super) async fn list(
         rows.extend(fetch_matching(client, &store, &filter, deleted).await?.into_iter().map(SecretRow::from));
     }
 
+    if filter.unused_for_ms.is_some() {
+        session.out.say(
+            "secrets with a holder are not listed. `exec` without --only reads every variable, so one that the \
+             program never uses is not listed either",
+        );
+    }
+
     let name = |row: &SecretRow| if store.is_some() { row.name.clone() } else { format!("{}/{}", row.store, row.name) };
     if plain {
         rows.retain(|row| row.plain);

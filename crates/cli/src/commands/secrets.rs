@@ -1,7 +1,9 @@
 //! Runs `secret`.
 
+use std::io::IsTerminal;
+
 use cli_core::{Failure, SecretCommand, Session, arguments, value};
-use client::Client;
+use client::{Client, ClientError};
 use display::{format_time, or_dash, some_or_dash};
 use runtime::RealClock;
 use serde::Serialize;
@@ -58,6 +60,13 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
             if let Some(list) = &scopes {
                 usage::warn_of_secret(session, &client, &reference, &list.scopes).await?;
+            }
+
+            // Report a misspelt name before a person types the value.
+            if std::io::stdin().is_terminal()
+                && let Err(error) = fetch::secret(&client, reference.clone()).await
+            {
+                return Err(explain_missing(&client, &reference, error).await);
             }
 
             let value = value::read_or_generate(
@@ -166,7 +175,12 @@ async fn set_value(
     plain: bool,
     wait: bool,
 ) -> Result<(), Failure> {
-    let reply = if plain { set_variable(session, client, request).await? } else { client.set_value(request).await? };
+    let reference = request.secret.clone().unwrap_or_default();
+    let reply = if plain { set_variable(client, request).await } else { client.set_value(request).await };
+    let reply = match reply {
+        Ok(reply) => reply,
+        Err(error) => return Err(explain_missing(client, &reference, error).await),
+    };
 
     let written = reply.secret.unwrap_or_default();
     let Some(rollout) = reply.rollout else {
@@ -178,6 +192,29 @@ async fn set_value(
         if wait { fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written) } else { written };
     SecretRow::from(latest).print(session)?;
     rollout_result
+}
+
+/// If the secret does not exist, suggests similar names in its store, and the command that creates it.
+async fn explain_missing(client: &Client, wanted: &v1::SecretRef, error: ClientError) -> Failure {
+    /// The least Jaro similarity of a name that is worth suggesting.
+    const SIMILARITY_MIN: f64 = 0.8;
+    const SUGGESTED_MAX: usize = 3;
+
+    let v1::SecretRef { account, store, secret: name } = wanted;
+    if error.error.reason != "no_secret" || store.is_empty() {
+        return error.into();
+    }
+
+    // Suggestions are optional, so ignore a failure to list the store.
+    let known = fetch::secrets(client, &v1::StoreRef { account: account.clone(), store: store.clone() }).await;
+    let rate = |known: v1::Secret| (strsim::jaro(&known.name.to_lowercase(), &name.to_lowercase()), known.name);
+    let mut similar: Vec<_> =
+        known.into_iter().flatten().map(rate).filter(|(score, _)| *score >= SIMILARITY_MIN).collect();
+    similar.sort_by(|(one, _), (other, _)| other.total_cmp(one));
+
+    let names: Vec<_> = similar.into_iter().take(SUGGESTED_MAX).map(|(_, name)| name).collect();
+    let guess = if names.is_empty() { String::new() } else { format!("Did you mean {}? ", names.join(" or ")) };
+    Failure::with_advice(&error, &format!("{guess}To add a new secret, use `cinnabar secret create {store}/{name}`."))
 }
 
 async fn list_versions(session: &Session, client: &Client, secret: &str) -> Result<(), Failure> {
@@ -282,13 +319,10 @@ async fn copy_secret(
     print_when_live(session, client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
 }
 
-async fn set_variable(
-    session: &Session,
-    client: &Client,
-    request: v1::SetValueRequest,
-) -> Result<v1::SetValueReply, Failure> {
-    let found = fetch::secret(client, request.secret.clone().unwrap_or_default()).await?;
-    let secret = Some(v1::SecretRef { account: session.account()?, store: found.store_id, secret: found.id });
+async fn set_variable(client: &Client, request: v1::SetValueRequest) -> Result<v1::SetValueReply, ClientError> {
+    let reference = request.secret.clone().unwrap_or_default();
+    let found = fetch::secret(client, reference.clone()).await?;
+    let secret = Some(v1::SecretRef { account: reference.account, store: found.store_id, secret: found.id });
     let mut reply = client.set_variables(v1::SetValueRequest { secret, ..request }.with_plain(found.name)).await?;
 
     Ok(v1::SetValueReply {
@@ -409,7 +443,8 @@ async fn delete_secret(
     let consumers = usage::name_dependents(session, preview.as_ref());
     let is_bound =
         preview.as_ref().and_then(|preview| preview.dependents.as_ref()).is_some_and(|dependents| dependents.bound);
-    let readers = [consumers, last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
+    let running = usage::holders::describe_running(client, session.secret_by_id(&found)?).await;
+    let readers = [consumers, running, last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
 
     if yes && !readers.is_empty() {
         session.out.say(&readers);

@@ -1,7 +1,7 @@
 //! Runs `secret usage`, which lists the consumers that read a secret. Also formats the cluster's previews of which
 //! consumers would lose access through a change.
 
-mod holders;
+pub(super) mod holders;
 
 use std::io::IsTerminal;
 

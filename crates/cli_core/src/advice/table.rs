@@ -81,6 +81,16 @@ const ADVICE: &[(&[&str], &str)] = &[
          then delete this one.",
     ),
 
+    // Apps.
+    (&["no_app"], "`cinnabar app list` shows the apps. `cinnabar app create` turns a plain consumer into one."),
+    (&["consumer_reads_other_stores"], "Ask a Deployer of the account, or of all those stores, to bind it."),
+    (&["name_not_risky"], "`exec` passes other names without it. `cinnabar app show APP` lists what is withheld."),
+    (&["name_reserved"], "Pass it with `cinnabar exec APP --map NAME=STORE/NAME`."),
+    (&["allowed_value_needs_bind"], "`cinnabar app show {consumer}` lists its allowed names and its stores."),
+    (&["empty_value_hides_shared"], "Add --skip-empty to leave them out, or --force-empty to write them anyway."),
+    (&["app_store_gone"], "`cinnabar store list --deleted` shows whether the store can still be undeleted."),
+    (&[reason::VARIABLE_NOT_PASSED], "For an app, `cinnabar app show {consumer}` lists the secrets."),
+
     // Stores, secrets and bindings.
     (&["secret_not_plain"], "Omit --plain, or delete the secret and create a variable."),
     (

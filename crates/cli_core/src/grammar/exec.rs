@@ -11,12 +11,11 @@ pub struct ExecArgs {
     /// The app or consumer. `shop` is short for `worker/shop`
     #[arg(value_name = "KIND/NAME")]
     pub consumer: String,
-    /// Pass only these variables to the command. Repeat the option or separate names with commas
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    pub only: Vec<String>,
-    /// Pass a secret under a different variable name. `BINDING` is a binding name, or `STORE/SECRET` for a bound store
-    #[arg(long, value_name = "NAME=BINDING")]
-    pub map: Vec<String>,
+    #[command(flatten)]
+    pub names: NameArgs,
+    /// Keep the variables that are already set, instead of replacing them with secrets of the same name
+    #[arg(long)]
+    pub preserve_env: bool,
     /// What to do when a secret changes
     #[arg(long, value_enum, value_name = "ACTION", default_value_t = OnChange::Keep)]
     pub on_change: OnChange,
@@ -28,6 +27,17 @@ pub struct ExecArgs {
     /// The command and its arguments
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct NameArgs {
+    /// Pass only these variables. Repeat the option or separate names with commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub only: Vec<String>,
+    /// Pass a secret under a different variable name. `BINDING` is a binding or variable, or `STORE/SECRET` for a bound
+    /// store
+    #[arg(long, value_name = "NAME=BINDING")]
+    pub map: Vec<String>,
 }
 
 #[derive(Debug, Clone, Args)]

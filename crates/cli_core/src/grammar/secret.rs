@@ -256,11 +256,10 @@ pub struct ImportArgs {
     pub file: Option<PathBuf>,
     /// Read the value of NAME from FILE, byte for byte. Repeat the option for related secrets, such as a certificate
     /// and its key
-    #[arg(long, value_name = "NAME=FILE", conflicts_with_all = ["file", "from_api", "form", "skip_empty"])]
+    #[arg(long, value_name = "NAME=FILE", conflicts_with_all = ["file", "from_api", "FileArgs"])]
     pub from_file: Vec<String>,
-    /// The file's format, if it cannot be detected automatically
-    #[arg(long = "as", value_name = "FORM", value_enum)]
-    pub form: Option<FileForm>,
+    #[command(flatten)]
+    pub reading: FileArgs,
     /// Scopes for secrets that have none in the file. Repeat the option or separate scopes with commas. `none` denies
     /// all consumers. By default secrets inherit the store's scopes
     #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
@@ -275,9 +274,6 @@ pub struct ImportArgs {
     /// commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub plain: Vec<String>,
-    /// Skip entries with an empty value. By default they make the whole import fail
-    #[arg(long)]
-    pub skip_empty: bool,
     /// Show what would be imported without writing anything
     #[arg(long)]
     pub dry_run: bool,
@@ -289,7 +285,7 @@ pub struct ImportArgs {
     /// specify no store or file
     #[arg(long, value_name = "MOUNT", requires = "scopes")]
     #[arg(conflicts_with_all = [
-        "store", "file", "from_file", "from_api", "form", "plain", "skip_empty", "comment", "stages"
+        "store", "file", "from_file", "from_api", "FileArgs", "plain", "comment", "stages"
     ])]
     pub from_vault: Option<String>,
     /// Create a store for each Vault directory this many levels below the mount. The default is 1
@@ -317,6 +313,40 @@ pub struct ImportArgs {
     /// rolled back
     #[arg(long)]
     pub wait: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct FileArgs {
+    /// The file's format, if it cannot be detected automatically
+    #[arg(long = "as", value_name = "FORM", value_enum)]
+    pub form: Option<FileForm>,
+    /// What to do with `${NAME}` outside single quotes. By default it makes the whole import fail
+    #[arg(long, value_name = "ACTION", value_enum)]
+    pub references: Option<References>,
+    /// Skip entries with an empty value. By default they create empty variables
+    #[arg(long)]
+    pub skip_empty: bool,
+    /// Let an empty value replace an existing value, or hide a shared one
+    #[arg(long, conflicts_with = "skip_empty")]
+    pub force_empty: bool,
+}
+
+impl From<FileArgs> for import_file::ReadOptions {
+    fn from(arguments: FileArgs) -> Self {
+        let references = arguments.references.map(|references| match references {
+            References::Expand => import_file::References::Expand,
+            References::Keep => import_file::References::Keep,
+        });
+        Self { form: arguments.form.map(Into::into), skip_empty: arguments.skip_empty, references }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum References {
+    /// Replace it with the value from an earlier line of the file
+    Expand,
+    /// Store it literally
+    Keep,
 }
 
 /// The format of an import file.

@@ -1,8 +1,8 @@
-//! The grammar of `init`, `join` and `app`.
+//! The grammar of `init` and `join`.
 
 use std::{net::IpAddr, path::PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::Args;
 
 #[derive(Debug, Args)]
 #[command(mut_arg("advertise", |argument| argument.required(true)))]
@@ -55,58 +55,6 @@ pub struct MachineArgs {
     #[arg(long, value_name = "URL")]
     pub dashboard_url: Option<String>,
     /// Keep everything in this directory, and print the start commands. Needs neither root nor systemd
-    #[arg(long, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
-    /// Show what would be done without changing anything
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub enum AppCommand {
-    /// Create an app: a store, and a consumer of the same name that can read it.
-    ///
-    /// Running it again creates whatever is missing. Existing secrets keep their values.
-    Create(AppCreate),
-    /// Let a user or systemd unit on this machine read an app's secrets.
-    ///
-    /// Run it as root on a machine with an edge. It needs no context.
-    Allow(AppAccess),
-}
-
-#[derive(Debug, Args)]
-pub struct AppCreate {
-    #[command(flatten)]
-    pub access: AppAccess,
-    /// Import the secrets in this `.env` or JSON file; `-` is stdin
-    #[arg(long, value_name = "FILE")]
-    pub from: Option<PathBuf>,
-    /// The file's format, if it cannot be detected automatically
-    #[arg(long = "as", value_name = "FORM", value_enum, requires = "from")]
-    pub form: Option<super::secret::FileForm>,
-    /// Skip entries with an empty value. By default they make the command fail
-    #[arg(long, requires = "from")]
-    pub skip_empty: bool,
-    /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use
-    /// commas
-    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "from")]
-    pub plain: Vec<String>,
-    /// Reuse an unrelated store or consumer of the same name, and import values that look like ciphertext or references
-    #[arg(long)]
-    pub yes: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct AppAccess {
-    /// The app's name, or a consumer as KIND/NAME
-    pub app: String,
-    /// Let this UNIX user read the secrets on this machine. May be repeated
-    #[arg(long, value_name = "USER")]
-    pub user: Vec<String>,
-    /// Let this systemd unit load the secrets with `LoadCredential=`. May be repeated
-    #[arg(long, value_name = "UNIT")]
-    pub unit: Vec<String>,
-    /// The directory that was given to `init` or `join`, if any
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Show what would be done without changing anything

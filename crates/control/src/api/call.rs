@@ -79,8 +79,8 @@ pub(crate) struct Call {
     pub(crate) modifiers: Vec<Modifier>,
 }
 
-/// What an operation records about its call for the audit log.
-#[derive(Clone, Copy, Default)]
+/// What an operation records about its call, for the audit log and for the response.
+#[derive(Default)]
 pub(crate) struct Trace {
     /// The scope that the call targets, or that contains its target.
     pub(crate) reach: Option<GrantScope>,
@@ -89,6 +89,8 @@ pub(crate) struct Trace {
     pub(crate) audited_elsewhere: bool,
     /// The operator token with which the call was authenticated.
     pub(crate) token: Option<TokenId>,
+    /// What the caller should know about a change that has succeeded, one sentence each.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Call {

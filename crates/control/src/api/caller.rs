@@ -201,6 +201,11 @@ impl Caller {
         }
     }
 
+    /// Like [`Caller::may`], but also true if the token is read-only.
+    pub(crate) fn has_role(&self, right: Right, target: GrantScope) -> bool {
+        self.rights.has_role(right, target)
+    }
+
     /// Returns true if the caller has the operation's required permission on `target`.
     pub(crate) fn may_call(&self, target: GrantScope) -> bool {
         self.needs.is_some_and(|right| self.may(right, target))

@@ -36,6 +36,7 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
         state::Origin { peer: format!("{} via node:{}", request.peer, request.from), request: request.request };
     let call = Call::handed_over(core, token, origin, Duration::from_millis(u64::from(request.within_ms)));
     let call = Call { first_try: request.first_try, ..call };
+    let trace = call.trace.clone();
 
     // The encoded message is wiped once it is decoded. The operation that seals the value wipes the decoded one.
     let message = Bytes::from_owner(Zeroizing::new(request.message));
@@ -46,5 +47,6 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
         Ok(reply) => Outcome::Reply(reply),
         Err(error) => Outcome::Error(error.into_public().detail().encode_to_vec().into()),
     };
-    Ok(HandOverReply { outcome: Some(outcome) })
+    let warnings = std::mem::take(&mut trace.lock().warnings);
+    Ok(HandOverReply { outcome: Some(outcome), warnings })
 }

@@ -156,9 +156,14 @@ fn normalize_slashes(uri: &Uri) -> Option<Uri> {
 async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
     let call = Call::from_headers(&core, request.headers(), request.extensions().get());
     let label = HeaderValue::from_str(&call.origin.request).ok();
+    let trace = call.trace.clone();
     request.extensions_mut().insert(call);
 
     let mut response = next.run(request).await;
+    let warnings = std::mem::take(&mut trace.lock().warnings);
+    if !warnings.is_empty() {
+        response = response::add_messages(response, warnings).await;
+    }
 
     let headers = response.headers_mut();
     if let Some(label) = label {

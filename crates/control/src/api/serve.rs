@@ -57,6 +57,7 @@ fn build_public_routes(core: &Arc<Core>) -> Router {
         .add_service(v1::rotators_server::RotatorsServer::new(services()))
         .add_service(v1::consumers_server::ConsumersServer::new(services()))
         .add_service(v1::bindings_server::BindingsServer::new(services()))
+        .add_service(v1::apps_server::AppsServer::new(services()))
         .add_service(v1::audit_server::AuditServer::new(services()))
         .add_service(v1::levels_server::LevelsServer::new(services()))
         .add_service(v1::keys_server::KeysServer::new(services()))

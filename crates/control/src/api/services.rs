@@ -42,8 +42,12 @@ async fn run_grpc<M: Send, R: Send>(
         _ => None,
     };
 
+    let trace = call.trace.clone();
     let mut response = Response::new(operation.run(core, call, request.into_inner()).await?);
 
+    for warning in trace.lock().warnings.iter().filter_map(|warning| warning.parse().ok()) {
+        response.metadata_mut().append(wire::WARNING_METADATA, warning);
+    }
     if let Ok(label) = label {
         response.metadata_mut().insert(wire::REQUEST_ID_METADATA, label);
     }

@@ -199,7 +199,9 @@ fn with_successors(action: CommandKind) -> Vec<CommandKind> {
     let successors: &[CommandKind] = match action {
         CommandKind::SetValue => &[CommandKind::SetValues, CommandKind::SetValuesByPlan, CommandKind::SetVariables],
         CommandKind::SetValues => &[CommandKind::SetValuesByPlan, CommandKind::SetVariables],
-        CommandKind::CreateSecrets => &[CommandKind::SetVariables],
+        CommandKind::CreateSecrets => &[CommandKind::SetVariables, CommandKind::CreateApp],
+        CommandKind::CreateStore | CommandKind::CreateConsumer | CommandKind::Bind => &[CommandKind::CreateApp],
+        CommandKind::DeleteStore | CommandKind::DeleteConsumer => &[CommandKind::DeleteApp],
         CommandKind::EditSecret | CommandKind::EditWithReminder => &[CommandKind::ChangeSecret],
         CommandKind::UploadWorker => &[CommandKind::ChangeWorker],
         CommandKind::DeployWorker => &[CommandKind::ChangeWorker, CommandKind::DeployKeepingSecrets],

@@ -8,6 +8,7 @@
 //! 1. A diagnosis uses the reports that nodes have sent, so it works without a quorum and never waits.
 //! 2. Nothing in the cluster acts on a finding.
 
+mod apps;
 pub(crate) mod expiry;
 mod kinds;
 pub(crate) mod memory;
@@ -135,6 +136,7 @@ fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
     let cases = [
         workers::list_outdated(state, &core.runners)?,
         rollouts::list_unfinished(state)?,
+        apps::list_findings(core, state)?,
         super::rotators::list_findings(core, state)?,
     ]
     .concat();

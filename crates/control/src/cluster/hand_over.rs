@@ -185,7 +185,7 @@ async fn try_each_node<M: Message, R: Message + Default>(
             first_try: call.first_try && !matches!(failure, HandOverError::Lost(..)),
         };
 
-        match send_to_node(core, node, &address, request, attempt_timeout).await {
+        match send_to_node(core, call, node, &address, request, attempt_timeout).await {
             Ok(reply) => {
                 metrics::counter!("cinnabar_control_handed_over_total").increment(1);
                 return R::decode(reply).map_err(|_| HandOverError::Rejected(unreadable("response")));
@@ -217,6 +217,7 @@ fn rank_members(core: &Core) -> Vec<(NodeId, String)> {
 
 async fn send_to_node(
     core: &Core,
+    call: &Call,
     node: NodeId,
     address: &str,
     request: HandOverRequest,
@@ -227,7 +228,12 @@ async fn send_to_node(
     let timed_out = || HandOverError::Lost(node, format!("no response within {} ms", attempt_timeout.as_millis()));
     let response = timeout(&*core.clock, attempt_timeout, client.hand_over(request)).await.ok_or_else(timed_out)?;
 
-    match response.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
+    let outcome = response.map(|response| {
+        let reply = response.into_inner();
+        call.lock_trace().warnings.extend(reply.warnings);
+        reply.outcome
+    });
+    match outcome.map_err(|status| classify_failure(node, &status)) {
         Ok(Some(Outcome::Reply(reply))) => Ok(reply),
         Ok(Some(Outcome::Error(detail))) => Err(HandOverError::Rejected(
             v1::ErrorDetail::decode(detail)

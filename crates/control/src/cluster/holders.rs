@@ -1,12 +1,12 @@
 //! Combines the nodes' reports into a list of a secret's holders, and of the nodes whose reports may be incomplete.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use state::{
     RecordError, State,
     record::{NodeRecord, NodeRole, SecretRecord},
 };
-use types::{Position, SecretId, UnixMillis, roughly};
+use types::{ConsumerRef, Position, SecretId, UnixMillis, roughly};
 use wire::{PAGE_MAX, internal::HoldersReport, v1};
 
 use super::usage_reports::Received;
@@ -60,9 +60,7 @@ pub(crate) fn collect_holders(
 
     let current_version = record.current.get();
     for holder in &mut holders {
-        let version = types::Version::new(holder.version);
-        holder.lost =
-            record.version(version).map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag);
+        holder.lost = is_lost(record, holder);
     }
 
     // List outdated holders first, so that they survive truncation.
@@ -70,6 +68,67 @@ pub(crate) fn collect_holders(
     let left_out = holders.drain(holders.len().min(PAGE_MAX)..).count() as u32;
     let unreported_left_out = unreported.drain(unreported.len().min(PAGE_MAX)..).count() as u32;
     Ok(v1::ListHoldersReply { holders, left_out, unreported, unreported_left_out, current_version })
+}
+
+/// Whether the held value was written after the backup from which the cluster was restored.
+pub(crate) fn is_lost(record: &SecretRecord, holder: &v1::SecretHolder) -> bool {
+    let version = types::Version::new(holder.version);
+    record.version(version).map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag)
+}
+
+/// Everything that the instances of one consumer hold.
+#[derive(Default)]
+pub(crate) struct ConsumerHolders {
+    pub(crate) held: Vec<(SecretId, v1::SecretHolder)>,
+    /// The nodes without a complete, unexpired report.
+    pub(crate) unreported: Vec<String>,
+}
+
+pub(crate) fn collect_consumer_holders(
+    core: &Core,
+    state: &State,
+    consumer: &ConsumerRef,
+) -> Result<ConsumerHolders, RecordError> {
+    let reports = core.usage.holders.list();
+    let consumer = consumer.to_string();
+
+    let mut found = ConsumerHolders::default();
+    for node in state.each_node() {
+        let (id, node) = node?;
+        if !serves_lookups(&node) {
+            continue;
+        }
+
+        let report = reports.get(&id);
+        let is_fresh = report.is_some_and(|report| core.clock.monotonic() < report.expires);
+        if !is_fresh || report.is_some_and(|report| report.content.truncated) {
+            found.unreported.push(node.name.to_string());
+        }
+
+        for (secret, holder) in report.iter().flat_map(|report| list_holdings(&report.content)) {
+            if holder.consumer == consumer {
+                let certain = holder.certain && is_fresh;
+                found.held.push((secret, v1::SecretHolder { node: node.name.to_string(), certain, ..holder.clone() }));
+            }
+        }
+    }
+
+    found.unreported.truncate(PAGE_MAX);
+    Ok(found)
+}
+
+/// Lists the secrets that have a holder, certain or not, on any node.
+pub(crate) fn list_held_secrets(core: &Core) -> BTreeSet<SecretId> {
+    let reports = core.usage.holders.list();
+    reports.values().flat_map(|report| list_holdings(&report.content)).map(|(secret, _)| secret).collect()
+}
+
+/// Lists a report's entries without its denials.
+fn list_holdings(report: &HoldersReport) -> impl Iterator<Item = (SecretId, &v1::SecretHolder)> {
+    report.holders.iter().filter_map(|entry| {
+        let secret = SecretId::from_bytes(entry.secret_id[..].try_into().ok()?);
+        Some((secret, entry.holder.as_ref().filter(|holder| holder.error.is_empty())?))
+    })
 }
 
 fn serves_lookups(node: &NodeRecord) -> bool {

@@ -5,7 +5,7 @@ mod apps;
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Key, Page, ReplyBody, Right, State,
+    CommandBody, CommandKind, GrantScope, Key, Page, ReplyBody, Right, State,
     record::{BindingRecord, BoundTo},
 };
 use types::{AccountId, BindingName, ConsumerRef};
@@ -108,12 +108,21 @@ async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Resu
 
     let plan = |state: &State, caller: &Caller| {
         let consumer = resolve::consumer(state, caller, &target)?;
-        caller.require(state.reach_of_binding(&consumer, &name)?)?;
+        if !deploys_app(state, caller, &consumer)? {
+            caller.require(state.reach_of_binding(&consumer, &name)?)?;
+        }
         Ok(CommandBody::Unbind { consumer, name: name.clone() })
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::UnbindReply { receipt: Some(reply.position.into()) })
+}
+
+/// Whether the consumer is an app, and the caller is a Deployer of its store. Such a caller sees and may remove all of
+/// the app's bindings.
+fn deploys_app(state: &State, caller: &Caller, consumer: &ConsumerRef) -> Result<bool, state::RecordError> {
+    let app = state.app(consumer)?;
+    Ok(app.is_some_and(|app| caller.has_role(Right::Bind, GrantScope::Store(consumer.account, app.store))))
 }
 
 pub(crate) static LIST: Operation<v1::ListBindingsRequest, v1::ListBindingsReply> =
@@ -160,7 +169,7 @@ impl BindingOwner {
         }
     }
 
-    /// Reads the bindings to those stores that the caller may see.
+    /// Reads the bindings that the caller may see.
     pub(super) fn read_page(
         &self,
         state: &State,
@@ -168,11 +177,15 @@ impl BindingOwner {
         after: Option<&Key>,
         size: usize,
     ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, state::RecordError> {
-        let is_visible = |account| move |record: &BindingRecord| caller.sees_store(account, record.target.store());
+        let is_visible = |consumer: &ConsumerRef, record: &BindingRecord| {
+            caller.sees_store(consumer.account, record.target.store())
+                || deploys_app(state, caller, consumer) == Ok(true)
+        };
         match self {
-            Self::Account(account) => state.bindings_of_account(*account, after, size, is_visible(*account)),
+            Self::Account(account) => state.bindings_of_account(*account, after, size, is_visible),
             Self::Consumer(consumer) => {
-                let Page { items, next } = state.bindings(consumer, after, size, is_visible(consumer.account))?;
+                let Page { items, next } =
+                    state.bindings(consumer, after, size, |record| is_visible(consumer, record))?;
                 Ok(Page {
                     items: items.into_iter().map(|(name, record)| (consumer.clone(), name, record)).collect(),
                     next,

@@ -25,6 +25,7 @@ use crate::{
         call::Call,
         operation::{Need, Operation},
     },
+    cluster::holders::list_held_secrets,
     core::Core,
     error::ApiError,
 };
@@ -62,7 +63,9 @@ impl Conditions {
 
         Ok(Self {
             search: Search::new(&search),
-            unused: unused_for_ms.map(|ms| UnusedSince::new(state, core.now(), ms)).transpose()?,
+            unused: unused_for_ms
+                .map(|ms| UnusedSince::new(state, core.now(), ms, list_held_secrets(core)))
+                .transpose()?,
             due_by: message.due_within_ms.map(|ms| UnixMillis::new(core.now().get().saturating_add(ms))),
             // A malformed name is not an error here. It simply matches no secret.
             names: if message.names.is_empty() {
@@ -86,7 +89,7 @@ impl Conditions {
             |by| Ok(state.reminder(record.store, id)?.and_then(|reminder| reminder.due()).is_some_and(|due| due <= by));
         Ok(self.matches_text(record)
             && self.due_by.map_or(Ok(true), is_due)?
-            && self.unused.map_or(Ok(true), |unused| unused.matches(state, id, record))?)
+            && self.unused.as_ref().map_or(Ok(true), |unused| unused.matches(state, id, record))?)
     }
 }
 

@@ -16,6 +16,7 @@ use wire::{
     reason,
 };
 
+use super::apps::view::ResolvedApp;
 use crate::{
     api::caller::Caller,
     error::{ApiError, corrupt},
@@ -292,6 +293,21 @@ pub(crate) fn secret_in_store(
 pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let account = account(state, caller, target.account.as_ref())?;
     Ok(ConsumerRef { account, kind: target.kind, name: target.name.clone() })
+}
+
+/// Finds the app, if the caller may read the metadata of its store.
+pub(crate) fn app(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ResolvedApp, ApiError> {
+    let consumer = consumer(state, caller, target)?;
+    let account = consumer.account;
+
+    let Some(record) = state.app(&consumer)?.filter(|app| caller.sees_store(account, app.store)) else {
+        let missing = not_found("app", format_args!("app {consumer}"), sees_all_stores(caller, account));
+        return Err(missing.with_argument("consumer", consumer));
+    };
+
+    let found = ResolvedApp { consumer, record };
+    caller.trace_reach(found.reach());
+    Ok(found)
 }
 
 /// Returns the error to report if the secret's scopes exclude this kind of consumer.

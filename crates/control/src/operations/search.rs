@@ -1,6 +1,6 @@
 //! Filters for secret lists: by search text, and by time since last use.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use state::{RecordError, State, record::SecretRecord};
 use types::{SecretId, UnixMillis};
@@ -27,17 +27,25 @@ impl Search {
     }
 }
 
-/// Matches secrets that nobody has read or changed since this time.
-#[derive(Clone, Copy)]
-pub(super) struct UnusedSince(UnixMillis);
+/// Matches secrets that nobody holds, and that nobody has read or changed since `time`.
+pub(super) struct UnusedSince {
+    time: UnixMillis,
+    /// A service may read a value once, and then use it for months.
+    held: BTreeSet<SecretId>,
+}
 
 impl UnusedSince {
     /// Creates the filter. Fails if reads have been recorded for less than `unused_for_ms`, because secrets in use
     /// could then be listed as unused, and an operator might delete them.
-    pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, ApiError> {
+    pub(super) fn new(
+        state: &State,
+        now: UnixMillis,
+        unused_for_ms: u64,
+        held: BTreeSet<SecretId>,
+    ) -> Result<Self, ApiError> {
         let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
         let message = match state.readers_since()? {
-            Some(since) if since <= time => return Ok(Self(time)),
+            Some(since) if since <= time => return Ok(Self { time, held }),
             Some(since) => format!(
                 "this cluster has recorded reads only since {}: specify a shorter period",
                 runtime::date(since.get())
@@ -47,10 +55,11 @@ impl UnusedSince {
         Err(ApiError::new(ErrorKind::Precondition, message))
     }
 
-    pub(super) fn matches(self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
+    pub(super) fn matches(&self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
         // The cluster records only the day of a read, so assume that the read happened at the end of that day.
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-        Ok(record.modified < self.0
-            && state.readers(record.store, id)?.iter().all(|reader| reader.last_read().plus(DAY) < self.0))
+        Ok(record.modified < self.time
+            && !self.held.contains(&id)
+            && state.readers(record.store, id)?.iter().all(|reader| reader.last_read().plus(DAY) < self.time))
     }
 }

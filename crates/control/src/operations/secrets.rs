@@ -47,6 +47,7 @@ use crate::{
         caller::Caller,
         operation::{KeyUse, Need, Operation},
     },
+    cluster::holders::list_held_secrets,
     core::Core,
     error::{ApiError, unexpected},
     keys::{self, SealingKey, SecretLocation},
@@ -60,7 +61,7 @@ use crate::{
 };
 
 /// A secret to create. Its value is wiped when this is dropped.
-struct NewItem {
+pub(super) struct NewItem {
     name: SecretName,
     scopes: SecretScopes,
     comment: Comment,
@@ -69,7 +70,7 @@ struct NewItem {
 
 impl NewItem {
     /// Parses the list in the request's `field`.
-    fn parse_all(field: &str, messages: Vec<v1::NewSecret>) -> Result<Vec<Self>, FieldError> {
+    pub(super) fn parse_all(field: &str, messages: Vec<v1::NewSecret>) -> Result<Vec<Self>, FieldError> {
         let parse = |(index, message)| {
             let (parsed, value) =
                 parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{index}]")))?;
@@ -79,7 +80,7 @@ impl NewItem {
     }
 
     /// Gives the secret an id, and seals its value.
-    fn seal(
+    pub(super) fn seal(
         &self,
         core: &Core,
         state: &State,
@@ -101,7 +102,7 @@ impl NewItem {
         })
     }
 
-    fn show_created(
+    pub(super) fn show_created(
         &self,
         core: &Core,
         store: StoreId,
@@ -132,7 +133,7 @@ pub(super) fn find_writable_secret(
 }
 
 /// Rejects an empty list, and one that is too long for a command, before any work is done for it.
-fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldError> {
+pub(super) fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldError> {
     match items {
         0 => Err(FieldError::new(field, when_empty)),
         1..=ITEMS_MAX => Ok(()),
@@ -466,14 +467,16 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let search = Search::new(&search);
-    let unused = unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?;
+    let unused =
+        unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms, list_held_secrets(&core))).transpose()?;
     core.refresh_receipts(state.position()).await;
 
     // A filter may have to scan the whole store to fill one page.
     let reads_one_page = search.matches_all() && unused.is_none();
     let list = move || {
         let keep = |id, record: &SecretRecord| {
-            Ok(search.matches(record) && unused.map_or(Ok(true), |unused| unused.matches(&state, id, record))?)
+            Ok(search.matches(record)
+                && unused.as_ref().map_or(Ok(true), |unused| unused.matches(&state, id, record))?)
         };
         let found = state.secrets_where(store, after.as_ref(), size, keep)?;
         Ok(v1::ListSecretsReply {

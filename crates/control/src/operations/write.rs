@@ -29,7 +29,7 @@ use crate::{
     core::Core,
     error::{self, ApiError},
     keys,
-    operations::legacy,
+    operations::{apps::warnings::VariableChange, legacy},
 };
 
 /// How many times a command is planned before the caller gets an error and must retry.
@@ -270,6 +270,7 @@ impl Core {
             // At older feature levels, the proposer runs the checks that `apply` lacks.
             convert_check_result(legacy::checks::check_and_strip_preconditions(self, &state, &mut command))?;
             legacy::checks::reject_own_secret_write(&state, &command)?;
+            let change = VariableChange::expect(&state, &command.body);
             drop(state);
 
             let planned = first_planned_id(&command.body);
@@ -283,6 +284,10 @@ impl Core {
             if call.first_try && planned != first_created_id(&reply.body) {
                 let message = "an identical concurrent request has already created this";
                 return Err(ApiError::new(ErrorKind::AlreadyExists, message));
+            }
+
+            if let Some(change) = change {
+                change.report(self, call).await;
             }
             Ok(reply)
         })

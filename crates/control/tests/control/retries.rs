@@ -235,6 +235,15 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, delete_worker, DeleteWorkerRequest { worker: web() });
 }
 
+async fn change_apps(client: &Client, sent: &mut Vec<Sent>) {
+    let app = || v1::ConsumerRef { account: ACCOUNT.into(), kind: v1::ConsumerKind::Worker.into(), name: "app".into() };
+    let secret = || v1::NewSecret { name: "KEY".into(), value: "one".into(), ..Default::default() };
+
+    send!(client, sent, create_app_with_values, CreateAppWithValuesRequest { consumer: app(), secrets: [secret()] });
+    send!(client, sent, change_app, ChangeAppRequest { consumer: app(), project: "shop".to_owned() });
+    send!(client, sent, delete_app, DeleteAppRequest { consumer: app() });
+}
+
 async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, edit_account, EditAccountRequest { account: ACCOUNT, default_domain: "global".to_owned() });
     send!(client, sent, set_quota, SetQuotaRequest { account: ACCOUNT, secrets_max: 50 });
@@ -281,6 +290,7 @@ async fn retry_of_every_write_matches_first_response() {
         change_secrets(client, sent).await;
         change_access(client, sent).await;
         change_workers(client, sent).await;
+        change_apps(client, sent).await;
 
         let delete = v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() };
         let id = client.delete_store(delete).await.unwrap().kept.unwrap().id;

@@ -101,7 +101,7 @@ pub(crate) async fn offboard(request: &PageRequest) -> PageResult {
     show_outcome(request, "Offboarding", outcome)
 }
 
-async fn fetch_review(request: &PageRequest, target: Target) -> Result<v1::ListAccessReply, Problem> {
+pub(super) async fn fetch_review(request: &PageRequest, target: Target) -> Result<v1::ListAccessReply, Problem> {
     let page = request.select_page().map(|page| v1::Page { size: wire::PAGE_MAX as u32, ..page });
     let mut review = request.call(v1::ListAccessRequest { target: Some(target), page }).await?;
     sort_entries(&mut review.entries);
@@ -130,7 +130,7 @@ fn render_review(request: &PageRequest, review: &v1::ListAccessReply) -> Markup 
     }
 }
 
-fn render_table(entries: &[v1::AccessEntry]) -> Markup {
+pub(super) fn render_table(entries: &[v1::AccessEntry]) -> Markup {
     let rows = html! {
         @for entry in entries {
             @let cells = describe_entry(entry);

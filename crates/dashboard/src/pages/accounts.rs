@@ -14,8 +14,16 @@ use crate::{
     },
 };
 
-pub(crate) async fn open_secrets(request: &PageRequest) -> PageResult {
+pub(crate) async fn open_home(request: &PageRequest) -> PageResult {
     redirect_to_account(request, "").await
+}
+
+pub(crate) async fn open_apps(request: &PageRequest) -> PageResult {
+    redirect_to_account(request, "/apps").await
+}
+
+pub(crate) async fn open_secrets(request: &PageRequest) -> PageResult {
+    redirect_to_account(request, "/secrets").await
 }
 
 pub(crate) async fn open_services(request: &PageRequest) -> PageResult {

@@ -1,74 +1,86 @@
-//! Creates a store and a service from an application's `.env` file, like `cinnabar app create`.
+//! Apps: the home page that groups them by project, the page of one app, and the form that creates one.
 
-use maud::html;
-use types::ConsumerKind;
-use wire::v1;
+pub(crate) mod create;
+pub(crate) mod detail;
+pub(crate) mod overview;
+pub(crate) mod values;
 
-use super::{
-    import,
-    services::{begin_page, refer_to_consumer},
-};
+use maud::{Markup, html};
+use wire::{ErrorKind, v1};
+
 use crate::{
-    request::{PageRequest, PageResult, encode, finish, require},
-    ui,
+    problem::Problem,
+    request::{PageRequest, encode},
     ui::{
-        Tone,
-        form::{Form, checkbox, input, select},
+        self, Tone,
+        form::input,
+        frame::{Page, Section},
     },
 };
 
-pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let fields = html! {
-        div.pair {
-            (input("Name", "name")
-                .placeholder("shop-staging")
-                .hint("Create one app for each environment.")
-                .required()
-                .autofocus())
-            (select("Kind", "kind", ConsumerKind::all().map(|kind| (kind.name(), kind.name())), "worker"))
-        }
-        (import::render_fields(false))
-    };
-    let form = Form::in_account(
-        request,
-        request.account_url("/new-app"),
-        &format!("app create {{kind}}/{{name}} --from {{file}}{}", import::OPTIONS),
-    );
+/// The command template for the inputs that `render_label_fields` renders.
+const LABELS: &str = "[ --project {project}][ --environment {environment}]";
 
-    let lead = html! { "An app is a store with your file's values, and a service that reads the whole store." };
-    let card = form.card(fields, html! { button { "Preview" } }, &request.account_url("/services"));
-    begin_page(request, "Create app").lead(lead).show(card)
+/// Returns the apps that the user may see. A cluster below feature level 10 has none.
+async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::App>, Problem> {
+    let mut apps = Vec::new();
+    let mut page = super::largest_page();
+    while let Some(v1::Page { size, .. }) = page {
+        let reply = match request.call(v1::ListAppsRequest { account: request.account_id(), page }).await {
+            Err(problem) if problem.kind == ErrorKind::Level => break,
+            reply => reply?,
+        };
+        apps.extend(reply.apps);
+        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+    }
+    Ok(apps)
 }
 
-pub(crate) async fn send(request: &PageRequest) -> PageResult {
-    require("secrets.set_values", request.may_within("secrets.set_values"))?;
-
-    let form = &request.form;
-    let entries = import::parse(request)?;
-    let kind = form.text("kind");
-    let name = form.text("name");
-    let dry_run = !form.has("confirm");
-    let consumer = Some(refer_to_consumer(request, &kind, name.clone())?);
-    let store = request.store_named(&name);
-
-    let app = request.call(v1::CreateAppRequest { consumer, dry_run, reuse: form.has("reuse") }).await?;
-    if dry_run {
-        let footer = html! {
-            @if app.name_in_use {
-                @let label = "A store or service has this name. Share its secrets with the app.";
-                (ui::callout(Tone::Warn, checkbox(label, "reuse", "yes", false)))
-            }
-            (import::render_confirm("Create app"))
-        };
-        return import::preview(request, app.has_store.then_some(store), &entries, |_| footer).await;
+/// Renders a link to the first app that matches, if there is one.
+pub(super) async fn link_matching(request: &PageRequest, matches: impl Fn(&v1::App) -> bool) -> Markup {
+    // The page works without the link, and reports its own errors.
+    let apps = fetch_all(request).await.unwrap_or_default();
+    html! {
+        @if let Some(app) = apps.iter().find(|app| matches(app)) {
+            a.button href=(url_of(request, app)) { "Open app" }
+        }
     }
+}
 
-    let imported = import::write(request, store, entries)
-        .await
-        .map_err(|problem| problem.after("The app exists, but its import failed."))?;
-    finish(
-        &request.account_url(&format!("/consumers/{}/{}", encode(&kind), encode(&name))),
-        "app-created",
-        imported.receipt.or(app.receipt),
-    )
+fn name_of(app: &v1::App) -> String {
+    display::apps::name_app(&app.consumer.clone().unwrap_or_default())
+}
+
+fn url_of(request: &PageRequest, app: &v1::App) -> String {
+    let consumer = app.consumer.clone().unwrap_or_default();
+    request.account_url(&format!("/apps/{}", display::format_consumer(consumer.kind, &encode(&consumer.name))))
+}
+
+/// Returns the URL of the current page's app, with `rest` appended.
+fn make_url(request: &PageRequest, rest: &str) -> String {
+    let part = |name| encode(&request.params.text(name));
+    request.account_url(&format!("/apps/{}/{}{rest}", part("kind"), part("name")))
+}
+
+fn begin_page(request: &PageRequest, title: impl Into<String>) -> Page<'_> {
+    Page::new(request, Section::Apps, title).breadcrumb("Apps", request.account_url("/apps"))
+}
+
+fn render_label_fields(project: &str, environment: &str) -> Markup {
+    html! {
+        div.pair {
+            (input("Project", "project").value(project).placeholder("shop").hint("Optional. Groups apps."))
+            (input("Environment", "environment").value(environment).placeholder("staging").hint("Optional."))
+        }
+    }
+}
+
+fn render_status(status: v1::VariableStatus) -> Markup {
+    let tone = match status {
+        v1::VariableStatus::Passed => Tone::Good,
+        v1::VariableStatus::Conflict => Tone::Bad,
+        v1::VariableStatus::Withheld => Tone::Warn,
+        v1::VariableStatus::Unspecified => Tone::Plain,
+    };
+    ui::badge(tone, ui::capitalise(display::apps::name_status(status)))
 }

@@ -41,7 +41,11 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     };
 
     let add = super::binding::render_add_button(request, request.may_within("bindings.bind"));
+    let is_this_consumer =
+        |app: &v1::App| app.consumer.as_ref().is_some_and(|own| display::format_consumer(own.kind, &own.name) == name);
+    let open_app = super::apps::link_matching(request, is_this_consumer).await;
     let actions = html! {
+        (open_app)
         @if request.may("access.list") { a.button href=(make_url(request, "/access")) { "Who has access" } }
         @if request.may("consumers.delete") {
             @let form = Form::new(make_url(request, "/delete"), request.command(format!("consumer delete {name}")));
@@ -64,7 +68,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     })
 }
 
-fn render_commands(request: &PageRequest, name: &str) -> Markup {
+pub(super) fn render_commands(request: &PageRequest, name: &str) -> Markup {
     html! {
         div.fields {
             p {
@@ -117,7 +121,7 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
     };
 
     html! {
-        (ui::table(&["Variable name", "Secret name", "~Added", ""], rows))
+        (ui::table(&["Binding name", "Secret or store", "~Added", ""], rows))
         (ui::pager::by_token(request, &reply.next_page))
     }
 }

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use import_file::{Entry, FileForm, ParseError, ReadOptions, locked};
+use import_file::{Entry, FileForm, ParseError, ReadOptions, References, locked};
 use maud::{Markup, html};
+use types::variables::{NameRisk, name_variable};
 use wire::{ErrorKind, v1};
 
 use crate::{
@@ -31,8 +32,31 @@ const FORMATS: [(&str, &str, Option<FileForm>); 5] = [
     ("docker", "Docker's --env-file", Some(FileForm::Docker)),
 ];
 
-pub(super) const OPTIONS: &str =
-    "[ --as {format}][{update=yes} --update][{skip_empty=yes} --skip-empty][ --plain {plain}]";
+const REFERENCES: [(&str, &str, Option<References>); 3] = [
+    ("", "Ask", None),
+    ("expand", "Expand from earlier lines", Some(References::Expand)),
+    ("keep", "Keep literally", Some(References::Keep)),
+];
+
+/// The parser's messages name options of the CLI. These are the form's names for them.
+const OPTION_NAMES: [(&str, &str); 5] = [
+    ("add --skip-empty to leave it out", "tick \"Skip empty values\""),
+    ("Add `--references expand`", "Choose \"Expand from earlier lines\""),
+    ("add `--references keep`", "choose \"Keep literally\""),
+    ("`--references keep`", "\"Keep literally\""),
+    ("add --as export", "choose the format \"Shell lines with export\""),
+];
+
+pub(super) const OPTIONS: &str = "[ --as {format}][ --references {references}][{update=yes} --update]\
+    [{skip_empty=yes} --skip-empty][{force_empty=yes} --force-empty][ --plain {plain}]";
+
+/// Where an import goes.
+pub(super) struct Destination {
+    /// `None` if the store does not exist yet.
+    pub(super) store: Option<v1::StoreRef>,
+    /// Whether the same change creates an app, which allows the risky names in the file.
+    pub(super) creates_app: bool,
+}
 
 pub(super) fn render_fields(offers_update: bool) -> Markup {
     let tabs = [
@@ -41,10 +65,14 @@ pub(super) fn render_fields(offers_update: bool) -> Markup {
     ];
     html! {
         (switch("Secrets", "source", "text", &tabs))
-        (select("Format", "format", FORMATS.map(|(key, label, _)| (key, label)), ""))
+        div.pair {
+            (select("Format", "format", FORMATS.map(|(key, label, _)| (key, label)), ""))
+            (select("References such as ${HOST}", "references", REFERENCES.map(|(key, label, _)| (key, label)), ""))
+        }
         div.checks {
             @if offers_update { (checkbox("Overwrite existing secrets", "update", "yes", false)) }
             (checkbox("Skip empty values", "skip_empty", "yes", false))
+            (checkbox("Let empty values replace others", "force_empty", "yes", false))
         }
     }
 }
@@ -75,10 +103,11 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
     }
 
     let footer = |written| match written {
+        0 if request.form.has("update") => html! { p { "Nothing would change." } },
         0 => html! { p { "All of these exist. Tick \"Overwrite existing secrets\" to replace them." } },
         _ => render_confirm(&format!("Import {}", ui::count(written as u64, "secret"))),
     };
-    preview(request, Some(request.store()), &entries, footer).await
+    preview(request, Destination { store: Some(request.store()), creates_app: false }, &entries, footer).await
 }
 
 pub(super) fn render_confirm(label: &str) -> Markup {
@@ -89,7 +118,9 @@ pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     let text = read_text_or_file(&request.form)?;
     let format = request.form.text("format");
     let form = FORMATS.iter().find(|(key, ..)| *key == format).and_then(|(.., form)| *form);
-    let options = ReadOptions { form, skip_empty: request.form.has("skip_empty") };
+    let chosen = request.form.text("references");
+    let references = REFERENCES.iter().find(|(key, ..)| *key == chosen).and_then(|(.., references)| *references);
+    let options = ReadOptions { form, skip_empty: request.form.has("skip_empty"), references };
 
     let entries = import_file::parse(&text, options).map_err(|errors| {
         let message = locked::explain_locked_file(&text)
@@ -110,7 +141,7 @@ fn render_errors(errors: &[ParseError]) -> Markup {
     html! {
         ul {
             @for ParseError { line, what } in errors.iter().take(ERRORS_SHOWN) {
-                @let what = what.replace("add --skip-empty to leave it out", "tick \"Skip empty values\"");
+                @let what = OPTION_NAMES.iter().fold(what.clone(), |what, (option, label)| what.replace(option, label));
                 li { @if *line > 0 { "Line " (line) ": " } (ui::with_code(&types::escape_invisible(&what))) }
             }
             @if errors.len() > ERRORS_SHOWN { li { "and " (errors.len() - ERRORS_SHOWN) " more" } }
@@ -118,37 +149,54 @@ fn render_errors(errors: &[ParseError]) -> Markup {
     }
 }
 
-/// Renders what an import would change. `store` is `None` if the store does not exist yet. `footer` is called with the
-/// number of values to write.
+/// Whether an entry replaces the existing secret of its name. In a file that people share, `NAME=` usually means "not
+/// filled in".
+fn replaces_existing(request: &PageRequest, entry: &Entry) -> bool {
+    request.form.has("update") && (!entry.value.is_empty() || request.form.has("force_empty"))
+}
+
+/// Says whether `exec` passes a new secret whose name changes how programs run.
+fn render_risk(name: &str, creates_app: bool) -> Markup {
+    html! {
+        @match NameRisk::of(&name_variable(name)) {
+            None => {}
+            Some(risk) if creates_app && risk.is_allowed_by_import() => {
+                " " (ui::badge(Tone::Warn, "Risky name, will be allowed"))
+            }
+            Some(_) => { " " (ui::badge(Tone::Warn, "Risky name, withheld unless allowed")) }
+        }
+    }
+}
+
+/// Renders what an import would change. `footer` is called with the number of values to write.
 pub(super) async fn preview(
     request: &PageRequest,
-    store: Option<v1::StoreRef>,
+    destination: Destination,
     entries: &[Entry],
     footer: impl FnOnce(usize) -> Markup,
 ) -> PageResult {
+    let Destination { store, creates_app } = destination;
     let names = entries.iter().map(|entry| entry.name.clone()).collect();
     let message = v1::BrowseSecretsRequest { store, take: SECRETS_MAX as u32, names, ..Default::default() };
     let found = if message.store.is_some() { request.call(message).await?.secrets } else { Vec::new() };
     let existing: BTreeMap<_, _> = found.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
 
     // Work out what the import would change, and whether it fits the quota.
-    let updates = request.form.has("update");
-    let written = entries.len() - if updates { 0 } else { existing.len() };
-    let longest = entries
-        .iter()
-        .filter(|entry| updates || !existing.contains_key(&entry.name))
-        .map(|entry| entry.value.len())
-        .max();
+    let is_written = |entry: &&Entry| !existing.contains_key(&entry.name) || replaces_existing(request, entry);
+    let written = entries.iter().filter(is_written).count();
+    let longest = entries.iter().filter(is_written).map(|entry| entry.value.len()).max();
     let excess = find_excess(request, entries.len() - existing.len(), longest.unwrap_or(0)).await?;
 
     let plain = request.form.all("plain");
     let mut lost = BTreeMap::new();
-    for entry in entries.iter().filter(|entry| updates && existing.contains_key(&entry.name)) {
+    for entry in entries.iter().filter(is_written).filter(|entry| existing.contains_key(&entry.name)) {
         lost.insert(&entry.name, count_lost_bindings(request, entry).await?);
     }
 
     let rows = html! {
-        @for Entry { name, line, scopes, .. } in entries {
+        @for entry in entries {
+            @let Entry { name, line, scopes, value, .. } = entry;
+            @let updates = replaces_existing(request, entry);
             tr {
                 td.faint.wide { (line) }
                 td.main {
@@ -166,11 +214,12 @@ pub(super) async fn preview(
                 }
                 td {
                     @match existing.get(name) {
-                        None => (ui::badge(Tone::Good, "New")),
+                        None => { (ui::badge(Tone::Good, "New")) (render_risk(name, creates_app)) }
                         Some(secret) if updates =>
                             (ui::badge(Tone::Warn, format!("Replaces v{}", secret.version_to_replace()))),
                         Some(_) => (ui::badge(Tone::Plain, "Exists, skipped")),
                     }
+                    @if value.is_empty() { " " (ui::badge(Tone::Plain, "Empty")) }
                     @if let Some(&lost) = lost.get(name).filter(|lost| **lost > 0) {
                         " " (ui::badge(Tone::Bad, format!("Removes access for {}", ui::count(lost, "binding"))))
                     }
@@ -248,12 +297,25 @@ pub(super) async fn write(
     store: v1::StoreRef,
     entries: Vec<Entry>,
 ) -> Result<v1::SetValuesReply, Problem> {
+    let message = make_request(request, store, entries);
+    match request.form.all("plain") {
+        _ if message.create.is_empty() && message.values.is_empty() => Ok(v1::SetValuesReply::default()),
+        plain if plain.is_empty() => request.call(message).await,
+        plain => request.call(message.with_plain(plain)).await,
+    }
+}
+
+pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: Vec<Entry>) -> v1::SetValuesRequest {
     let seen = request.form.text("seen");
     let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_previewed).collect();
 
     let mut message =
         v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
-    for Entry { name, value, scopes, comment, .. } in entries {
+    for entry in entries {
+        let updates = replaces_existing(request, &entry);
+        let Entry { name, value, scopes, comment, .. } = entry;
+        let allow_empty = value.is_empty();
+
         // Send "no scopes" explicitly, because for a new secret an empty list means "inherit the store's scopes".
         let scopes =
             scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
@@ -261,15 +323,9 @@ pub(super) async fn write(
             None => {
                 let scopes = scopes.unwrap_or_default();
                 let comment = comment.unwrap_or_default();
-                message.create.push(v1::NewSecret {
-                    name,
-                    value: value.to_vec(),
-                    scopes,
-                    comment,
-                    ..Default::default()
-                });
+                message.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment, allow_empty });
             }
-            Some(&PreviewedSecret { id, version }) if request.form.has("update") => {
+            Some(&PreviewedSecret { id, version }) if updates => {
                 let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
                 message.values.push(v1::NewValue {
                     secret: id.to_owned(),
@@ -277,16 +333,13 @@ pub(super) async fn write(
                     expect_version: Some(version),
                     comment,
                     scopes,
-                    ..Default::default()
+                    allow_empty,
                 });
             }
             Some(_) => {}
         }
     }
 
-    match request.form.all("plain") {
-        _ if message.create.is_empty() && message.values.is_empty() => Ok(v1::SetValuesReply::default()),
-        plain if plain.is_empty() => request.call(message).await,
-        plain => request.call(message.with_plain(plain)).await,
-    }
+    message.protect_shared = !request.form.has("force_empty") && message.create.iter().any(|new| new.allow_empty);
+    message
 }

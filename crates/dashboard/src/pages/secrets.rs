@@ -23,6 +23,9 @@ const DUE_SOON_DAYS: u64 = 14;
 /// The choices that the "unused" filter offers, in days since a secret was last read.
 const UNUSED_DAYS: [u64; 4] = [1, 7, 30, 90];
 
+const UNUSED_NOTE: &str = "A secret that an instance holds is not listed. `exec` reads all of an app's secrets, whether \
+    or not the program uses them.";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum View {
     All,
@@ -85,7 +88,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             let plain = found.secrets.iter().filter(|secret| secret.plain).map(|secret| secret.id.clone()).collect();
             let table =
                 render_present(request, view, &found.secrets, &variables::fetch(request, &store.id, plain).await?);
-            html! { (selection::add_actions(request, table)) (ui::pager::by_number(request, found.total)) }
+            html! {
+                (selection::add_actions(request, table))
+                (ui::pager::by_number(request, found.total))
+                @if let View::Unused { .. } = view { div.pager { span { (ui::with_code(UNUSED_NOTE)) } } }
+            }
         }
         // Show a rejected filter within the page, so that the user can choose another. For example, "unused for 90
         // days" needs 90 days of recorded reads.
@@ -103,7 +110,9 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) }
         }
     };
+    let open_app = super::apps::link_matching(request, |app| app.store_id == store.id).await;
     let actions = html! {
+        (open_app)
         a.button href=(request.store_url("/access")) { "Who has access" }
         @if request.may("stores.edit") { a.button href=(request.store_url("/scopes")) { "Scopes" } }
         @if request.may("secrets.set_values") { a.button href=(request.store_url("/import")) { "Import" } }
@@ -234,7 +243,7 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
             "Nothing is due",
             "Edit a secret to give it an expiry date or a rotation interval. It shows here two weeks ahead.",
         ),
-        View::Unused { .. } => ("Nothing is unused", "Every secret was read or changed in this time."),
+        View::Unused { .. } => ("Nothing is unused", UNUSED_NOTE),
         View::Deleted => {
             ("No deleted secrets", "Deleted secrets can be restored from here during the retention period.")
         }
@@ -257,5 +266,5 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
             (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code(consequence)))
         }
     };
-    ui::empty(title, advice, action)
+    ui::empty(title, ui::with_code(advice), action)
 }

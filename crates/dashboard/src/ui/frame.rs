@@ -21,6 +21,8 @@ const NOTICES: &[(&str, &str)] = &[
     ("imported-staged", "Secrets imported. Updated values are rolling out in stages."),
     ("variable", "Variable saved."),
     ("app-created", "App created. Run it with the commands below."),
+    ("app-deleted", "App deleted."),
+    ("name-allowed", "Name allowed. Changing its value now also needs the role Deployer."),
     ("copied", "Secrets copied."),
     ("copied-some", "Copied, except the names that the target already had or the source lacks."),
     ("deleted-several", "Secrets deleted."),
@@ -55,6 +57,7 @@ const NOTICES: &[(&str, &str)] = &[
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Section {
+    Apps,
     Secrets,
     Services,
     Rollouts,
@@ -148,7 +151,8 @@ impl<'a> Page<'a> {
         let request = self.request;
         let access = if request.may_anywhere("members.list") { "/members" } else { "/quota" };
         let links = [
-            (Section::Secrets, "Secrets", "/", "stores.list"),
+            (Section::Apps, "Apps", "/apps", "apps.list"),
+            (Section::Secrets, "Secrets", "/secrets", "stores.list"),
             (Section::Services, "Services", "/services", "consumers.list"),
             (Section::Rollouts, "Rollouts", "/rollouts", "rollouts.list"),
             (Section::Fleet, "Fleet", "/fleet", "fleet.list"),
@@ -161,8 +165,8 @@ impl<'a> Page<'a> {
         // Link to the account in this page's URL. The account cookie is less reliable, because another tab may have
         // changed it.
         let find_url = |path: &str| match path {
-            "/" | "/services" | "/rollouts" | "/quota" if request.account.is_some() => {
-                request.account_url(path.trim_end_matches('/'))
+            "/apps" | "/secrets" | "/services" | "/rollouts" | "/quota" if request.account.is_some() => {
+                request.account_url(path)
             }
             _ => request.url(path),
         };
@@ -247,6 +251,25 @@ pub(crate) fn render_public_page(title: &str, body: &Markup) -> Html<String> {
 /// user stays on the same page.
 pub(crate) fn show_outcome(request: &PageRequest, title: &str, outcome: Markup) -> PageResult {
     Page::new(request, Section::None, title).show(html! { div #part { (outcome) } })
+}
+
+/// Replaces the redirect after a write with the node's warnings about that write, if there are any.
+pub(crate) fn add_warnings(request: &PageRequest, response: Response) -> PageResult {
+    let warnings = request.api.take_warnings();
+    if warnings.is_empty() {
+        return Ok(response);
+    }
+    let next = response.headers().get(http::header::LOCATION).and_then(|url| url.to_str().ok());
+    let Some(next) = next else { return Ok(response) };
+
+    let list = html! {
+        p { "The change is saved, and affects what apps get:" }
+        ul { @for warning in &warnings { li { (super::with_code(warning)) "." } } }
+    };
+    let outcome = html! {
+        div data-once role="status" { (callout(Tone::Warn, list)) p { a.button.primary href=(next) { "Continue" } } }
+    };
+    show_outcome(request, "Saved with warnings", outcome)
 }
 
 /// Responds to the script with an HTML fragment.

@@ -13,12 +13,12 @@ const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 
 /// Renders a masked field for a secret value. It is a textarea, because a password field would strip line breaks. Its
 /// attributes disable spell checkers and password managers.
-pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Markup {
+pub(crate) fn masked_field(label: &str, name: &str, example: &str, rows: u8, is_shown: bool) -> Markup {
     let id = make_id();
     html! {
         div.field.masked {
             label.unseen for=(id) { (label) }
-            textarea id=(id) name="value" rows="4" placeholder=(example) data-value autocomplete="off"
+            textarea id=(id) name=(name) rows=(rows) placeholder=(example) data-value autocomplete="off"
                 spellcheck="false" autocapitalize="off" data-1p-ignore data-lpignore="true" data-bwignore
                 data-gramm="false" aria-describedby={ (id) "-size" } {}
             div.hint {
@@ -28,6 +28,10 @@ pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Markup 
             }
         }
     }
+}
+
+pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Markup {
+    masked_field(label, "value", example, 4, is_shown)
 }
 
 pub(crate) fn file(label: &str, hint: &str) -> Markup {
@@ -47,8 +51,21 @@ pub(crate) fn value_fields(is_plain: bool) -> Markup {
 
     html! {
         (switch("Value", "source", "text", &tabs))
-        // This checkbox is outside the error message, so that it stays ticked when another error is shown.
-        div data-override hidden { (checkbox("Save this value anyway", "verbatim", "yes", false)) }
+        (render_override())
+    }
+}
+
+/// Renders the checkbox that overrides [`check_is_readable`]. It is outside the error message, so that it stays ticked
+/// when another error is shown.
+pub(crate) fn render_override() -> Markup {
+    html! { div data-override hidden { (checkbox("Save this value anyway", "verbatim", "yes", false)) } }
+}
+
+/// Rejects a value that looks masked or encrypted, unless the user insists.
+pub(crate) fn check_is_readable(form: &Fields, value: &[u8]) -> Result<(), Problem> {
+    match locked::describe_mask(value).or_else(|| locked::describe_locked(value)) {
+        Some(warning) if !form.has("verbatim") => Err(Problem::invalid("verbatim", format!("Not saved: {warning}."))),
+        _ => Ok(()),
     }
 }
 
@@ -65,12 +82,8 @@ pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
         },
         _ => {
             let value = read_text_or_file(form)?;
-            match locked::describe_mask(&value).or_else(|| locked::describe_locked(&value)) {
-                Some(warning) if !form.has("verbatim") => {
-                    Err(Problem::invalid("verbatim", format!("Not saved: {warning}.")))
-                }
-                _ => Ok(value),
-            }
+            check_is_readable(form, &value)?;
+            Ok(value)
         }
     }
 }

@@ -49,6 +49,7 @@ pub(crate) struct UseReport {
 
     pub(crate) is_partial: bool,
     pub(crate) is_following: bool,
+    pub(crate) is_blocked: bool,
 }
 
 /// All holders that this node knows. This struct is saved to a file. If you change its serialised fields, rename that
@@ -81,6 +82,9 @@ pub(crate) struct Holder {
     pub(crate) has_reported: bool,
 
     is_following: bool,
+    /// True while a supervisor reports that it cannot restart its command.
+    #[serde(skip)]
+    is_blocked: bool,
     /// The monotonic time of the instance's last report. It is zero after this node restarts, which gives the client
     /// time to report again.
     #[serde(skip)]
@@ -251,6 +255,7 @@ impl Holders {
 
         holder.has_reported = is_identified;
         holder.is_following = report.is_following;
+        has_changed |= std::mem::replace(&mut holder.is_blocked, report.is_blocked) != report.is_blocked;
         holder.reported_at = now.monotonic;
 
         self.changes += u64::from(has_changed);
@@ -338,7 +343,9 @@ impl Holders {
                 }
 
                 let shown = Reader { token: holder.token.clone(), ..key.clone() }.describe(holding.last_seen);
-                Some((secret, v1::SecretHolder { version: holding.version.get(), tag: holding.tag, certain, ..shown }))
+                let version = holding.version.get();
+                let restart_blocked = holder.is_blocked && holder.is_following(now);
+                Some((secret, v1::SecretHolder { version, tag: holding.tag, certain, restart_blocked, ..shown }))
             })
         })
     }

@@ -52,7 +52,7 @@ impl NameFinder {
     }
 
     fn list_bindings(&mut self, state: &Propagated, account: AccountId) -> Result<&BTreeSet<BindingName>, RecordError> {
-        let bindings = read_all_pages(|after| state.bindings_of_account(account, after, PAGE_MAX, |_| true))
+        let bindings = read_all_pages(|after| state.bindings_of_account(account, after, PAGE_MAX, |_, _| true))
             .take(SEARCHED_BINDINGS_MAX);
         Ok(match self.0.entry(account) {
             Entry::Occupied(known) => known.into_mut(),

@@ -234,19 +234,20 @@ impl Service {
     fn infer_caller(&self, credential: &Credential, target: &UrlTarget, uid: u32) -> Result<Caller, HttpError> {
         let account = target.account.as_ref();
         let freshness = target.freshness;
-        let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
+        let wanted = target.wanted.as_ref();
 
         let may_act_as = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
         let readers =
-            self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, binding, may_act_as, freshness);
+            self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, wanted, may_act_as, freshness);
         let readers = readers.map_err(|error| self.reject(credential, error))?;
 
         let Some(first) = readers.first() else {
-            let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
+            let what =
+                wanted.map_or_else(|| "any binding".to_owned(), |wanted| format!("a binding {}", wanted.binding));
             let within = account.map(|account| format!(" in account {account}")).unwrap_or_default();
             let message = format!(
                 "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar bind \
-                 KIND/NAME VAR=STORE/NAME`"
+                 KIND/NAME VAR=STORE/NAME`. For an app's variable, name the app: /v1/consumers/KIND/NAME/secrets/VAR"
             );
             self.lookup.deny_unidentified(credential.origin(), ErrorKind::NotBound);
             return Err(HttpError::Request(PublicError::new(ErrorKind::NotBound, message)));

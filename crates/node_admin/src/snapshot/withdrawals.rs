@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin, Principal, RejectionKind,
-    RolloutAction, RuleRef, State, TypedKey, Write,
+    AppEdit, AuditEntry, AuditValue, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin, Principal,
+    RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
     record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -201,10 +201,13 @@ impl Withdrawals {
             CommandKind::RevokeReadGrant => {
                 consumer.zip(detail.member).map(|(consumer, member)| CommandBody::RevokeReadGrant { consumer, member })
             }
-            CommandKind::DeleteConsumer => consumer.map(|consumer| CommandBody::DeleteConsumer { consumer }),
+            CommandKind::DeleteConsumer | CommandKind::DeleteApp => {
+                consumer.map(|consumer| CommandBody::DeleteConsumer { consumer })
+            }
             CommandKind::RevokeConsumerToken => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
             }
+            CommandKind::ChangeApp => consumer.and_then(|consumer| deny_again(consumer, entry)),
             CommandKind::CreateConsumerToken => {
                 self.with_new_tokens.extend(consumer);
                 None
@@ -323,6 +326,7 @@ impl Withdrawals {
             | CommandKind::MovePointer => "changed: check its value and scopes",
             CommandKind::SetDefaultPlan => "had its default rollout plan changed: set it again before you write to it",
             CommandKind::DeleteSecrets | CommandKind::DeleteStore => "was deleted after the backup and is restored",
+            CommandKind::DeleteApp => "is restored, but its app was deleted after the backup and stays deleted",
             CommandKind::Destroy => "or one of its versions was destroyed after the backup and is restored",
             CommandKind::MoveStore => "was moved to another key domain: move it again before you write to it",
             CommandKind::DeployWorker
@@ -489,6 +493,19 @@ impl Withdrawals {
         self.note_running_rollouts(state)?;
         Ok(entries)
     }
+}
+
+/// Returns the command that denies the variable names which this entry has denied, if any.
+fn deny_again(consumer: ConsumerRef, entry: &AuditEntry) -> Option<CommandBody> {
+    let changes = entry.context.iter().flat_map(|context| &context.changes);
+    let denied =
+        changes.filter(|change| change.field == "allowed_variable").filter_map(|change| match &change.before {
+            Some(AuditValue::Text(name)) => Some(AppEdit::Deny(name.clone())),
+            _ => None,
+        });
+
+    let edits: Vec<_> = denied.collect();
+    if edits.is_empty() { None } else { Some(CommandBody::ChangeApp { consumer, edits }) }
 }
 
 fn describe_join(node: NodeId) -> String {

@@ -44,6 +44,7 @@ pub(crate) const fn always_outdates(kind: CommandKind) -> bool {
             | Kind::RollConsumerToken
             | Kind::RevokeReadGrant
             | Kind::DeleteConsumer
+            | Kind::DeleteApp
             | Kind::Unbind
             | Kind::DeleteMember
             | Kind::RevokeRole

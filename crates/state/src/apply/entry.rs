@@ -167,6 +167,12 @@ fn add_affected_secrets(
                 target.secrets = vec![secret];
             }
         }
+        CommandBody::ChangeApp { ref consumer, .. } | CommandBody::DeleteApp { ref consumer } => {
+            target.store = view.state.app(consumer)?.map(|app| app.store);
+        }
+        CommandBody::UndeleteApp { ref consumer } => {
+            target.store = view.read(key::App { consumer: consumer.clone() })?.map(|app| app.store);
+        }
         CommandBody::RetryRollout { .. } if let ReplyBody::RolloutStarted { values, .. } = &reply.body => {
             target.secrets = values.iter().map(|(secret, _)| *secret).collect();
         }
@@ -189,6 +195,7 @@ fn describe_action(command: &Command) -> CommandKind {
         // Audit `DecideRollout` as `StepRollout`, because programs that track rollouts in the audit log expect that
         // action.
         CommandKind::DecideRollout => CommandKind::StepRollout,
+        CommandKind::CreateApp => CommandKind::CreateApp,
         _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
             CommandKind::SetVariables
         }
@@ -221,6 +228,10 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
 fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
     if let ReplyBody::ValuesSet { modified, .. } | ReplyBody::RolloutStarted { modified, .. } = reply.body {
         return modified;
+    }
+
+    if let CommandBody::CreateApp(new) = body {
+        return !new.secrets.is_empty();
     }
 
     if let CommandBody::ChangeWorker { upload, .. } = body {
@@ -431,7 +442,17 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
             duplicated_from: Some(*source),
             ..none
         },
+        CommandBody::CreateApp(new) => AuditTarget {
+            account: Some(new.consumer.account),
+            store: Some(new.store),
+            secrets: new.secrets.iter().map(|item| item.id).collect(),
+            consumer: Some(new.consumer.clone()),
+            ..none
+        },
         CommandBody::CreateConsumer { consumer }
+        | CommandBody::ChangeApp { consumer, .. }
+        | CommandBody::DeleteApp { consumer }
+        | CommandBody::UndeleteApp { consumer }
         | CommandBody::DeleteConsumer { consumer }
         | CommandBody::CreateReadGrant { consumer, .. }
         | CommandBody::RevokeReadGrant { consumer, .. }

@@ -122,6 +122,8 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
         (CommandBody::InitCluster(_), _) => reject(Reason::OnlyBootstrapFounds),
+        // The Deployer of an app's store may remove any of the app's bindings.
+        (CommandBody::Unbind { consumer, .. }, Err(Stop::Rejected(_))) if owns_app(view, identity, consumer)? => Ok(()),
         // Allow a control node to record its own membership change in the audit log. A node configured with
         // `join.voter` becomes a voter without an operator.
         (CommandBody::NoteMembership(note), _)
@@ -233,6 +235,11 @@ fn list_target_scopes(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantS
         | CommandBody::ResealValue { account, store, .. } => GrantScope::Store(*account, *store),
         CommandBody::Bind { consumer, store, .. } => GrantScope::Store(consumer.account, *store),
         CommandBody::Unbind { consumer, name } => view.state.reach_of_binding(consumer, name)?,
+        CommandBody::CreateApp(new) => GrantScope::Account(new.consumer.account),
+        CommandBody::ChangeApp { consumer, .. } => match view.state.app(consumer)? {
+            Some(app) => GrantScope::Store(consumer.account, app.store),
+            None => GrantScope::Account(consumer.account),
+        },
         CommandBody::CreateStore { account, .. }
         | CommandBody::CreateStoreInDomain { account, .. }
         | CommandBody::MintDek { account, .. }
@@ -245,6 +252,8 @@ fn list_target_scopes(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantS
         | CommandBody::EditWorker { account, .. } => GrantScope::Account(*account),
         CommandBody::CreateConsumer { consumer }
         | CommandBody::DeleteConsumer { consumer }
+        | CommandBody::DeleteApp { consumer }
+        | CommandBody::UndeleteApp { consumer }
         | CommandBody::CreateConsumerToken { consumer, .. }
         | CommandBody::RollConsumerToken { consumer, .. }
         | CommandBody::CreateReadGrant { consumer, .. }
@@ -280,6 +289,12 @@ impl State {
             None => GrantScope::Account(consumer.account),
         })
     }
+}
+
+/// Whether the consumer is an app, and the caller may bind in its store.
+fn owns_app(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef) -> Verdict<bool> {
+    let Some(app) = view.state.app(consumer)? else { return Ok(false) };
+    Ok(permit(identity, Right::Bind, GrantScope::Store(consumer.account, app.store)).is_ok())
 }
 
 /// Lists the scopes that a caller must administer to manage a token. Empty if there is no such token.

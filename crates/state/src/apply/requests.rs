@@ -96,6 +96,7 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
         CreateSecrets { account, store, items, .. } | CreateWithReminders { account, store, items, .. } => {
             (account, store, items.iter().map(|item| item.id).collect())
         }
+        CreateApp(new) => (&new.consumer.account, &new.store, new.secrets.iter().map(|item| item.id).collect()),
         CopySecrets { account, store, items, .. } => (account, store, items.iter().map(|item| item.copy.id).collect()),
         DuplicateSecret { account, store, item, .. } => (account, store, vec![item.id]),
         _ => return Ok(None),

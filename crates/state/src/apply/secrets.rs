@@ -20,7 +20,7 @@ use types::{
 };
 
 use super::{
-    Halt, Verdict, View,
+    Halt, Verdict, View, apps,
     keys::deks,
     reject,
     rollouts::{self, dropped},
@@ -229,6 +229,7 @@ pub(crate) fn set_values(
 ) -> Verdict<ReplyBody> {
     view.store(account, store)?;
     check_count(values.len() + create.len())?;
+    apps::guard::check_empty_values_in(view, store, create)?;
 
     let has_own_plan = plan.is_some();
     let plan = rollouts::choose_plan(view, store, plan)?;

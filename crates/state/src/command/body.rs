@@ -10,9 +10,9 @@ use types::{
 };
 
 use super::{
-    AccountEdit, Admission, CopiedSecret, EnrolNode, HealthReport, InitCluster, KekStep, KeyEdit, LimitsEdit,
-    MemberNote, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewValue,
-    PointerMove, Reminder, ReminderEdit, ReportedRead, ResealCursor, ResealStep, Rewrap, RolloutAction,
+    AccountEdit, Admission, AppEdit, CopiedSecret, EnrolNode, HealthReport, InitCluster, KekStep, KeyEdit, LimitsEdit,
+    MemberNote, NewApp, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet,
+    NewValue, PointerMove, Reminder, ReminderEdit, ReportedRead, ResealCursor, ResealStep, Rewrap, RolloutAction,
     RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, WorkerEdit, WorkerLimitsEdit,
     WorkerUpload,
     rotators::{RotatorChange, RotatorStep},
@@ -417,6 +417,14 @@ pub enum CommandBody {
     StepRotator { account: AccountId, store: StoreId, secret: SecretId, step: RotatorStep },
     /// Records that these credentials were used today. Not audited. Since feature level 10.
     NoteCredentialUses { credentials: Vec<AccessItem> },
+    /// Creates an app with its store, consumer, binding and first secrets.
+    CreateApp(Box<NewApp>),
+    /// Changes an app's project, environment or allowed names.
+    ChangeApp { consumer: ConsumerRef, edits: Vec<AppEdit> },
+    /// Deletes an app's consumer, and its store unless others bind it.
+    DeleteApp { consumer: ConsumerRef },
+    /// Undeletes an app with its bindings. Its store must have been undeleted first, unless it was empty.
+    UndeleteApp { consumer: ConsumerRef },
 }
 
 impl fmt::Debug for CommandBody {

@@ -183,6 +183,10 @@ kinds! {
     ChangeRotator = 147, "change-rotator", level 9, needs ManageSecrets;
     StepRotator = 148, "step-rotator", level 9, needs RunRotator;
     NoteCredentialUses = 149, "note-credential-uses", level 10, needs Housekeep;
+    CreateApp = 150, "create-app", level 10, needs ManageConsumers;
+    ChangeApp = 151, "change-app", level 10, needs Bind;
+    DeleteApp = 152, "delete-app", level 10, needs ManageConsumers;
+    UndeleteApp = 153, "undelete-app", level 10, needs ManageConsumers;
 }
 
 impl CommandKind {

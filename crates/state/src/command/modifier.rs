@@ -28,6 +28,8 @@ pub enum Modifier {
     NameToken(PrincipalName),
     /// The member token that the command creates may use the member's read grants.
     UseReadGrants,
+    /// A new, empty secret must not hide a shared value from an app that owns its store.
+    ProtectSharedValues,
 }
 
 impl Modifier {
@@ -36,6 +38,7 @@ impl Modifier {
         match self {
             Self::NameToken(_) => Feature::CredentialOwners.level(),
             Self::UseReadGrants => Feature::TokenReadGrants.level(),
+            Self::ProtectSharedValues => Feature::Apps.level(),
             _ => Feature::Modifiers.level(),
         }
     }

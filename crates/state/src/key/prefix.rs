@@ -44,6 +44,15 @@ impl Prefix {
         Self(Writer::new(Keyspace::SecretName).part(&store).end_prefix())
     }
 
+    /// The secrets of a store whose names begin with `start`.
+    pub(crate) fn secret_names_from(store: StoreId, start: &str) -> Self {
+        Self(Writer::new(Keyspace::SecretName).part(&store).put_bytes(start.as_bytes()).end())
+    }
+
+    pub(crate) fn deleted_apps(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::DeletedApp).part(&account).end_prefix())
+    }
+
     /// All consumers of an account, by kind and name.
     pub fn consumers(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::Consumer).part(&account).end_prefix())
@@ -87,6 +96,11 @@ impl Prefix {
     /// All bindings to a secret or store.
     pub fn bound_by(target: BoundTo) -> Self {
         Self(Writer::new(Keyspace::BoundBy).part(&target).end_prefix())
+    }
+
+    /// One consumer's bindings to a secret or store.
+    pub(crate) fn bound_by_consumer(target: BoundTo, consumer: &ConsumerRef) -> Self {
+        Self(Writer::new(Keyspace::BoundBy).part(&target).part(consumer).end_prefix())
     }
 
     /// All dashboard sessions and sign-in codes of an operator token, the oldest first.

@@ -177,6 +177,8 @@ keyspaces! {
     0x2e => KeysRequested { node: NodeId }: (),
     /// Short-lived consumer tokens that were issued to signed-in operators, by hash.
     0x2f => ReadToken { hash: [u8; 32] }: record::ReadTokenRecord,
+    /// Apps. See [`Propagated::app`](crate::Propagated::app) for those without a record.
+    0x30 => App { consumer: ConsumerRef }: record::AppRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operator tokens by hash.
@@ -346,6 +348,8 @@ keyspaces! {
     0xfa => SsoUser { user: [u8; 32] }: record::SsoUserRecord,
     /// The member tokens that may use their member's read grants.
     0xfb => UsesReadGrants { token: TokenId }: (),
+    /// Deleted apps that can be undeleted.
+    0xfc => DeletedApp { consumer: ConsumerRef }: record::DeletedAppRecord,
 }
 
 impl Keyspace {

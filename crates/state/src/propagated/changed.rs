@@ -18,7 +18,7 @@ use std::sync::{
 use super::Propagated;
 use crate::{
     Key,
-    reads::{hash_of, trace_reads},
+    reads::{find_group, hash_of, trace_reads},
 };
 
 /// The number of slots that keys are hashed into. At 100 writes per second of four records each, a cached result that
@@ -59,7 +59,14 @@ impl Default for ChangeTracker {
 impl ChangeTracker {
     pub(super) fn record_change(&mut self, key: &Key) {
         self.last = next_sequence();
-        let slot = usize::from(slot_of(hash_of(key.as_bytes())));
+        self.mark_slot(key.as_bytes());
+        if let Some(prefix) = find_group(key.as_bytes()) {
+            self.mark_slot(prefix);
+        }
+    }
+
+    fn mark_slot(&self, key: &[u8]) {
+        let slot = usize::from(slot_of(hash_of(key)));
         let group = self.groups[slot / SLOTS_PER_GROUP]
             .get_or_init(|| (0..SLOTS_PER_GROUP).map(|_| AtomicU64::new(0)).collect());
         group[slot % SLOTS_PER_GROUP].fetch_max(self.last, Ordering::Relaxed);
@@ -84,15 +91,18 @@ pub struct Basis {
 
 impl Propagated {
     /// Runs a query that reads only this state, and returns its result and its read set. The read set is `None` if the
-    /// query ran a scan, because any new record could then change the result.
+    /// query scanned more than one consumer's bindings or one store's names, because any new record could then change
+    /// the result.
     pub fn with_basis<T>(&self, query: impl FnOnce() -> T) -> (T, Option<Basis>) {
         let (result, reads) = trace_reads(query);
-        if reads.iter().any(|read| read.is_scan) {
+        if reads.iter().any(|read| !read.is_tracked) {
             return (result, None);
         }
 
-        let slots = reads.iter().map(|read| slot_of(read.hash)).collect();
-        let basis = Basis { lineage: self.changed.lineage, read_at: self.changed.last, slots };
+        let mut slots: Vec<u16> = reads.iter().map(|read| slot_of(read.hash)).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        let basis = Basis { lineage: self.changed.lineage, read_at: self.changed.last, slots: slots.into() };
         (result, Some(basis))
     }
 

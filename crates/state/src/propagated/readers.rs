@@ -11,10 +11,11 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     record::{
-        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, DroppedRecord,
-        GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState, NodeRecord, RecoveryRecord,
-        RootRotationRecord, SecretRecord, SelectionRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord,
-        TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        AccountRecord, AppRecord, BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, DekRecord,
+        DomainSet, DroppedRecord, GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState, NodeRecord,
+        RecoveryRecord, RootRotationRecord, SecretRecord, SelectionRecord, SettingsRecord, SignerSetRecord,
+        StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord,
+        WorkerVersionRecord,
     },
 };
 
@@ -96,6 +97,8 @@ impl Propagated {
             key::Worker { account, worker: worker.clone() };
         worker_version(account: AccountId, worker: &WorkerName, version: WorkerVersionId) -> WorkerVersionRecord =
             key::WorkerVersion { account, worker: worker.clone(), version };
+        /// `None` also for an app whose record is implied. See [`Propagated::app`].
+        stored_app(consumer: &ConsumerRef) -> AppRecord = key::App { consumer: consumer.clone() };
         /// The cluster's settings; `None` in an empty state.
         settings() -> SettingsRecord = key::Settings;
         /// The CAs that nodes trust. This is `None` until the cluster's first CA is replaced or its key is exposed.
@@ -201,6 +204,14 @@ impl Propagated {
             Some(_) => Ok(self.secret_even_deleting(store, secret)?.filter(|record| !record.deleting)),
             None => Ok(None),
         }
+    }
+
+    /// Whether the secret or store behind a binding still exists.
+    pub fn has_target(&self, target: &BindingTarget) -> Result<bool, RecordError> {
+        Ok(match *target {
+            BindingTarget::Secret { store, secret, .. } => self.secret(store, secret)?.is_some(),
+            BindingTarget::Store { store, .. } => self.store(store)?.is_some(),
+        })
     }
 
     /// Returns a secret's effective scopes: its own, or those inherited from its store.

@@ -219,6 +219,28 @@ reasons! {
     309 BindingNamesTwoStores: InvalidArgument, "the binding refers to two different stores";
     310 ScopeMissing { secret: SecretName, scope: Scope, consumer: ConsumerRef }: Denied,
         "{consumer} may not read {secret} yet: the secret lacks the scope {scope}";
+    311 ConsumerReadsOtherStores { consumer: ConsumerRef }: Denied,
+        "{consumer} reads stores in which this token may not bind, so it may not change what {consumer} gets";
+
+    // Apps.
+    320 NoApp { consumer: ConsumerRef }: NotFound, "there is no app {consumer}";
+    321 AppExists { consumer: ConsumerRef }: AlreadyExists, "the app {consumer} already exists";
+    322 AppNameInUse { name: StoreName }: AlreadyExists, "a store or consumer named {name} is already in use";
+    323 AppNameInvalid: InvalidArgument, "an app's name must also be valid for a store and a binding";
+    324 AppStoreLacksScope { store: StoreName, scope: Scope }: AlreadyExists,
+        "the store {store} exists without the scope {scope}; choose another name, or edit the store's scopes";
+    325 NameNotRisky: InvalidArgument, "only a variable name that is withheld by default can be allowed";
+    326 NameReserved: InvalidArgument, "names that begin with CINNABAR cannot be allowed";
+    327 TooManyAllowedNames { max: usize }: QuotaExceeded,
+        "the limit of allowed names has been reached ({max}, the most that an app can have)";
+    328 AllowedValueNeedsBind { secret: SecretName, consumer: ConsumerRef }: Denied,
+        "{secret} changes how {consumer} runs, so changing it also needs the role deployer in every store that the app \
+         reads";
+    329 EmptyValueHidesShared { secrets: List, more: Optional<usize>, consumer: ConsumerRef }: Precondition,
+        "empty values would hide shared values from {consumer}: {secrets}[ and {more} more]";
+    330 NoDeletedApp { consumer: ConsumerRef }: NotFound, "there is no deleted app {consumer} that can be undeleted";
+    331 AppStoreGone { consumer: ConsumerRef }: Precondition,
+        "the store of {consumer} was deleted separately, or its secrets have been destroyed";
 
     // Operator tokens and members.
     400 NoToken { token: TokenId }: NotFound, "no token {token}";

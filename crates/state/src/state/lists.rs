@@ -216,11 +216,12 @@ impl Propagated {
         account: AccountId,
         after: Option<&Key>,
         limit: usize,
-        keep: impl Fn(&BindingRecord) -> bool,
+        keep: impl Fn(&ConsumerRef, &BindingRecord) -> bool,
     ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, RecordError> {
         page(self.scan_after(&Prefix::bindings_of_account(account), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Binding { consumer, name }) => {
-                Ok(Some(decode(key, content)?).filter(&keep).map(|record| (consumer, name, record)))
+                let record = decode(key, content)?;
+                Ok(keep(&consumer, &record).then_some((consumer, name, record)))
             }
             _ => Ok(None),
         })

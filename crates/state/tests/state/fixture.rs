@@ -141,6 +141,8 @@ pub(crate) struct Fixture {
     pub(crate) sets: Vec<Arc<ChangeSet>>,
     pub(crate) clock: u64,
     values: u64,
+    /// Gives each value its own tag, as in a real cluster. Otherwise value ids are small numbers, and all tags are 0.
+    pub(crate) has_distinct_tags: bool,
 }
 
 impl Fixture {
@@ -153,6 +155,7 @@ impl Fixture {
             sets: Vec::new(),
             clock: 1000,
             values: 0,
+            has_distinct_tags: false,
         }
     }
 
@@ -179,7 +182,8 @@ impl Fixture {
     /// A value id that was not used yet.
     pub(crate) fn value_id(&mut self) -> ValueId {
         self.values += 1;
-        ValueId::from_bytes(u128::from(self.values).to_be_bytes())
+        let tag = if self.has_distinct_tags { u128::from(self.values) << 64 } else { 0 };
+        ValueId::from_bytes((tag | u128::from(self.values)).to_be_bytes())
     }
 
     pub(crate) fn current_dek(&self, account: AccountId) -> Option<DekId> {

@@ -6,6 +6,7 @@
 //! `[changes]` adds the change set, and `[audit]` adds the audit entry. Ids are shown as the names that they were made
 //! from. Each command also goes to a follower, which must then hold the same records.
 
+mod apps;
 mod arguments;
 mod domains;
 mod entries;
@@ -59,6 +60,8 @@ scripts! {
     pointers;
     bindings;
     shadowing;
+    app_lifecycle;
+    app_rights;
     consumers_and_tokens;
     roles;
     operators;
@@ -509,6 +512,7 @@ impl Script {
                     expires: args.time("expires", now)?.ok_or("no end")?,
                 }
             }
+            name if name.ends_with("-app") => self.parse_app_command(name, args)?,
             name if name.contains("-worker") => self.worker_body(name, args)?,
             "create-domain" | "default-domain" | "move-store" => domains::parse_body(&line.name, args)?,
             "raise-level" => CommandBody::RaiseFeatureLevel { to: types::FeatureLevel::new(args.parse()?) },
@@ -630,6 +634,11 @@ impl Runner for Script {
 
         if line.name == "wait" {
             self.fixture.clock += duration(&args.next()?)?;
+            return Ok(String::new());
+        }
+
+        if line.name == "distinct-tags" {
+            self.fixture.has_distinct_tags = true;
             return Ok(String::new());
         }
 

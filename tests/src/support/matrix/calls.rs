@@ -66,7 +66,10 @@ pub async fn fresh(fleet: &Fleet, tenant: &Tenant, what: Fresh) -> String {
 }
 
 pub fn all() -> Vec<Call> {
-    [accounts(), secrets(), environments(), consumers(), people(), workers(), cluster()].into_iter().flatten().collect()
+    [accounts(), secrets(), environments(), apps(), consumers(), people(), workers(), cluster()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn accounts() -> Vec<Call> {
@@ -288,6 +291,30 @@ fn environments() -> Vec<Call> {
             let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: "store".into(), ..consumer });
             v1::CreateAppRequest { consumer, dry_run: true, reuse: false }.encode_to_vec()
         }),
+    ]
+}
+
+fn apps() -> Vec<Call> {
+    /// Names the store `store`, which has secrets and no app. So an allowed call is rejected too, and changes nothing.
+    fn no_app(tenant: &Tenant) -> Option<v1::ConsumerRef> {
+        tenant.consumer().map(|consumer| v1::ConsumerRef { name: "store".into(), ..consumer })
+    }
+
+    vec![
+        call("Apps.Create", |tenant, _| {
+            v1::CreateAppWithValuesRequest { consumer: no_app(tenant), ..Default::default() }.encode_to_vec()
+        }),
+        call("Apps.Change", |tenant, _| {
+            v1::ChangeAppRequest { consumer: tenant.app(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Apps.List", |tenant, _| {
+            v1::ListAppsRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+        }),
+        call("Apps.Show", |tenant, _| v1::ShowAppRequest { consumer: tenant.app() }.encode_to_vec()),
+        call("Apps.Delete", |tenant, _| {
+            v1::DeleteAppRequest { consumer: no_app(tenant), ..Default::default() }.encode_to_vec()
+        }),
+        call("Apps.Undelete", |tenant, _| v1::UndeleteAppRequest { consumer: no_app(tenant) }.encode_to_vec()),
     ]
 }
 

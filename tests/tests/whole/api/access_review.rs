@@ -264,6 +264,12 @@ async fn review_matches_what_the_api_and_the_edge_allow() {
 
             for store in STORES {
                 let binds = account.bind(&client, "probe", store, Binding::WholeStore).await;
+                if binds {
+                    // Otherwise binding to the probe would also need a role in this store.
+                    let consumer = account.consumer("probe");
+                    let unbind = v1::UnbindRequest { consumer, name: store.into(), ..Default::default() };
+                    account.root.unbind(unbind).await.unwrap();
+                }
                 let write = v1::SetValueRequest {
                     secret: Some(account.secret(store)),
                     value: "new".into(),

@@ -328,6 +328,20 @@ async fn app_create_validates_first_and_never_overwrites() {
     assert!(fixture.run(1, "app create cards --from ~/.env --user $USER").await.contains("key domain pay"));
 }
 
+#[tokio::test]
+async fn app_deny_removes_the_rule_that_app_allow_added() {
+    let fixture = Fixture::with_cluster().await;
+    let original = fixture.read("one/edge.toml");
+    fixture.run(0, "app create shop --from ~/.env --user $USER").await;
+    fixture.until_reads("one", "one").await;
+    assert!(fixture.run(0, "app delete shop --yes").await.contains("[[peer]] user"));
+
+    fixture.run(0, "app deny shop --dir ~/one").await;
+    assert_eq!(fixture.read("one/edge.toml").trim_end(), original.trim_end());
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.run(4, "exec shop --edge ~/one/edge.sock -- true").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_control_node_rejoins_a_restored_cluster() {
     let mut fixture = Fixture::with_cluster().await;

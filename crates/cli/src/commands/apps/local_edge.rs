@@ -1,5 +1,6 @@
-//! Adds `[[peer]]` and `[[unit]]` rules to this machine's edge. Rules are appended, so the rest of its configuration
-//! stays as written.
+//! Edits the `[[peer]]` and `[[unit]]` rules of this machine's edge. The rest of its configuration stays as written.
+
+mod deny;
 
 use std::{
     fs,
@@ -21,6 +22,8 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 use types::{AccountId, Position};
 use wire::{ErrorKind, local::LocalView};
 
+pub(super) use self::deny::describe_rules_of;
+
 /// How long to wait for a newly created account or consumer to replicate to the edge.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -35,32 +38,25 @@ pub(super) struct LocalEdge<'a> {
 }
 
 impl<'a> LocalEdge<'a> {
-    /// Returns `None` if `access` names no user or unit.
-    pub(super) fn find(session: &'a Session, access: &'a AppAccess) -> Result<Option<Self>, Failure> {
-        if access.user.is_empty() && access.unit.is_empty() {
-            return Ok(None);
-        }
-
+    pub(super) fn find(session: &'a Session, access: &'a AppAccess) -> Result<Self, Failure> {
         let find_user = |name: &String| {
             let unknown =
                 || Failure::usage(format!("this machine has no user {name:?}: create it with `useradd --system NAME`"));
             User::from_name(name).map_err(failed)?.ok_or_else(unknown)
         };
-        let users = access.user.iter().map(find_user).collect::<Result<_, _>>()?;
-        let consumer = access.app.parse().map_err(misused)?;
+        Self::open(session, access, access.user.iter().map(find_user).collect::<Result<_, _>>()?)
+    }
 
-        // `init --dir` records its edge in the context.
-        let from_context = || {
-            Some(session.context().ok()?.edges.first()?.socket.with_file_name("edge.toml")).filter(|file| file.exists())
-        };
-        let packaged = Path::new(CONFIG_DIRECTORY).join("edge.toml");
-        let file = access
-            .dir
-            .as_ref()
-            .map(|dir| dir.join("edge.toml"))
-            .or_else(from_context)
-            .unwrap_or_else(|| packaged.clone());
-        let is_service = file == packaged;
+    /// Like [`Self::find`], but accepts users that have been deleted, because their rules may remain.
+    pub(super) fn find_to_deny(session: &'a Session, access: &'a AppAccess) -> Result<Self, Failure> {
+        let users = access.user.iter().filter_map(|name| User::from_name(name).transpose());
+        Self::open(session, access, users.collect::<Result<_, _>>().map_err(failed)?)
+    }
+
+    fn open(session: &'a Session, access: &'a AppAccess, users: Vec<User>) -> Result<Self, Failure> {
+        let consumer = access.app.parse().map_err(misused)?;
+        let file = choose_file(session, access.dir.as_deref());
+        let is_service = file == Path::new(CONFIG_DIRECTORY).join("edge.toml");
 
         let no_edge = |error| {
             Failure::usage(format!(
@@ -73,11 +69,14 @@ impl<'a> LocalEdge<'a> {
             .map_err(|error| Failure::usage(format!("cannot change {}: {error}. Run this as root", file.display())))?;
 
         let socket = config::load::<EdgeConfig>(&file).map_err(misused)?.listen.unix.path;
-        Ok(Some(Self { session, access, consumer, users, file, socket, is_service }))
+        Ok(Self { session, access, consumer, users, file, socket, is_service })
     }
 
     pub(super) async fn find_account_of_app(&self) -> Result<AccountId, Failure> {
-        let app = &self.consumer;
+        self.find_account(&self.consumer).await
+    }
+
+    async fn find_account(&self, app: &ConsumerPattern) -> Result<AccountId, Failure> {
         let wanted = self.session.global.account.as_ref();
         let select = |view: &LocalView| -> Vec<AccountId> {
             let accounts = view
@@ -113,9 +112,7 @@ impl<'a> LocalEdge<'a> {
         let out = self.session.out;
         let file = self.file.display();
 
-        // Lock the directory, so that concurrent commands do not overwrite each other's rules.
-        let lock = fs::File::open(self.file.with_file_name("")).map_err(failed)?;
-        lock.lock().map_err(failed)?;
+        let _lock = self.lock()?;
         let changed = self.add_rules(account)?;
         let readers = [&self.access.user[..], &self.access.unit].concat().join(", ");
 
@@ -125,9 +122,7 @@ impl<'a> LocalEdge<'a> {
         }
 
         if let Some(text) = changed {
-            let old = self.file.metadata().map_err(failed)?;
-            let access = FileAccess { mode: old.mode() & 0o777, owner: Some(old.uid()), group: Some(old.gid()) };
-            disk::replace_file(&self.file, text.as_bytes(), Some(access)).map_err(failed)?;
+            self.write_text(&text)?;
         }
         self.grant_socket_access()?;
         self.reload().await?;
@@ -146,9 +141,26 @@ impl<'a> LocalEdge<'a> {
         Ok(())
     }
 
+    /// Locks the directory, so that concurrent commands do not overwrite each other's rules.
+    fn lock(&self) -> Result<fs::File, Failure> {
+        let directory = fs::File::open(self.file.with_file_name("")).map_err(failed)?;
+        directory.lock().map_err(failed)?;
+        Ok(directory)
+    }
+
+    fn read_text(&self) -> Result<String, Failure> {
+        types::decode_text(&fs::read(&self.file).map_err(failed)?).map_err(misused)
+    }
+
+    fn write_text(&self, text: &str) -> Result<(), Failure> {
+        let old = self.file.metadata().map_err(failed)?;
+        let access = FileAccess { mode: old.mode() & 0o777, owner: Some(old.uid()), group: Some(old.gid()) };
+        disk::replace_file(&self.file, text.as_bytes(), Some(access)).map_err(failed)
+    }
+
     /// Returns the updated configuration text, or `None` if the rules already exist.
     fn add_rules(&self, account: AccountId) -> Result<Option<String>, Failure> {
-        let text = types::decode_text(&fs::read(&self.file).map_err(failed)?).map_err(misused)?.to_string();
+        let text = self.read_text()?;
         let mut known = config::parse::<EdgeConfig>(&self.file, &text).map_err(misused)?;
         let consumer = &self.consumer;
         let mut rules = Vec::new();
@@ -165,7 +177,7 @@ impl<'a> LocalEdge<'a> {
         }
 
         for unit in &self.access.unit {
-            let unit = if unit.contains('.') { unit.clone() } else { format!("{unit}.service") };
+            let unit = complete_unit(unit);
             match known.unit.iter().find(|rule| rule.is_for(&unit)) {
                 Some(rule) if rule.account == account && rule.consumer == *consumer => {}
                 Some(rule) => {
@@ -192,9 +204,8 @@ impl<'a> LocalEdge<'a> {
             )?;
         }
 
-        // Validate the result, and preserve the file's line endings.
         config::parse::<EdgeConfig>(&self.file, &new).map_err(misused)?;
-        Ok(Some(if text.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new }))
+        Ok(Some(keep_line_endings(&text, new)))
     }
 
     fn grant_socket_access(&self) -> Result<(), Failure> {
@@ -287,6 +298,23 @@ impl<'a> LocalEdge<'a> {
             sleep_until(Instant::now() + Duration::from_millis(50)).await;
         }
     }
+}
+
+fn choose_file(session: &Session, dir: Option<&Path>) -> PathBuf {
+    // `init --dir` records its edge in the context.
+    let from_context =
+        || Some(session.context().ok()?.edges.first()?.socket.with_file_name("edge.toml")).filter(|file| file.exists());
+
+    let given = dir.map(|dir| dir.join("edge.toml"));
+    given.or_else(from_context).unwrap_or_else(|| Path::new(CONFIG_DIRECTORY).join("edge.toml"))
+}
+
+fn complete_unit(unit: &str) -> String {
+    if unit.contains('.') { unit.to_owned() } else { format!("{unit}.service") }
+}
+
+fn keep_line_endings(old: &str, new: String) -> String {
+    if old.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new }
 }
 
 fn append_rule(text: &str, section: &str, rule: Table) -> Result<String, Failure> {

@@ -47,6 +47,16 @@ pub(super) fn split_into_calls(
     calls
 }
 
+/// Returns how many of the first entries fit into one call.
+pub(crate) fn count_first_call(entries: &[import_file::Entry]) -> usize {
+    let mut bytes = 0;
+    let fitting = entries.iter().take(CALL_SECRETS_MAX).take_while(|entry| {
+        bytes += entry.value.len();
+        bytes <= CALL_BYTES_MAX
+    });
+    fitting.count()
+}
+
 /// Sets the rollout plan from the command line on each call.
 pub(super) fn add_plan(calls: &mut [v1::SetValuesRequest], staging: &StagingArgs) -> Result<(), Failure> {
     let plan = rollouts::choose_plan(staging);
@@ -108,7 +118,7 @@ pub(super) async fn send_calls(
 
     match sent {
         Ok(()) => {
-            print_rows(session, &writer.rows)?;
+            print_rows(session.out, &writer.rows)?;
             for StartedRollout { id, secret } in &writer.started {
                 rollouts::report_or_follow(session, client, *id, secret, wait).await?;
             }
@@ -116,7 +126,7 @@ pub(super) async fn send_calls(
         }
         Err(error) => {
             if !writer.rows.is_empty() {
-                let _ = print_rows(session, &writer.rows);
+                let _ = print_rows(session.out, &writer.rows);
             }
             Err(explain_failure(error, writer.rows.len(), total))
         }
@@ -160,7 +170,9 @@ impl Writer<'_> {
         for call in calls {
             // Prefer the older RPCs, which every release supports, if they can do the job. One creates several secrets,
             // and the other sets a single value.
-            if plain.is_empty() && (call.values.is_empty() || count_secrets(&call) == 1 || self.is_one_by_one) {
+            let needs_newer = !plain.is_empty() || call.protect_shared;
+            let is_simple = call.values.is_empty() || count_secrets(&call) == 1;
+            if count_secrets(&call) == 0 || self.is_one_by_one || is_simple && !needs_newer {
                 self.send_separately(call).await?;
                 continue;
             }

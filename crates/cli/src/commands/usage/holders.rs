@@ -1,5 +1,7 @@
 //! Prints a secret's holders or its denied lookups, together with the nodes whose reports are missing.
 
+use std::collections::BTreeSet;
+
 use cli_core::{Failure, Session, UsageArgs};
 use client::Client;
 use display::{format_time, non_empty, or_dash};
@@ -7,6 +9,8 @@ use serde::Serialize;
 use wire::{ErrorKind, v1};
 
 use crate::commands::fetch;
+
+const RUNNING_SHOWN: usize = 5;
 
 #[derive(Serialize)]
 struct HolderList {
@@ -24,6 +28,7 @@ struct HolderRow {
     tag: Option<String>,
     certain: bool,
     lost: bool,
+    restart_blocked: bool,
     last_seen: String,
     instance: Option<String>,
     error: Option<String>,
@@ -96,14 +101,47 @@ pub(super) async fn print(
         )?;
     }
 
+    for row in list.holders.iter().filter(|row| row.restart_blocked) {
+        session.out.warn(&format!(
+            "{} on {} cannot restart its command, so it gets no new values: see its log",
+            row.consumer, row.node
+        ));
+    }
     for gap in &gaps {
         session.out.warn(gap);
     }
     Ok(())
 }
 
+/// Describes the running instances that hold a secret which is about to be deleted, if there are any.
+pub(crate) async fn describe_running(client: &Client, secret: v1::SecretRef) -> Option<String> {
+    let reply =
+        client.list_holders(v1::ListHoldersRequest { secret: Some(secret), ..Default::default() }).await.ok()?;
+    let running = reply.holders.iter().filter(|holder| holder.certain);
+    let running: BTreeSet<_> = running.map(|holder| format!("{} on {}", holder.consumer, holder.node)).collect();
+    if running.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "Running instances hold it: {}. Any that names it with `exec --only` or `--map` will stop restarting",
+        types::join_first(&Vec::from_iter(running), RUNNING_SHOWN)
+    ))
+}
+
 fn make_row(holder: v1::SecretHolder) -> HolderRow {
-    let v1::SecretHolder { node, consumer, version, tag, certain, lost, last_seen_ms, instance, error } = holder;
+    let v1::SecretHolder {
+        node,
+        consumer,
+        version,
+        tag,
+        certain,
+        lost,
+        last_seen_ms,
+        instance,
+        error,
+        restart_blocked,
+    } = holder;
     let (version, tag) = error.is_empty().then(|| (version, format!("{tag:016x}"))).unzip();
 
     HolderRow {
@@ -113,6 +151,7 @@ fn make_row(holder: v1::SecretHolder) -> HolderRow {
         tag,
         certain,
         lost,
+        restart_blocked,
         last_seen: format_time(last_seen_ms),
         instance: non_empty(instance),
         error: non_empty(error),

@@ -38,6 +38,11 @@ pub(super) struct Detail {
 }
 
 impl ErrorEntry {
+    /// Builds an entry of `messages`. Cloudflare's schema requires a code of at least 1000.
+    pub(super) fn from_warning(message: String) -> Self {
+        Self { code: 1000, message, error_chain: Vec::new(), reason: String::new(), arguments: BTreeMap::new() }
+    }
+
     /// Builds the `errors` list of a response. Every entry gets the error code from `row`.
     pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
         // Attach the error's arguments to the first entry only. They can be long, and are the same for every entry.

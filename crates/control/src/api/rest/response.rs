@@ -67,7 +67,7 @@ pub(super) struct Envelope<T> {
     success: bool,
     /// The errors, if the request failed. Empty on success.
     errors: Vec<ErrorEntry>,
-    /// Always empty.
+    /// Warnings about a change that has succeeded, such as a variable that an app will not get.
     messages: Vec<ErrorEntry>,
     /// This is `null` after an error.
     result: T,
@@ -148,6 +148,21 @@ impl<T: Serialize> IntoResponse for RestResponse<T> {
         }
         response
     }
+}
+
+/// Puts warnings into the `messages` of a finished response. Few responses have any, so handlers need not pass them on.
+pub(super) async fn add_messages(response: Response<Body>, warnings: Vec<String>) -> Response<Body> {
+    let (mut head, body) = response.into_parts();
+    // The whole body is in memory already, so reading it cannot fail.
+    let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let Ok(serde_json::Value::Object(mut envelope)) = serde_json::from_slice(&body) else {
+        return Response::from_parts(head, body.into());
+    };
+
+    let messages: Vec<_> = warnings.into_iter().map(ErrorEntry::from_warning).collect();
+    envelope.insert("messages".to_owned(), serde_json::json!(messages));
+    head.headers.remove(header::CONTENT_LENGTH);
+    Response::from_parts(head, serde_json::Value::Object(envelope).to_string().into())
 }
 
 /// An error response.

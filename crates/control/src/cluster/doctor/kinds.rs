@@ -180,6 +180,15 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::WorkerSecretOutdated,
         "The version with the new value is not fully deployed or was rolled back, or the value was written to the \
          store directly."),
+    warning(FindingKind::VariableConflict,
+        "Two shared stores have the same name, or one store has two spellings of it. `exec` does not start the app, \
+         or starts a migrated app without the variable."),
+    warning(FindingKind::AppStoreDeleted,
+        "The store was deleted without its app. `exec` does not start the app, or starts a migrated app without its \
+         own variables."),
+    warning(FindingKind::RestartBlocked,
+        "A secret that `exec --only` or `--map` names is missing or unusable, or the program is gone. The command \
+         keeps running, and gets no new values."),
     warning(FindingKind::RotatorFailed,
         "An automatic rotation has failed, stopped or is overdue."),
     warning(FindingKind::OldUserWaiting,

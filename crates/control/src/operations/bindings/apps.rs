@@ -1,11 +1,12 @@
-//! An app is a shortcut for ordinary records: the store `shop`, the consumer `worker/shop`, and a binding between them.
+//! Creates an app in separate steps: the store `shop`, the consumer `worker/shop`, and a binding between them. This
+//! serves older clients and feature levels, and the dry run that precedes `Apps.Create`.
 //!
-//! Front ends import secrets only after creating the app, so an interrupted run never leaves a store with secrets but
-//! no binding.
+//! Front ends import secrets only after these steps, so an interrupted run never leaves a store with secrets but no
+//! binding.
 
 use std::sync::Arc;
 
-use state::{CommandBody, GrantScope, Reason, Right, State, limits::PAGE_MAX, record::BoundTo};
+use state::{CommandBody, Feature, GrantScope, Reason, Right, State, limits::PAGE_MAX, record::BoundTo};
 use types::{BindingName, Scope, ScopeSet, StoreId, StoreName};
 use wire::{ErrorKind, parse, parse::ConsumerTarget, v1};
 
@@ -133,5 +134,9 @@ fn plan_steps(
     }
 
     let name_in_use = !is_bound && (has_secrets || bindings.iter().any(|bound| !bound.target_deleted));
-    Ok((v1::CreateAppReply { name_in_use, has_store: existing.is_some(), receipt: None }, steps))
+    let can_create_with_values = !is_bound && state.supports(Feature::Apps)?;
+    Ok((
+        v1::CreateAppReply { name_in_use, has_store: existing.is_some(), receipt: None, can_create_with_values },
+        steps,
+    ))
 }

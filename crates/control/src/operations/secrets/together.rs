@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Feature, NewDek, NewSecret, NewValue, Principal, ReplyBody, State, record::RolloutPlan,
+    CommandBody, CommandKind, Feature, Modifier, NewDek, NewSecret, NewValue, Principal, ReplyBody, State,
+    record::RolloutPlan,
 };
 use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, Version};
 use wire::{
@@ -84,7 +85,7 @@ pub(crate) static SET_VALUES: Operation<v1::SetValuesRequest, v1::SetValuesReply
 /// Updates and creates secrets atomically.
 pub(super) async fn set_values(
     core: Arc<Core>,
-    call: Call,
+    mut call: Call,
     message: v1::SetValuesRequest,
 ) -> Result<v1::SetValuesReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
@@ -93,6 +94,11 @@ pub(super) async fn set_values(
     let requested = message.values.into_iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
     let items = NewItem::parse_all("create", message.create)?;
     let own_plan = message.plan.map(parse_plan).transpose()?;
+
+    // Without apps, no store takes precedence over another, so there is nothing to protect.
+    if message.protect_shared && core.read(&call, |state, _| Ok(state.supports(Feature::Apps)?)).await? {
+        call = call.with_modifier(Modifier::ProtectSharedValues);
+    }
 
     let find = |state: &State, caller: &Caller| {
         let store = find_writable_store(state, caller, &target)?;

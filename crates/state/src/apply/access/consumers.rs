@@ -6,7 +6,7 @@ use super::{issuers, operators::check_expiry, read_grants};
 use crate::{
     CommandKind, Feature, GrantScope, Prefix, Reason, ReplyBody, TypedKey,
     apply::{
-        Halt, Identity, Verdict, View, backups, gate, reject,
+        Halt, Identity, Verdict, View, apps, backups, gate, reject,
         secrets::{SecretRef, find_secret},
     },
     key,
@@ -259,6 +259,7 @@ fn remove_binding(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingNam
     let Some(bound) = view.read(key.clone())? else { return Ok(()) };
     view.delete(key::BoundBy { target: bound.target.bound_to(), consumer: consumer.clone(), name: name.clone() });
     view.delete(key);
+    apps::forget_if_unbound(view, consumer, &bound.target)?;
 
     let mut usage = read_usage(view, consumer)?;
     usage.bindings = usage.bindings.saturating_sub(1);

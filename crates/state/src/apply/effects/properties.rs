@@ -14,13 +14,14 @@ use crate::{
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 19] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 20] = [
     Keyspace::Secret,
     Keyspace::Reminder,
     Keyspace::Rotator,
     Keyspace::StoreScopes,
     Keyspace::StoreDomain,
     Keyspace::Binding,
+    Keyspace::App,
     Keyspace::OperatorToken,
     Keyspace::ConsumerToken,
     Keyspace::JoinToken,
@@ -108,6 +109,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
             describe_store(view, store, "key_domain", domain.into())
         }
         TypedKey::Binding { consumer, name } => describe_binding(view, consumer, name),
+        TypedKey::App { consumer } => describe_app(view, consumer),
         TypedKey::OperatorToken { hash } => describe_operator_token(view, hash),
         TypedKey::ConsumerToken { hash } => describe_consumer_token(view, hash),
         TypedKey::JoinToken { hash } => describe_join_token(view, hash),
@@ -202,6 +204,16 @@ fn describe_binding(view: &View<'_>, consumer: ConsumerRef, name: BindingName) -
             ..object.text("target", format!("{}/{name}", find_store_name(view, store)?))
         },
     }])
+}
+
+fn describe_app(view: &View<'_>, consumer: ConsumerRef) -> Properties {
+    let Some(app) = view.read(key::App { consumer: consumer.clone() })? else { return Ok(Vec::new()) };
+    let object = Object { scope: GrantScope::Store(consumer.account, app.store), name: format!("app {consumer}") };
+
+    let mut properties = Vec::from_iter(app.project.map(|project| object.text("project", project)));
+    properties.extend(app.environment.map(|environment| object.text("environment", environment)));
+    properties.extend(app.allowed.iter().map(|name| object.text("allowed_variable", name)));
+    Ok(properties)
 }
 
 fn describe_operator_token(view: &View<'_>, hash: [u8; 32]) -> Properties {

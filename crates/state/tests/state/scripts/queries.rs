@@ -72,6 +72,7 @@ impl Script {
                     }
                 }
             }
+            "variables" => self.show_variables(args)?,
             "serving" => self.show_serving(args)?,
             "worker" => {
                 let account = args.account()?;

@@ -92,8 +92,12 @@ impl Visitor {
 }
 
 async fn request_route(pages: &Pages, route: &Route, account: &str) -> RestResponse {
-    // Do not delete the default consumer, which other requests need.
-    let consumer = if route.needs == Some("consumers.delete") { "nobody" } else { CONSUMER };
+    let consumer = match route.needs {
+        // Do not delete what other requests need.
+        Some("consumers.delete" | "apps.delete") => "nobody",
+        _ if route.path.contains("/apps/") => STORE,
+        _ => CONSUMER,
+    };
     let names = [
         ("{account}", account),
         ("{store}", STORE),
@@ -258,9 +262,20 @@ async fn dashboard_enforces_role_permissions_on_every_route() {
         v1::CreateStoreRequest { account: Fleet::ACCOUNT.into(), name: "unseen-store".into(), ..Default::default() };
     fleet.operator().client.create_store(unseen).await.unwrap();
 
-    let in_store = [Role::Admin, Role::Deployer]
-        .map(|role| follow_every_link(&fleet, Visitor { role, permission: Permission::Edit, reach: Reach::Store }));
-    let mut violations = join_all(in_store).await.concat();
+    // The default store becomes that of an app, which also has a secret from the unseen store.
+    let run = async |stdin: &[u8], line: &str| {
+        let words: Vec<_> = line.split(' ').chain(["--account", Fleet::ACCOUNT]).collect();
+        let run = fleet.cli.pipe(stdin, &words).await;
+        assert_eq!(run.code, 0, "{run:?}");
+    };
+    run(b"", "app create default --project shop --yes").await;
+    run(MARKER.as_bytes(), "secret create unseen-store/SHARED").await;
+
+    // The Deployer of an app's store may see all of the app's bindings, and the Admin may not.
+    let in_store = |role| Visitor { role, permission: Permission::Edit, reach: Reach::Store };
+    let mut violations = follow_every_link(&fleet, in_store(Role::Deployer)).await;
+    run(b"", "bind default FROM_ELSEWHERE=unseen-store/SHARED").await;
+    violations.extend(follow_every_link(&fleet, in_store(Role::Admin)).await);
 
     let others = [
         Visitor { role: Role::SuperAdministrator, permission: Permission::Read, reach: Reach::Cluster },

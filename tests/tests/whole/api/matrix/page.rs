@@ -27,9 +27,9 @@ fn generate_page() -> String {
          all its tokens, within each token's reach. Anything outside that reach is reported as not found.\n\nOnly \
          Deployers and Super Administrators can bind secrets, because binding a secret to your own program lets \
          you read it. This\nfollows Cloudflare's API documentation, although its launch announcement suggests that \
-         a Secrets Store Admin can bind too.\n\nA Deployer of a single store can bind its secrets to any consumer \
-         in the account, under an unused name. From feature level 8, a\nname supplied by a bound store counts as \
-         used. Replacing or removing a binding requires a role in the store that it points to.\n\n## Operations\n\n\
+         a Secrets Store Admin can bind too.\n\nTo bind a secret to a consumer, you must be able to bind in \
+         its store, and from feature level 10 in every store that the\nconsumer already reads. Removing a binding \
+         requires a role in the store that it points to, or in the [app's own store](apps.md#permissions).\n\n## Operations\n\n\
          | operation | permission |",
     );
 

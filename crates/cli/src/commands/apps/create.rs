@@ -1,0 +1,282 @@
+//! Runs `app create`. It checks what it can before the first write, and then creates only what is missing.
+
+use std::time::Duration;
+
+use cli_core::{AppCreate, Failure, ImportArgs, Session, misused};
+use client::Client;
+use import_file::Entry;
+use runtime::config::ConsumerPattern;
+use types::{
+    Position, StoreName,
+    variables::{NameRisk, name_variable},
+};
+use wire::{ErrorKind, v1};
+
+use super::{LocalEdge, explain_old_node};
+use crate::{
+    commands::{fetch, imports},
+    import,
+};
+
+/// How long a command waits for the edges, so that the next command finds its change. An edge that is down must not
+/// make the command slow, or fail it.
+const REPLICATION_WAIT: Duration = Duration::from_secs(2);
+
+/// An `app create` that has passed its checks.
+struct Creation<'a> {
+    session: &'a Session,
+    client: &'a Client,
+    arguments: &'a AppCreate,
+    consumer: v1::ConsumerRef,
+    import: &'a ImportArgs,
+    /// What the dry run has found.
+    found: v1::CreateAppReply,
+}
+
+pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), Failure> {
+    let AppCreate { access, from, reading, plain, yes, .. } = arguments;
+    let ConsumerPattern::One(kind, name) = access.app.parse().map_err(misused)? else {
+        return Err(Failure::usage("specify one app, such as shop"));
+    };
+    let name = name.as_str().parse::<StoreName>().map_err(misused)?.to_string();
+    check_options(arguments)?;
+
+    // Read and validate the file to import.
+    let import =
+        ImportArgs { store: name.clone(), yes: *yes, plain: plain.clone(), reading: *reading, ..Default::default() };
+    let entries = match from.as_deref() {
+        Some(file) => import::read(file, (*reading).into(), session.global.timeout)?,
+        None => Vec::new(),
+    };
+    imports::review_file(session, &import, &entries)?;
+
+    // Check that the local edge can be configured.
+    let edge = if access.names_local_reader() { Some(LocalEdge::find(session, access)?) } else { None };
+    let client = session.control()?;
+    let account = client.show_account(v1::ShowAccountRequest { account: session.account()? }).await?;
+    let account = account.id.parse().map_err(misused)?;
+    if let Some(edge) = &edge {
+        edge.check_can_allow(account).await?;
+    }
+
+    // A dry run reports what already exists.
+    let consumer = session.consumer(&format!("{kind}/{name}"))?;
+    let request = v1::CreateAppRequest { consumer: Some(consumer.clone()), dry_run: true, reuse: false };
+    let found = client.create_app(request).await.map_err(|error| fetch::explain_old_node(error, "create apps"))?;
+    let creation = Creation { session, client: &client, arguments, consumer, import: &import, found };
+    creation.check_settings_are_supported().await?;
+
+    // Only missing secrets are imported, and they must fit the quota.
+    let store = session.store(&name)?;
+    let secrets = if creation.found.has_store { fetch::secrets(&client, &store).await? } else { Vec::new() };
+    let (existing, new): (Vec<Entry>, Vec<_>) =
+        entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
+    let max_value_len = new.iter().map(|entry| entry.value.len()).max().unwrap_or(0);
+    imports::check_quota(&client, &store.account, new.len(), max_value_len).await?;
+
+    session.prompt_to_continue(
+        &format!("a store or consumer named {name} is already in use, and the app would share its secrets"),
+        *yes || !creation.found.name_in_use,
+    )?;
+
+    // All checks have passed, so start writing.
+    let verb = if access.dry_run { "would be" } else { "is" };
+    let summary = format!("store {name} {verb} bound to {kind}/{name}; secrets to import: {}", new.len());
+    let is_importing = !access.dry_run && !new.is_empty();
+    let receipt = if access.dry_run { creation.describe_plan(&new) } else { creation.write(new).await? };
+
+    session.out.say(&summary);
+    if !is_importing && session.out.is_json() {
+        session.out.line("[]")?;
+    }
+    if !existing.is_empty() {
+        warn_about_existing(session, &name, &existing, &secrets, plain);
+    }
+
+    let Some(edge) = edge else {
+        wait_briefly(session, &client, &access.app, receipt).await;
+        session.out.say(&format!("on each machine that runs it: `cinnabar app allow {} --user USER`", access.app));
+        return Ok(());
+    };
+    edge.allow(account, receipt.and_then(|receipt| receipt.position).map(Into::into).unwrap_or_default()).await
+}
+
+/// Checks the names that the cluster would reject, so that a dry run reports them too.
+fn check_options(arguments: &AppCreate) -> Result<(), Failure> {
+    arguments.project.as_deref().map(types::ProjectName::new).transpose().map_err(misused)?;
+    arguments.environment.as_deref().map(types::EnvironmentName::new).transpose().map_err(misused)?;
+    Ok(())
+}
+
+impl Creation<'_> {
+    fn has_settings(&self) -> bool {
+        let AppCreate { project, environment, access, .. } = self.arguments;
+        project.is_some() || environment.is_some() || !access.variable.is_empty()
+    }
+
+    /// Fails before the first write if the cluster is too old for `--project`, `--environment` or `--variable`.
+    async fn check_settings_are_supported(&self) -> Result<(), Failure> {
+        if self.has_settings() && !self.found.can_create_with_values {
+            let request = v1::ShowAppRequest { consumer: Some(self.consumer.clone()) };
+            self.client.show_app(request).await.map_err(explain_old_node)?;
+        }
+        Ok(())
+    }
+
+    /// Lists the names to allow. A name whose secret already exists is not among them, because someone else has chosen
+    /// that value.
+    fn list_names_to_allow(&self, new: &[Entry]) -> Vec<String> {
+        let mut names = self.arguments.access.variable.clone();
+        if self.found.can_create_with_values {
+            let imported = new.iter().map(|entry| name_variable(&entry.name));
+            names.extend(imported.filter(|name| NameRisk::of(name).is_some_and(NameRisk::is_allowed_by_import)));
+        }
+        names
+    }
+
+    /// Says which names would be allowed or withheld. Nothing is written, so there is no receipt.
+    fn describe_plan(&self, new: &[Entry]) -> Option<v1::Receipt> {
+        let allowed = self.list_names_to_allow(new);
+        if !allowed.is_empty() {
+            self.session
+                .out
+                .say(&format!("would allow these names, which change how programs run: {}", allowed.join(", ")));
+        }
+        self.warn_of_withheld(new, &allowed);
+        None
+    }
+
+    fn warn_of_withheld(&self, new: &[Entry], allowed: &[String]) {
+        let names = new.iter().map(|entry| name_variable(&entry.name));
+        let withheld: Vec<_> = names.filter(|name| NameRisk::of(name).is_some() && !allowed.contains(name)).collect();
+        if !withheld.is_empty() {
+            self.session.out.warn(&format!(
+                "warning: `exec` withholds these names unless the app allows them with --variable, or `exec --map` \
+                 passes them: {}",
+                withheld.join(", ")
+            ));
+        }
+    }
+
+    async fn write(&self, new: Vec<Entry>) -> Result<Option<v1::Receipt>, Failure> {
+        if self.found.can_create_with_values {
+            return self.create_with_values(new).await;
+        }
+
+        // The app exists, or the cluster is too old to create it in one change.
+        let consumer = Some(self.consumer.clone());
+        let request =
+            v1::CreateAppRequest { consumer: consumer.clone(), dry_run: false, reuse: self.found.name_in_use };
+        let mut receipt = self.client.create_app(request).await?.receipt;
+
+        let AppCreate { project, environment, access, .. } = self.arguments;
+        if self.has_settings() {
+            let request = v1::ChangeAppRequest {
+                consumer,
+                project: project.clone(),
+                environment: environment.clone(),
+                allow: access.variable.clone(),
+                ..Default::default()
+            };
+            receipt = self.client.change_app(request).await?.receipt;
+        } else if self.client.show_app(v1::ShowAppRequest { consumer }).await.is_err() {
+            // A cluster without apps sends no warnings.
+            self.warn_of_withheld(&new, &[]);
+        }
+
+        if new.is_empty() {
+            return Ok(receipt);
+        }
+        imports::import_entries(self.session, self.client, self.import, new).await.map_err(explain_race)
+    }
+
+    /// Creates the app and its values in one change. Of a very large file, the rest follows as an ordinary import.
+    async fn create_with_values(&self, mut new: Vec<Entry>) -> Result<Option<v1::Receipt>, Failure> {
+        let AppCreate { project, environment, plain, reading, .. } = self.arguments;
+        let allow = self.list_names_to_allow(&new);
+        let rest = new.split_off(imports::count_first_call(&new));
+        if !rest.is_empty() {
+            self.session
+                .out
+                .warn("warning: the file is too large for one change, so services may see a partial import");
+        }
+
+        let request = v1::CreateAppWithValuesRequest {
+            consumer: Some(self.consumer.clone()),
+            request_id: String::new(),
+            reuse: self.found.name_in_use,
+            project: project.clone().unwrap_or_default(),
+            environment: environment.clone().unwrap_or_default(),
+            plain: new.iter().map(|entry| entry.name.clone()).filter(|name| plain.contains(name)).collect(),
+            secrets: new.into_iter().map(|entry| imports::new_secret(entry, self.import)).collect(),
+            allow,
+            protect_shared: !reading.force_empty,
+        };
+        let reply = match self.client.create_app_with_values(request.clone()).await {
+            // Another run has just created the app, and this one has nothing to add.
+            Err(error) if error.error.reason == "app_exists" && request.secrets.is_empty() && !self.has_settings() => {
+                return Ok(None);
+            }
+            reply => reply.map_err(|error| explain_race(error.into()))?,
+        };
+
+        let out = if rest.is_empty() { self.session.out } else { self.session.out.text_on_stderr() };
+        if !reply.secrets.is_empty() {
+            imports::print_created(out, reply.secrets)?;
+        }
+        if !reply.allowed.is_empty() {
+            self.session.out.say(&format!(
+                "allowed these names, which change how programs run: {}. Changing their values also needs the role \
+                 deployer",
+                reply.allowed.join(", ")
+            ));
+        }
+
+        if rest.is_empty() {
+            return Ok(reply.receipt);
+        }
+        imports::import_entries(self.session, self.client, self.import, rest).await.map_err(explain_race)
+    }
+}
+
+/// Gives the edges a moment to receive a change to an app, and says so if some have not.
+pub(super) async fn wait_briefly(session: &Session, client: &Client, app: &str, receipt: Option<v1::Receipt>) {
+    let Some(position) = receipt.and_then(|receipt| receipt.position).map(Position::from) else { return };
+    match client.wait_live(position, REPLICATION_WAIT).await {
+        Ok(reply) if reply.edges_live >= reply.edges_known => {}
+        Ok(reply) => session.out.say(&format!(
+            "the change to {app} has reached {} of {} edges so far: see `cinnabar status`",
+            reply.edges_live, reply.edges_known
+        )),
+        Err(error) => session.out.say(&format!("cannot tell which edges have the change to {app}: {error}")),
+    }
+}
+
+fn explain_race(failure: Failure) -> Failure {
+    if failure.kind() == Some(ErrorKind::AlreadyExists) {
+        Failure::with_kind(ErrorKind::AlreadyExists, "another command created a part of this app: run this again")
+    } else {
+        failure
+    }
+}
+
+/// Warns about the entries that were skipped because `store` already has secrets with those names.
+fn warn_about_existing(session: &Session, store: &str, skipped: &[Entry], secrets: &[v1::Secret], plain: &[String]) {
+    let variables: Vec<_> = secrets.iter().filter(|known| known.plain).map(|known| known.name.as_str()).collect();
+    let skipped_variables: Vec<_> =
+        skipped.iter().map(|entry| entry.name.as_str()).filter(|name| variables.contains(name)).collect();
+
+    if let Some(entry) =
+        skipped.iter().find(|entry| plain.contains(&entry.name) && !variables.contains(&entry.name.as_str()))
+    {
+        session.out.warn(&format!("{} exists as a secret, and --plain cannot change that", entry.name));
+    }
+
+    let option =
+        if skipped_variables.is_empty() { String::new() } else { format!(" --plain {}", skipped_variables.join(",")) };
+    session.out.warn(&format!(
+        "existing secrets left unchanged: {}. To overwrite them: `cinnabar secret import {store} FILE \
+         --update{option}`",
+        skipped.len()
+    ));
+}

@@ -1,0 +1,128 @@
+//! The grammar of `app`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::{EdgeArgs, FileArgs, NameArgs};
+
+#[derive(Debug, Subcommand)]
+pub enum AppCommand {
+    /// Create an app: a store, and a consumer of the same name that can read it.
+    ///
+    /// The new app allows the risky names in its file, such as `NODE_OPTIONS`. Running it again creates whatever is
+    /// missing, but allows no further names from the file. Existing secrets keep their values.
+    Create(AppCreate),
+    /// List the apps
+    List,
+    /// Show an app's variables and their sources, who can read them, and which instances hold old values
+    Show {
+        /// The app's name, or KIND/NAME
+        app: String,
+    },
+    /// Print the variables that `exec` passes, with their values.
+    ///
+    /// It reads from an edge as the app, like `exec`. `app create --from` accepts its output.
+    Export(AppExport),
+    /// Let a user or systemd unit on this machine read an app's secrets, or let the app use a risky variable name.
+    ///
+    /// For a user or unit, run it as root on a machine with an edge. That needs no context.
+    Allow(AppAccess),
+    /// Withdraw what `app allow` has allowed.
+    ///
+    /// Without --user, --unit or --variable, it removes the app from all rules on this machine.
+    Deny(AppAccess),
+    /// Delete an app, and its store unless others bind it.
+    ///
+    /// The app's tokens, read grants and issuer rules are revoked permanently. Everything else can be undone for a
+    /// limited time.
+    Delete(AppDelete),
+}
+
+#[derive(Debug, Args)]
+#[command(mut_group("FileArgs", |group| group.requires("from")))]
+pub struct AppCreate {
+    #[command(flatten)]
+    pub access: AppAccess,
+    /// Group the app with the other apps of this project
+    #[arg(long, value_name = "NAME")]
+    pub project: Option<String>,
+    /// The app's environment within its project, such as `staging`
+    #[arg(long, value_name = "NAME")]
+    pub environment: Option<String>,
+    /// Import the secrets in this `.env` or JSON file; `-` is stdin
+    #[arg(long, value_name = "FILE")]
+    pub from: Option<PathBuf>,
+    #[command(flatten)]
+    pub reading: FileArgs,
+    /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use
+    /// commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "from")]
+    pub plain: Vec<String>,
+    /// Reuse an unrelated store or consumer of the same name, and import values that look like ciphertext or references
+    #[arg(long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct AppAccess {
+    /// The app's name, or a consumer as KIND/NAME
+    pub app: String,
+    /// A UNIX user who reads the secrets on this machine. May be repeated
+    #[arg(long, value_name = "USER")]
+    pub user: Vec<String>,
+    /// A systemd unit that loads the secrets with `LoadCredential=`. May be repeated
+    #[arg(long, value_name = "UNIT")]
+    pub unit: Vec<String>,
+    /// A name in the app's own store that changes how programs run, such as `PATH`. Repeat the option or use commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub variable: Vec<String>,
+    /// The directory that was given to `init` or `join`, if any
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Show what would be done without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+impl AppAccess {
+    pub fn names_local_reader(&self) -> bool {
+        !self.user.is_empty() || !self.unit.is_empty()
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct AppExport {
+    /// The app or consumer
+    pub app: String,
+    /// The format of the output. The default is `env`, or `json` with `--format json`
+    #[arg(long = "as", value_name = "FORM", value_enum)]
+    pub form: Option<ExportForm>,
+    #[command(flatten)]
+    pub names: NameArgs,
+    #[command(flatten)]
+    pub source: EdgeArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ExportForm {
+    /// NAME='VALUE' lines, each with its source in a comment
+    Env,
+    /// An object of names and values
+    Json,
+}
+
+#[derive(Debug, Args)]
+pub struct AppDelete {
+    /// The app's name, or KIND/NAME
+    pub app: String,
+    /// Bring a deleted app back, with its store and bindings
+    #[arg(long)]
+    pub undo: bool,
+    /// Do not prompt for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Wait until the change is live at every edge
+    #[arg(long)]
+    pub wait: bool,
+}

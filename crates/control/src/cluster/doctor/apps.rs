@@ -1,0 +1,51 @@
+//! Finds apps that do not get all their variables, and supervisors that cannot restart their commands.
+
+use std::collections::BTreeSet;
+
+use state::{RecordError, State, limits::PAGE_MAX, read_all_pages};
+use types::{join_first, variables::Status};
+use wire::v1::FindingKind;
+
+use crate::core::Core;
+
+const NAMED_MAX: usize = 5;
+
+pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
+    let mut cases = Vec::new();
+    for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
+        let (account, owner) = account?;
+        for app in read_all_pages(|after| state.apps(account, after, PAGE_MAX, |_| true)) {
+            let (consumer, app) = app?;
+            let name = format!("{consumer} in account {}", owner.name);
+            if state.store(app.store)?.is_none() {
+                cases.push((FindingKind::AppStoreDeleted, format!("{name} has lost its store")));
+            }
+
+            let conflicts = state.variables(&consumer)?.into_iter().filter(|found| found.status == Status::Conflict);
+            let conflicts: Vec<_> = conflicts.map(|variable| variable.name).collect();
+            if !conflicts.is_empty() {
+                let seen = format!("{name} has several secrets for {}", join_first(&conflicts, NAMED_MAX));
+                cases.push((FindingKind::VariableConflict, seen));
+            }
+        }
+    }
+
+    cases.extend(list_blocked_restarts(core, state)?.into_iter().map(|seen| (FindingKind::RestartBlocked, seen)));
+    Ok(cases)
+}
+
+fn list_blocked_restarts(core: &Core, state: &State) -> Result<BTreeSet<String>, RecordError> {
+    let mut blocked = BTreeSet::new();
+    for (node, report) in core.usage.holders.list() {
+        let Some(node) = state.node(node)? else { continue };
+        if core.clock.monotonic() >= report.expires {
+            continue;
+        }
+
+        let holders = report.content.holders.iter().filter_map(|entry| entry.holder.as_ref());
+        for holder in holders.filter(|holder| holder.restart_blocked) {
+            blocked.insert(format!("{} on {} keeps its old values", holder.consumer, node.name));
+        }
+    }
+    Ok(blocked)
+}

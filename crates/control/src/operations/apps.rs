@@ -1,0 +1,265 @@
+//! Apps: create, change, delete and undelete them.
+
+mod inspect;
+pub(super) mod view;
+pub(super) mod warnings;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use state::{
+    AppEdit, CommandBody, CommandKind, Feature, GrantScope, Modifier, NewApp, Principal, Reason, ReplyBody, State,
+    record::DeletedAppRecord,
+};
+use types::{
+    ConsumerRef, SecretName, StoreId, StoreName,
+    variables::{NameRisk, name_variable},
+};
+use wire::{
+    ErrorKind, parse,
+    parse::{ConsumerTarget, FieldError},
+    v1,
+};
+
+pub(crate) use self::inspect::{LIST, SHOW};
+use super::{
+    outcome,
+    resolve::{self, parse_required},
+    secrets::{NewItem, check_count},
+    write,
+};
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{KeyUse, Need, Operation},
+    },
+    core::Core,
+    error::{ApiError, from_rejection, unexpected},
+    keys::SealingKey,
+};
+
+/// How many secrets are undeleted at a time. They share a log sync.
+const UNDELETES_MAX: usize = 64;
+
+pub(crate) static CREATE: Operation<v1::CreateAppWithValuesRequest, v1::CreateAppWithValuesReply> =
+    Operation::change("apps.create", Need::Of(CommandKind::CreateApp.right()), &create)
+        .with_keys(|message| if message.secrets.is_empty() { KeyUse::default() } else { KeyUse::SEALS_VALUE });
+
+async fn create(
+    core: Arc<Core>,
+    mut call: Call,
+    message: v1::CreateAppWithValuesRequest,
+) -> Result<v1::CreateAppWithValuesReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let name: StoreName = parse::name("name", target.name.to_string())?;
+    if !message.secrets.is_empty() {
+        check_count("secrets", message.secrets.len(), "")?;
+    }
+
+    let mut allowed = parse_risky_names("allow", message.allow)?;
+    let imported = message.secrets.iter().map(|secret| name_variable(&secret.name));
+    allowed.extend(imported.filter(|name| NameRisk::of(name).is_some_and(NameRisk::is_allowed_by_import)));
+    let mut edits = parse_labels(Some(message.project), Some(message.environment))?;
+    edits.extend(allowed.iter().cloned().map(AppEdit::Allow));
+
+    let items = NewItem::parse_all("secrets", message.secrets)?;
+    if !message.plain.is_empty() {
+        let plain = message.plain.into_iter().map(|name| parse::name("plain", name)).collect::<Result<_, _>>()?;
+        call = call.with_modifier(Modifier::Plain(plain));
+    }
+    if message.protect_shared {
+        call = call.with_modifier(Modifier::ProtectSharedValues);
+    }
+
+    let find = |state: &State, caller: &Caller| {
+        let consumer = resolve::consumer(state, caller, &target)?;
+        caller.require(GrantScope::Account(consumer.account))?;
+        write::require_feature(state, Feature::Apps, "creating an app in one change")?;
+        Ok(consumer)
+    };
+    let plan = |state: &State, writer: Principal, consumer: &ConsumerRef| {
+        let existing = state.store_id(consumer.account, &name)?;
+        let store = existing.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
+        let mut new = NewApp {
+            consumer: consumer.clone(),
+            store,
+            reuse: message.reuse,
+            edits: edits.clone(),
+            secrets: Vec::new(),
+            new_dek: None,
+        };
+
+        if !items.is_empty() {
+            let domain = if existing.is_some() {
+                state.domain_of_store(store)?
+            } else {
+                state.default_domain(consumer.account)?
+            };
+            let key = SealingKey::choose(&core, state, consumer.account, &domain, items.len())?;
+            new.secrets =
+                items.iter().map(|item| item.seal(&core, state, &key, store, writer)).collect::<Result<_, _>>()?;
+            new.new_dek = key.new_dek;
+        }
+        Ok(CommandBody::CreateApp(Box::new(new)))
+    };
+    let (consumer, reply) = write::commit(&core, &call, find, plan).await?;
+
+    let secrets = match outcome::recall_secrets(&core, &call, &reply)? {
+        Some(secrets) => secrets,
+        None => show_created(&core, consumer.as_ref(), &name, &items, &reply)?,
+    };
+    Ok(v1::CreateAppWithValuesReply { secrets, allowed: Vec::from_iter(allowed), receipt: Some(reply.position.into()) })
+}
+
+/// Describes the secrets of a new app whose request had no id, and therefore no stored outcome.
+fn show_created(
+    core: &Core,
+    consumer: Option<&ConsumerRef>,
+    name: &StoreName,
+    items: &[NewItem],
+    reply: &state::Reply,
+) -> Result<Vec<v1::Secret>, ApiError> {
+    let ReplyBody::SecretsCreated { secrets } = &reply.body else { return Err(unexpected()) };
+    let store = match consumer {
+        Some(consumer) => core.consensus.local_state().store_id(consumer.account, name)?,
+        None => None,
+    };
+
+    let store = store.unwrap_or(StoreId::from_bytes([0; 16]));
+    secrets.iter().zip(items).map(|((id, _), item)| item.show_created(core, store, *id, reply.position)).collect()
+}
+
+fn parse_labels(project: Option<String>, environment: Option<String>) -> Result<Vec<AppEdit>, FieldError> {
+    let mut edits = Vec::new();
+    if let Some(text) = project {
+        edits.push(AppEdit::SetProject(if text.is_empty() { None } else { Some(parse::name("project", text)?) }));
+    }
+    if let Some(text) = environment {
+        let environment = if text.is_empty() { None } else { Some(parse::name("environment", text)?) };
+        edits.push(AppEdit::SetEnvironment(environment));
+    }
+    Ok(edits)
+}
+
+/// Parses variable names. Only risky ones are accepted, which also keeps a pasted value out of the log.
+fn parse_risky_names(field: &str, names: Vec<String>) -> Result<BTreeSet<String>, ApiError> {
+    let parse = |name: String| {
+        let variable = name_variable(parse::name::<SecretName>(field, name)?.as_str());
+        match NameRisk::of(&variable) {
+            Some(_) => Ok(variable),
+            None => Err(from_rejection(Reason::NameNotRisky.into())),
+        }
+    };
+    names.into_iter().map(parse).collect()
+}
+
+pub(crate) static CHANGE: Operation<v1::ChangeAppRequest, v1::ChangeAppReply> =
+    Operation::change("apps.change", Need::Of(CommandKind::ChangeApp.right()), &change);
+
+async fn change(core: Arc<Core>, call: Call, message: v1::ChangeAppRequest) -> Result<v1::ChangeAppReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let mut edits = parse_labels(message.project, message.environment)?;
+    edits.extend(parse_risky_names("allow", message.allow)?.into_iter().map(AppEdit::Allow));
+    edits.extend(parse_risky_names("deny", message.deny)?.into_iter().map(AppEdit::Deny));
+
+    let plan = |state: &State, caller: &Caller| {
+        write::require_feature(state, Feature::Apps, "changing an app")?;
+        let app = resolve::app(state, caller, &target)?;
+        caller.require(app.reach())?;
+        Ok(CommandBody::ChangeApp { consumer: app.consumer, edits: edits.clone() })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static DELETE: Operation<v1::DeleteAppRequest, v1::DeleteAppReply> =
+    Operation::change("apps.delete", Need::Of(CommandKind::DeleteApp.right()), &delete);
+
+async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteAppRequest) -> Result<v1::DeleteAppReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+
+    let plan = |state: &State, caller: &Caller| {
+        caller.require(GrantScope::Account(resolve::consumer(state, caller, &target)?.account))?;
+        write::require_feature(state, Feature::Apps, "deleting an app")?;
+        Ok(CommandBody::DeleteApp { consumer: resolve::app(state, caller, &target)?.consumer })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+
+    let ReplyBody::AppDeleted { is_store_deleted } = reply.body else { return Err(unexpected()) };
+    Ok(v1::DeleteAppReply { store_deleted: is_store_deleted, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static UNDELETE: Operation<v1::UndeleteAppRequest, v1::UndeleteAppReply> =
+    Operation::repeatable_change("apps.undelete", Need::Of(CommandKind::UndeleteApp.right()), &undelete);
+
+/// Undeletes the store and its secrets first and the app last, so that no reader sees the app without its values.
+async fn undelete(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::UndeleteAppRequest,
+) -> Result<v1::UndeleteAppReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    call.count_change(&core)?;
+
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    let consumer = resolve::consumer(&state, &caller, &target)?;
+    caller.require(GrantScope::Account(consumer.account))?;
+    write::require_feature(&state, Feature::Apps, "undeleting an app")?;
+
+    let Some(deleted) = state.deleted_app(&consumer, core.now().max(state.last_time()))? else {
+        return Err(from_rejection(Reason::NoDeletedApp { consumer }.into()));
+    };
+    if state.consumer(&consumer)?.is_some() {
+        return Err(from_rejection(Reason::ConsumerExists { consumer }.into()));
+    }
+
+    let principal = caller.principal();
+    if deleted.store.is_some() {
+        undelete_store(&core, &call, principal, state, &consumer, &deleted).await?;
+    }
+    let reply = core.propose(&call, principal, CommandBody::UndeleteApp { consumer: consumer.clone() }).await?;
+
+    // Tell the caller what did not come back.
+    let state = core.newest_state().await?;
+    let restored = state.list_binding_targets(&consumer)?;
+    let lost = deleted.bindings.iter().filter(|(name, _)| restored.iter().all(|(bound, _)| bound != name));
+    let secrets_before = deleted.store.as_ref().map_or(0, |store| store.secrets);
+    Ok(v1::UndeleteAppReply {
+        receipt: Some(reply.position.into()),
+        secrets_lost: secrets_before.saturating_sub(state.count_secrets(deleted.app.store)? as u32),
+        bindings_lost: lost.map(|(name, _)| name.to_string()).collect(),
+    })
+}
+
+async fn undelete_store(
+    core: &Core,
+    call: &Call,
+    principal: Principal,
+    state: State,
+    consumer: &ConsumerRef,
+    deleted: &DeletedAppRecord,
+) -> Result<(), ApiError> {
+    let account = consumer.account;
+    let store = deleted.app.store;
+
+    if state.store(store)?.is_none() && state.deleted_store(store)?.is_some() {
+        if let Some(old) = &deleted.store
+            && state.store_id(account, &old.name)?.is_some()
+        {
+            return Err(from_rejection(Reason::StoreExists { store: old.name.clone() }.into()));
+        }
+        core.propose(call, principal, CommandBody::UndeleteStore { account, store, name: None }).await?;
+    }
+    drop(state);
+
+    let secrets = core.newest_state().await?.list_deleted_with(deleted)?;
+    let undelete = |secret| async move {
+        match core.propose(call, principal, CommandBody::Undelete { account, store, secret }).await {
+            // An interrupted or concurrent call has restored the secret, or someone has written a new one.
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists) => Ok(()),
+            result => result.map(drop),
+        }
+    };
+    stream::iter(secrets).map(undelete).buffer_unordered(UNDELETES_MAX).try_collect().await
+}

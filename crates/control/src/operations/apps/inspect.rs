@@ -1,0 +1,250 @@
+//! Lists apps, and shows which variables one of them gets.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use state::{
+    BoundSecret, Feature, GrantScope, RecordError, Right, State,
+    limits::PAGE_MAX,
+    record::{AppRecord, BindingTarget},
+};
+use types::{
+    ConsumerRef, SecretId, StoreId,
+    variables::{Source, Status, Variable, name_variable},
+};
+use wire::{
+    parse::{AccountTarget, ConsumerTarget},
+    v1,
+};
+
+use super::view::{AppView, ResolvedApp};
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    cluster::holders::{ConsumerHolders, collect_consumer_holders, is_lost},
+    core::Core,
+    error::ApiError,
+    operations::{
+        lists::run_scan,
+        page_token, parse_page,
+        resolve::{self, parse_required},
+        write::require_feature,
+    },
+};
+
+/// An edge lists no more names than this either.
+const VARIABLES_MAX: usize = 10_000;
+
+pub(crate) static LIST: Operation<v1::ListAppsRequest, v1::ListAppsReply> =
+    Operation::read("apps.list", Need::Of(Right::ReadMetadata), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListAppsRequest) -> Result<v1::ListAppsReply, ApiError> {
+    let account = AccountTarget::parse_optional("account", message.account)?;
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    let account = resolve::account(&state, &caller, account.as_ref())?;
+    require_feature(&state, Feature::Apps, "listing apps")?;
+
+    let list = move || {
+        let found = state.apps(account, after.as_ref(), size, |app| caller.sees_store(account, app.store))?;
+        let mut apps = Vec::new();
+        for (consumer, app) in &found.items {
+            apps.push(show_app(&state, consumer, app, &state.variables(consumer)?)?);
+        }
+        Ok(v1::ListAppsReply { apps, next_page: page_token(found.next) })
+    };
+    run_scan(list).await
+}
+
+fn show_app(
+    state: &State,
+    consumer: &ConsumerRef,
+    app: &AppRecord,
+    variables: &[Variable<BoundSecret>],
+) -> Result<v1::App, RecordError> {
+    let passed = variables.iter().filter(|variable| variable.status == Status::Passed).count();
+    Ok(v1::App {
+        consumer: Some(consumer.clone().into()),
+        store_id: app.store.to_string(),
+        store_name: state.store(app.store)?.map(|store| store.name.into()).unwrap_or_default(),
+        project: app.project.clone().map(String::from).unwrap_or_default(),
+        environment: app.environment.clone().map(String::from).unwrap_or_default(),
+        allowed: app.allowed.iter().cloned().collect(),
+        passed: passed as u32,
+        not_passed: (variables.len() - passed) as u32,
+    })
+}
+
+pub(crate) static SHOW: Operation<v1::ShowAppRequest, v1::ShowAppReply> =
+    Operation::read("apps.show", Need::Of(Right::ReadMetadata), &show);
+
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowAppRequest) -> Result<v1::ShowAppReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    require_feature(&state, Feature::Apps, "showing an app")?;
+    let app = resolve::app(&state, &caller, &target)?;
+
+    run_scan(move || Ok(AppView { state: &state, caller: &caller, app: &app }.show(&core)?)).await
+}
+
+impl AppView<'_> {
+    fn show(&self, core: &Core) -> Result<v1::ShowAppReply, RecordError> {
+        let ResolvedApp { consumer, record } = self.app;
+        let mut variables = self.state.variables(consumer)?;
+        let app = show_app(self.state, consumer, record, &variables)?;
+
+        // A name is visible if one of the secrets that have it is.
+        let total = variables.len();
+        variables
+            .retain(|variable| variable.contenders().chain(&variable.hidden).any(|source| self.sees_source(source)));
+        variables.truncate(VARIABLES_MAX);
+
+        let holders = collect_consumer_holders(core, self.state, consumer)?;
+        let mut reply = v1::ShowAppReply {
+            app: Some(app),
+            variables: variables.iter().map(|variable| self.show_variable(variable)).collect::<Result<_, _>>()?,
+            left_out: (total - variables.len()) as u32,
+            outdated: self.list_outdated(&variables, &holders)?,
+            nodes: Vec::from_iter(BTreeSet::from_iter(holders.held.iter().map(|(_, holder)| holder.node.clone()))),
+            unreported: holders.unreported,
+            store_is_shared: self.state.is_bound_by_others(record.store, consumer),
+            ..Default::default()
+        };
+        self.add_unreadable(&mut reply)?;
+        Ok(reply)
+    }
+
+    fn show_variable(&self, variable: &Variable<BoundSecret>) -> Result<v1::AppVariable, RecordError> {
+        let status = match variable.status {
+            Status::Passed => v1::VariableStatus::Passed,
+            Status::Conflict => v1::VariableStatus::Conflict,
+            Status::Withheld(_) => v1::VariableStatus::Withheld,
+        };
+        Ok(v1::AppVariable {
+            name: variable.name.clone(),
+            status: status.into(),
+            sources: variable.contenders().map(|source| self.show_source(source)).collect::<Result<_, _>>()?,
+            hidden: variable.hidden.iter().map(|source| self.show_source(source)).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Adds the bindings that supply nothing, or less than their whole store.
+    fn add_unreadable(&self, reply: &mut v1::ShowAppReply) -> Result<(), RecordError> {
+        let consumer = &self.app.consumer;
+        for (name, target) in self.state.list_binding_targets(consumer)? {
+            if !self.sees_store(target.store()) {
+                continue;
+            }
+
+            let is_readable = match target {
+                BindingTarget::Store { store, .. } => {
+                    reply.exclusions.extend(lookup::count_excluded(self.state, store, consumer.kind)?);
+                    self.state.store(store)?.is_some()
+                }
+                BindingTarget::Secret { store, secret, .. } => match self.state.secret(store, secret)? {
+                    Some(record) => self.state.scopes_of(&record)?.admits(consumer.kind),
+                    None => false,
+                },
+            };
+            if !is_readable {
+                reply.unreadable.push(name.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the instances that hold an old version, or a secret that has since been hidden or removed.
+    fn list_outdated(
+        &self,
+        variables: &[Variable<BoundSecret>],
+        holders: &ConsumerHolders,
+    ) -> Result<Vec<v1::OutdatedHolder>, RecordError> {
+        let mut by_secret: BTreeMap<SecretId, (&str, &Source<BoundSecret>)> = BTreeMap::new();
+        let mut in_use = BTreeSet::new();
+        for variable in variables {
+            for source in variable.contenders().chain(&variable.hidden) {
+                by_secret.entry(source.secret.id).or_insert((&variable.name, source));
+            }
+            in_use.extend(variable.contenders().map(|source| source.secret.id));
+        }
+
+        let targets = self.state.list_binding_targets(&self.app.consumer)?;
+        let stores: BTreeSet<StoreId> = targets.iter().map(|(_, target)| target.store()).collect();
+
+        let mut outdated = Vec::new();
+        for (secret, holder) in &holders.held {
+            let Some((variable, source)) = by_secret.get(secret) else {
+                if holder.certain {
+                    outdated.extend(self.show_removed(*secret, holder, &stores)?);
+                }
+                continue;
+            };
+            let record = &source.secret.record;
+            let lost = is_lost(record, holder);
+            let is_served =
+                [Some(record.current), record.candidate].contains(&Some(types::Version::new(holder.version)));
+            let is_replaced = holder.certain && !in_use.contains(secret);
+            if is_served && !lost && !is_replaced || !self.sees_store(record.store) {
+                continue;
+            }
+
+            outdated.push(v1::OutdatedHolder {
+                variable: (*variable).to_owned(),
+                source: Some(self.show_source(source)?),
+                holder: Some(v1::SecretHolder { lost, ..self.show_holder(holder, record.store) }),
+                current_version: record.current.get(),
+            });
+        }
+
+        outdated.sort_by_key(|entry| !entry.holder.as_ref().is_some_and(|holder| holder.certain));
+        outdated.truncate(PAGE_MAX);
+        Ok(outdated)
+    }
+
+    /// Describes an instance that holds a secret which was deleted, unbound or has lost the app's scope. The secret is
+    /// named if it is, or was, in one of `stores`.
+    fn show_removed(
+        &self,
+        secret: SecretId,
+        holder: &v1::SecretHolder,
+        stores: &BTreeSet<StoreId>,
+    ) -> Result<Option<v1::OutdatedHolder>, RecordError> {
+        for &store in stores {
+            let deleted = self.state.deleted_secret(store, secret)?.map(|deleted| deleted.secret);
+            let Some(record) = self.state.secret(store, secret)?.or(deleted) else { continue };
+            if !self.sees_store(store) {
+                return Ok(None);
+            }
+
+            let source = v1::VariableSource {
+                store_name: self.state.store(store)?.map(|store| store.name.into()).unwrap_or_default(),
+                secret_name: record.name.to_string(),
+                secret_id: secret.to_string(),
+                ..Default::default()
+            };
+            return Ok(Some(v1::OutdatedHolder {
+                variable: name_variable(record.name.as_str()),
+                source: Some(source),
+                holder: Some(self.show_holder(holder, store)),
+                current_version: 0,
+            }));
+        }
+        Ok(Some(v1::OutdatedHolder {
+            holder: Some(self.show_holder(holder, self.app.record.store)),
+            ..Default::default()
+        }))
+    }
+
+    /// Only those who may read the audit log see which process it is.
+    fn show_holder(&self, holder: &v1::SecretHolder, store: StoreId) -> v1::SecretHolder {
+        let mut holder = holder.clone();
+        if !self.caller.may(Right::ReadAudit, GrantScope::Store(self.app.consumer.account, store)) {
+            holder.instance.clear();
+        }
+        holder
+    }
+}

@@ -1,0 +1,66 @@
+//! Decides how much of an app a caller may see.
+
+use state::{BoundSecret, GrantScope, RecordError, Right, State, record::AppRecord};
+use types::{
+    ConsumerRef, StoreId,
+    variables::{Origin, Source},
+};
+use wire::v1;
+
+use crate::api::caller::Caller;
+
+pub(crate) struct ResolvedApp {
+    pub(crate) consumer: ConsumerRef,
+    pub(crate) record: AppRecord,
+}
+
+impl ResolvedApp {
+    /// Returns the scope of the app's own store.
+    pub(crate) fn reach(&self) -> GrantScope {
+        GrantScope::Store(self.consumer.account, self.record.store)
+    }
+}
+
+/// An app as one caller may see it.
+pub(super) struct AppView<'a> {
+    pub(super) state: &'a State,
+    pub(super) caller: &'a Caller,
+    pub(super) app: &'a ResolvedApp,
+}
+
+impl AppView<'_> {
+    pub(super) fn sees_store(&self, store: StoreId) -> bool {
+        self.caller.sees_store(self.app.consumer.account, store)
+    }
+
+    /// The Deployer of an app's store sees all of the app's bindings, but not what is in a store that they lead to.
+    fn sees_bindings(&self) -> bool {
+        self.caller.has_role(Right::Bind, self.app.reach())
+    }
+
+    pub(super) fn sees_source(&self, source: &Source<BoundSecret>) -> bool {
+        self.sees_store(source.secret.record.store) || source.origin == Origin::Binding && self.sees_bindings()
+    }
+
+    pub(super) fn show_source(&self, source: &Source<BoundSecret>) -> Result<v1::VariableSource, RecordError> {
+        let BoundSecret { binding, id, record } = &source.secret;
+        let origin = match source.origin {
+            Origin::Binding => v1::VariableOrigin::Binding,
+            Origin::OwnStore => v1::VariableOrigin::OwnStore,
+            Origin::SharedStore => v1::VariableOrigin::SharedStore,
+        };
+        let mut shown = v1::VariableSource { origin: origin.into(), ..Default::default() };
+
+        if self.sees_source(source) {
+            shown.binding = binding.to_string();
+            shown.store_name = self.state.store(record.store)?.map(|store| store.name.into()).unwrap_or_default();
+            shown.secret_name = record.name.to_string();
+        }
+        if self.sees_store(record.store) {
+            shown.secret_id = id.to_string();
+            shown.version = self.state.staged(*id)?.map_or(record.current, |staged| staged.version).get();
+            shown.plain = self.state.is_plain(*id);
+        }
+        Ok(shown)
+    }
+}

@@ -1,0 +1,139 @@
+//! Creates an app from a `.env` file, like `cinnabar app create`.
+
+use import_file::Entry;
+use maud::html;
+use types::ConsumerKind;
+use wire::v1;
+
+use super::{LABELS, begin_page, render_label_fields};
+use crate::{
+    pages::{
+        import::{self, Destination},
+        services::refer_to_consumer,
+    },
+    problem::Problem,
+    request::{PageRequest, PageResult, encode, finish, require},
+    ui::{
+        self, Tone,
+        form::{Form, checkbox, input, select},
+    },
+};
+
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let fields = html! {
+        div.pair {
+            (input("Name", "name")
+                .placeholder("shop-staging")
+                .hint("Create one app for each environment.")
+                .required()
+                .autofocus())
+            div.field {
+                (select("Kind", "kind", ConsumerKind::all().map(|kind| (kind.name(), kind.name())), "worker"))
+                p.hint { "Keep worker for an ordinary program. An app reads only secrets whose scopes include its kind." }
+            }
+        }
+        (render_label_fields("", ""))
+        (import::render_fields(false))
+    };
+    let form = Form::in_account(
+        request,
+        request.account_url("/new-app"),
+        &format!("app create {{kind}}/{{name}}{LABELS} --from {{file}}{}", import::OPTIONS),
+    );
+
+    let lead = html! { "An app is a store with your file's values, and a service that reads the whole store." };
+    let card = form.card(fields, html! { button { "Preview" } }, &request.account_url("/apps"));
+    begin_page(request, "Create app").lead(lead).show(card)
+}
+
+pub(crate) async fn send(request: &PageRequest) -> PageResult {
+    require("secrets.set_values", request.may_within("secrets.set_values"))?;
+
+    let form = &request.form;
+    let entries = import::parse(request)?;
+    let kind = form.text("kind");
+    let name = form.text("name");
+    let consumer = refer_to_consumer(request, &kind, name.clone())?;
+
+    if !form.has("confirm") {
+        return preview(request, consumer, &entries).await;
+    }
+
+    // The preview has chosen the method, so that a retry repeats the same request.
+    let receipt = if form.has("in_one_change") {
+        create_with_values(request, consumer.clone(), entries).await?
+    } else {
+        create_then_import(request, consumer.clone(), entries).await?
+    };
+
+    let is_app = request.call(v1::ShowAppRequest { consumer: Some(consumer) }).await.is_ok();
+    let section = if is_app { "apps" } else { "consumers" };
+    finish(&request.account_url(&format!("/{section}/{}/{}", encode(&kind), encode(&name))), "app-created", receipt)
+}
+
+async fn preview(request: &PageRequest, consumer: v1::ConsumerRef, entries: &[Entry]) -> PageResult {
+    let store = request.store_named(&consumer.name);
+    let found = request.call(v1::CreateAppRequest { consumer: Some(consumer), dry_run: true, reuse: false }).await?;
+
+    let footer = html! {
+        @if found.name_in_use {
+            @let label = "A store or service has this name. Share its secrets with the app.";
+            (ui::callout(Tone::Warn, checkbox(label, "reuse", "yes", false)))
+        }
+        @if found.can_create_with_values { input type="hidden" name="in_one_change" value="yes"; }
+        (import::render_confirm("Create app"))
+    };
+    let destination =
+        Destination { store: found.has_store.then_some(store), creates_app: found.can_create_with_values };
+    import::preview(request, destination, entries, |_| footer).await
+}
+
+async fn create_with_values(
+    request: &PageRequest,
+    consumer: v1::ConsumerRef,
+    entries: Vec<Entry>,
+) -> Result<Option<v1::Receipt>, Problem> {
+    let form = &request.form;
+    let write = import::make_request(request, request.store_named(&consumer.name), entries);
+    let message = v1::CreateAppWithValuesRequest {
+        consumer: Some(consumer),
+        request_id: write.request_id,
+        reuse: form.has("reuse"),
+        project: form.text("project"),
+        environment: form.text("environment"),
+        secrets: write.create,
+        plain: form.all("plain"),
+        allow: Vec::new(),
+        protect_shared: write.protect_shared,
+    };
+    Ok(request.call(message).await?.receipt)
+}
+
+/// Completes an app that exists, or creates one in a cluster below feature level 10.
+async fn create_then_import(
+    request: &PageRequest,
+    consumer: v1::ConsumerRef,
+    entries: Vec<Entry>,
+) -> Result<Option<v1::Receipt>, Problem> {
+    let form = &request.form;
+    let store = request.store_named(&consumer.name);
+    let consumer = Some(consumer);
+    let message = v1::CreateAppRequest { consumer: consumer.clone(), dry_run: false, reuse: form.has("reuse") };
+    let app = request.call(message).await?;
+
+    if form.has("project") || form.has("environment") {
+        let message = v1::ChangeAppRequest {
+            consumer,
+            project: display::non_empty(form.text("project")),
+            environment: display::non_empty(form.text("environment")),
+            ..Default::default()
+        };
+        let explain = |problem: Problem| problem.after("The app exists, but nothing was imported.");
+        request.call(message).await.map_err(explain)?;
+    }
+
+    let imported = import::write(request, store, entries)
+        .await
+        .map_err(|problem| problem.after("The app exists, but its import failed."))?;
+    Ok(imported.receipt.or(app.receipt))
+}

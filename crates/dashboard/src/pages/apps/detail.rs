@@ -1,0 +1,163 @@
+//! The page of an app. It shows what `cinnabar app show` does.
+
+use display::apps::{describe_outdated, describe_unreported, list_notes};
+use maud::{Markup, html};
+use wire::v1::{self, list_access_request::Target};
+
+use super::{LABELS, begin_page, make_url, name_of, render_label_fields, values};
+use crate::{
+    pages::{access, consumers, services},
+    problem::Problem,
+    request::{PageRequest, PageResult, ROWS, encode, finish},
+    ui::{
+        self, Tone,
+        form::{Form, submit},
+    },
+};
+
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let reply = request.call(v1::ShowAppRequest { consumer: consumers::consumer_ref(request)? }).await?;
+    let app = reply.app.clone().unwrap_or_default();
+    let name = name_of(&app);
+    let (variables, readers) =
+        futures::try_join!(values::render_card(request, &app, &reply.variables), render_readers(request, &app))?;
+
+    let actions = html! {
+        a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
+        @if request.may_within("apps.change") { (render_edit_dialog(request, &app)) }
+        @if request.may("apps.delete") { (render_delete_dialog(request, &name, reply.store_is_shared)) }
+    };
+
+    let page = begin_page(request, &name).lead(render_lead(request, &app)).actions(actions);
+    page.command(request.command(format!("app show {name}"))).show(html! {
+        @for note in list_notes(&reply) { (render_note(&ui::capitalise(&note))) }
+        (variables)
+        (ui::card("Instances with old values", html! {}, render_outdated(&reply)))
+        (ui::card("Who can read it", html! {}, readers))
+        (ui::card("Run it", html! {}, consumers::render_commands(request, &name)))
+    })
+}
+
+fn render_note(text: &str) -> Markup {
+    ui::callout(Tone::Warn, html! { p { (ui::with_code(text)) "." } })
+}
+
+fn render_lead(request: &PageRequest, app: &v1::App) -> Markup {
+    html! {
+        @if !app.project.is_empty() { span { "Project " strong { (app.project) } } }
+        @if !app.environment.is_empty() { span { "Environment " strong { (app.environment) } } }
+        @if app.store_name.is_empty() {
+            (ui::badge(Tone::Bad, "Store deleted"))
+        } @else {
+            span {
+                "Store " a href=(request.account_url(&format!("/stores/{}", encode(&app.store_name)))) { (app.store_name) }
+            }
+        }
+        @if !app.allowed.is_empty() { span { "Allowed names " (ui::chips(&app.allowed, "")) } }
+    }
+}
+
+fn render_edit_dialog(request: &PageRequest, app: &v1::App) -> Markup {
+    let form = Form::in_account(request, make_url(request, "/edit"), &format!("app create {}{LABELS}", name_of(app)));
+    form.dialog(
+        "Edit",
+        "",
+        "Project and environment",
+        render_label_fields(&app.project, &app.environment),
+        submit("Save"),
+    )
+}
+
+fn render_delete_dialog(request: &PageRequest, name: &str, store_is_shared: bool) -> Markup {
+    let store = if store_is_shared { "Its store stays, because others bind it." } else { "So is its store." };
+    let text = html! {
+        p { "Its bindings, tokens and issuer rules are deleted with it. " (store) }
+        p {
+            (ui::with_code(&format!(
+                "`cinnabar app delete {name} --undo` restores all but the credentials during the retention period. \
+                 The `[[peer]]` rules on your machines stay: remove them with `cinnabar app deny {name}`."
+            )))
+        }
+    };
+
+    let form = Form::new(make_url(request, "/delete"), request.command(format!("app delete {name}")));
+    form.dialog("Delete", "", &format!("Delete {name}?"), text, html! { button.danger { "Delete" } })
+}
+
+fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
+    let rows = html! {
+        @for entry in reply.outdated.iter().take(ROWS as usize) {
+            @let holder = entry.holder.clone().unwrap_or_default();
+            tr {
+                td.main.top { span.name { (holder.node) } small { (ui::user_text(&holder.instance)) } }
+                td { code { (entry.variable) } }
+                td { (ui::badge(if holder.restart_blocked { Tone::Bad } else { Tone::Warn }, describe_outdated(entry))) }
+                td.wide { (ui::when(holder.last_seen_ms)) }
+            }
+        }
+    };
+
+    html! {
+        @if reply.outdated.is_empty() {
+            div.fields { p.faint { "No instance is known to hold an old value." } }
+        } @else {
+            (ui::table(&["Instance", "Variable", "Holds", "~Last seen"], rows))
+        }
+        @if reply.outdated.len() > ROWS as usize {
+            div.pager { "The command below lists " (reply.outdated.len() - ROWS as usize) " more." }
+        }
+        @if let Some(note) = describe_unreported(reply) { div.fields { (render_note(&ui::capitalise(&note))) } }
+    }
+}
+
+/// A user with roles only in the app's store may review only that store.
+async fn render_readers(request: &PageRequest, app: &v1::App) -> Result<Markup, Problem> {
+    let target = if request.may("access.list") {
+        Target::Consumer(app.consumer.clone().unwrap_or_default())
+    } else if request.may_within("access.list") && !app.store_name.is_empty() {
+        Target::Store(request.store_named(&app.store_id))
+    } else {
+        return Ok(html! { div.fields { p.faint { "Your role may not list those who have access." } } });
+    };
+
+    let mut review = access::fetch_review(request, target).await?;
+    review.entries.retain(|entry| entry.reads);
+    Ok(html! {
+        @if !review.entries.is_empty() { (access::render_table(&review.entries)) }
+        div.pager {
+            span {
+                (ui::with_code("The users and units in each machine's `[[peer]]` rules can read it, and are not listed."))
+                @if review.hidden > 0 { " Entries that you may not list: " (review.hidden) "." }
+                @if !review.next_page.is_empty() { " The command below lists more." }
+            }
+        }
+    })
+}
+
+pub(crate) async fn edit(request: &PageRequest) -> PageResult {
+    let message = v1::ChangeAppRequest {
+        consumer: consumers::consumer_ref(request)?,
+        request_id: request.form.request_id(),
+        project: Some(request.form.text("project")),
+        environment: Some(request.form.text("environment")),
+        ..Default::default()
+    };
+    request.call(message).await?;
+    finish(&make_url(request, ""), "saved", None)
+}
+
+pub(crate) async fn allow(request: &PageRequest) -> PageResult {
+    let message = v1::ChangeAppRequest {
+        consumer: consumers::consumer_ref(request)?,
+        request_id: request.form.request_id(),
+        allow: vec![request.form.text("variable")],
+        ..Default::default()
+    };
+    finish(&make_url(request, ""), "name-allowed", request.call(message).await?.receipt)
+}
+
+pub(crate) async fn delete(request: &PageRequest) -> PageResult {
+    let message =
+        v1::DeleteAppRequest { consumer: consumers::consumer_ref(request)?, request_id: request.form.request_id() };
+    finish(&request.account_url("/apps"), "app-deleted", request.call(message).await?.receipt)
+}

@@ -1,0 +1,130 @@
+//! Deletes an app with its store, and undeletes it. The store and its secrets are retained by the ordinary rules for
+//! deleted stores, and ordinary commands undelete them before the app returns.
+
+use types::{AccountId, ConsumerRef, ScopeSet, SecretId, StoreId, Version};
+
+use super::{Steps, find_app};
+use crate::{
+    CommandBody, Prefix, Reason, ReplyBody,
+    apply::{Halt, Verdict, View, access::consumers, keys::domains, reject, verdict::split_rejection},
+    key,
+    limits::DELETED_APPS_MAX,
+    record::{AppRecord, DeletedAppRecord, DeletedAppStore},
+};
+
+pub(crate) fn delete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
+    let app = find_app(view, consumer)?;
+    let account = consumer.account;
+    let store = app.store;
+
+    let mut allowed_values = Vec::new();
+    for name in &app.allowed {
+        allowed_values.extend(view.state.find_spellings(store, name)?.iter().map(|(id, record)| (*id, record.current)));
+    }
+    let deleted = DeletedAppRecord {
+        app,
+        bindings: view.state.list_binding_targets(consumer)?,
+        allowed_values,
+        deleted: view.time,
+        index: view.index,
+        store: describe_store_to_delete(view, consumer, store)?,
+    };
+
+    consumers::delete(view, consumer)?;
+    if deleted.store.is_some() {
+        steps.run(view, &CommandBody::DeleteStore { account, store, force: true })?;
+    }
+
+    make_room(view, account)?;
+    view.put(key::DeletedApp { consumer: consumer.clone() }, &deleted);
+    Ok(ReplyBody::AppDeleted { is_store_deleted: deleted.store.is_some() })
+}
+
+/// Returns `None` if the store is already gone, or must stay because others bind it.
+fn describe_store_to_delete(
+    view: &View<'_>,
+    consumer: &ConsumerRef,
+    store: StoreId,
+) -> Result<Option<DeletedAppStore>, Halt> {
+    let Some(record) = view.state.store(store)? else { return Ok(None) };
+    if view.state.is_bound_by_others(store, consumer) {
+        return Ok(None);
+    }
+
+    Ok(Some(DeletedAppStore {
+        name: record.name,
+        scopes: view.state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS),
+        domain: domains::read_store_domain(view, store)?,
+        secrets: view.state.count_secrets(store)? as u32,
+    }))
+}
+
+/// Forgets the account's deleted apps that have expired, and the oldest ones beyond the limit.
+fn make_room(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
+    let mut kept = Vec::new();
+    for key in view.state.keys_of::<key::DeletedApp>(&Prefix::deleted_apps(account)) {
+        match view.state.deleted_app(&key.consumer, view.time)? {
+            Some(record) => kept.push((record.index, key)),
+            None => view.delete(key),
+        }
+    }
+
+    kept.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
+    for (_, key) in kept.into_iter().skip(DELETED_APPS_MAX - 1) {
+        view.delete(key);
+    }
+    Ok(())
+}
+
+pub(crate) fn undelete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
+    let Some(deleted) = view.state.deleted_app(consumer, view.time)? else {
+        return reject(Reason::NoDeletedApp { consumer: consumer.clone() });
+    };
+    consumers::create(view, consumer)?;
+    require_store(view, steps, consumer, &deleted)?;
+
+    for (name, target) in &deleted.bindings {
+        // Skip a binding whose target was deleted or has lost its scope.
+        let store = target.store();
+        if split_rejection(consumers::resolve_target(view, consumer, store, target.bound_to()))?.is_ok() {
+            consumers::bind(view, steps.identity, consumer, name, store, target.bound_to(), false)?;
+        }
+    }
+
+    let app = drop_changed_names(view, deleted.app, &deleted.allowed_values)?;
+    view.put(key::App { consumer: consumer.clone() }, &app);
+    view.delete(key::DeletedApp { consumer: consumer.clone() });
+    Ok(ReplyBody::AppChanged)
+}
+
+/// Checks that the app's store exists. A store that was empty is created again, with its id.
+fn require_store(
+    view: &mut View<'_>,
+    steps: &Steps<'_>,
+    consumer: &ConsumerRef,
+    deleted: &DeletedAppRecord,
+) -> Verdict<()> {
+    let account = consumer.account;
+    let store = deleted.app.store;
+    if view.state.store(store)?.is_some() {
+        return Ok(());
+    }
+    let Some(DeletedAppStore { name, scopes, domain, secrets: 0 }) = deleted.store.clone() else {
+        return reject(Reason::AppStoreGone { consumer: consumer.clone() });
+    };
+
+    steps.run(view, &CommandBody::CreateStore { account, store, name })?;
+    domains::assign(view, key::StoreDomain { store }, &domain)?;
+    steps.run(view, &CommandBody::EditStore { account, store, scopes }).map(drop)
+}
+
+/// Withdraws the allowed names whose values have changed. While the app was deleted, any Admin could write them.
+fn drop_changed_names(view: &View<'_>, mut app: AppRecord, known: &[(SecretId, Version)]) -> Result<AppRecord, Halt> {
+    for name in std::mem::take(&mut app.allowed) {
+        let secrets = view.state.find_spellings(app.store, &name)?;
+        if secrets.iter().all(|(id, record)| record.candidate.is_none() && known.contains(&(*id, record.current))) {
+            app.allowed.insert(name);
+        }
+    }
+    Ok(app)
+}

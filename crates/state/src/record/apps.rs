@@ -1,0 +1,58 @@
+//! Apps, since feature level 10.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use types::{
+    BindingName, EnvironmentName, KeyDomain, LogIndex, ProjectName, ScopeSet, SecretId, StoreId, StoreName, UnixMillis,
+    Version,
+};
+
+use super::BindingTarget;
+use crate::format::stored;
+
+/// An app, stored under its consumer. Propagated. It exists only while the consumer is bound to the whole `store`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppRecord {
+    pub store: StoreId,
+    pub project: Option<ProjectName>,
+    pub environment: Option<EnvironmentName>,
+    /// The risky variable names that the app's own store may use.
+    pub allowed: BTreeSet<String>,
+    /// Whether `exec` fails on a conflict, or without the app's store. False for a migrated app, which has to keep
+    /// starting as it did before.
+    pub is_strict: bool,
+}
+stored!(AppRecord, "an app record");
+
+impl AppRecord {
+    /// The record that is implied when a consumer is bound to the whole store of its own name.
+    pub const fn migrated(store: StoreId) -> Self {
+        Self { store, project: None, environment: None, allowed: BTreeSet::new(), is_strict: false }
+    }
+}
+
+/// What is needed to undelete an app, stored under its consumer. Its credentials are not kept: a person who is
+/// offboarded in the meantime must not get access back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedAppRecord {
+    pub app: AppRecord,
+    pub bindings: Vec<(BindingName, BindingTarget)>,
+    /// The current versions of the secrets with allowed names.
+    pub allowed_values: Vec<(SecretId, Version)>,
+    pub deleted: UnixMillis,
+    /// The index of the command that deleted it.
+    pub index: LogIndex,
+    /// `None` if the store was kept.
+    pub store: Option<DeletedAppStore>,
+}
+stored!(DeletedAppRecord, "a deleted app record");
+
+/// The store that was deleted with an app. An empty store cannot be undeleted, so it is created again from this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedAppStore {
+    pub name: StoreName,
+    pub scopes: ScopeSet,
+    pub domain: KeyDomain,
+    pub secrets: u32,
+}
