@@ -46,7 +46,8 @@ function nameKind(url) {
         .replace(/^\/accounts\/[^/]+/, "")
         .replace(/^\/stores\/[^/]+\/secrets\/[^/]+/, "/secret")
         .replace(/^\/(store|worker)s\/[^/]+/, "/$1")
-        .replace(/^\/consumers\/[^/]+\/[^/]+/, "/consumer");
+        .replace(/^\/consumers\/[^/]+\/[^/]+/, "/consumer")
+        .replace(/^\/apps\/[^/]+\/[^/]+/, "/app");
     const query = [...url.searchParams].map(([name, value]) => (["view", "show"].includes(name) ? value : name));
     return [...path.split("/"), ...query.sort()].filter(Boolean).join("-");
 }

@@ -10,6 +10,7 @@
 pub mod access_log;
 pub mod api;
 pub mod applications;
+pub mod apps;
 pub mod at_rest;
 pub mod canary;
 pub mod clocks;

@@ -2,6 +2,7 @@
 
 mod access_log;
 mod applications;
+mod apps;
 mod bad_input;
 mod canary;
 mod command_line;

@@ -1,6 +1,8 @@
 //! A rolling upgrade under load, from the binary of the last release to this build. At the end the feature level is
 //! raised.
 
+mod apps;
+
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},

@@ -1,0 +1,113 @@
+//! A cluster with one edge and a dashboard, in which tests create apps and run programs as them.
+
+use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
+
+use crate::{
+    clients::Pages,
+    process::{Fleet, FleetOptions, Run, Server, until},
+};
+
+pub const EDGE: &str = "edge-1";
+
+pub struct AppCluster {
+    pub fleet: Fleet,
+}
+
+impl AppCluster {
+    pub async fn start() -> Self {
+        let options = FleetOptions { dashboard: true, direct: true, ..Default::default() };
+        Self::from_fleet(Fleet::start_with(1, 1, options).await).await
+    }
+
+    pub async fn from_fleet(fleet: Fleet) -> Self {
+        let cluster = Self { fleet };
+        cluster.ok("quota set --stores 100 --secrets 1000").await;
+        cluster
+    }
+
+    /// Runs a command, whose words are separated by spaces.
+    pub async fn pipe(&self, stdin: &str, line: &str) -> Run {
+        let mut words = vec!["--account", Fleet::ACCOUNT];
+        words.extend(line.split_whitespace());
+        self.fleet.cli.pipe(stdin.as_bytes(), &words).await
+    }
+
+    /// Runs a command that must exit with `code`, and returns its stdout and stderr.
+    pub async fn expect(&self, code: i32, stdin: &str, line: &str) -> String {
+        let run = self.pipe(stdin, line).await;
+        assert_eq!(run.code, code, "{line}: {run:?}");
+        run.stdout + &run.stderr
+    }
+
+    pub async fn ok(&self, line: &str) -> String {
+        self.expect(0, "", line).await
+    }
+
+    pub async fn json(&self, line: &str) -> serde_json::Value {
+        let run = self.pipe("", &format!("--format json {line}")).await;
+        assert_eq!(run.code, 0, "{line}: {run:?}");
+        run.json()
+    }
+
+    /// Creates an app from the lines of a `.env` file, and a token for it. Returns what `app create` has printed.
+    pub async fn create_app(&self, name: &str, file: &str, options: &str) -> String {
+        let printed = self.expect(0, file, &format!("app create {name} --from - {options}")).await;
+        self.create_token(name).await;
+        printed
+    }
+
+    /// Creates a store from the lines of a `.env` file.
+    pub async fn create_store(&self, name: &str, file: &str) {
+        self.ok(&format!("store create {name}")).await;
+        self.expect(0, file, &format!("secret import {name} - --wait")).await;
+    }
+
+    pub async fn create_token(&self, consumer: &str) {
+        let created = self.json(&format!("consumer token create {consumer} --wait")).await;
+        let file = self.token_file(consumer);
+        fs::write(&file, created["token"].as_str().unwrap()).unwrap();
+        fs::set_permissions(file, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+
+    pub fn token_file(&self, consumer: &str) -> PathBuf {
+        self.fleet.dir().join(format!("{consumer}.app-token"))
+    }
+
+    /// Returns the options with which a command reads as `consumer`.
+    pub fn as_reader(&self, consumer: &str) -> String {
+        format!("--edge {} --token-file {}", self.fleet.socket(EDGE).display(), self.token_file(consumer).display())
+    }
+
+    /// Runs `printenv NAME...` under `exec`.
+    pub async fn print_variables(&self, app: &str, options: &str, names: &str) -> Run {
+        self.pipe("", &format!("exec {app} {} {options} -- /usr/bin/printenv {names}", self.as_reader(app))).await
+    }
+
+    /// Starts `exec` with a shell script. Its output is the server's log.
+    pub fn start_program(&self, app: &str, options: &str, script: &str) -> Server {
+        let line = format!("exec {app} {} {options} -- /bin/sh -c", self.as_reader(app));
+        let words: Vec<_> = line.split_whitespace().chain([script]).collect();
+        Server::start(app, &words, &[("PATH", "/usr/bin:/bin")], &self.fleet.dir().join(format!("{app}.out")), None)
+    }
+
+    /// Repeats a command until its output contains `text`.
+    pub async fn until_prints(&self, line: &str, text: &str) {
+        until(text, async || {
+            let run = self.pipe("", line).await;
+            if run.stdout.contains(text) || run.stderr.contains(text) { Ok(()) } else { Err(format!("{run:?}")) }
+        })
+        .await;
+    }
+
+    pub async fn sign_in(&self) -> Pages {
+        let address = self.fleet.dashboard("control-1");
+        Pages::sign_in(address, &format!("http://{address}"), &self.fleet.credentials().1).await
+    }
+}
+
+#[track_caller]
+pub fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing from:\n{text}");
+    }
+}
