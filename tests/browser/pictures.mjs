@@ -8,7 +8,7 @@ import { parseArgs } from "node:util";
 import { findViolations, openBrowser, signIn } from "./browser.mjs";
 
 /** Of several pages of one kind, the one with most of these names in its address has the most to show. */
-const FAVOURITES = ["/production", "/DATABASE_URL", "/shop", "/api"];
+const FAVOURITES = ["/production", "/production/secrets", "/DATABASE_URL", "/shop", "/api"];
 /** The README shows this kind of page. */
 const COVER = "secret";
 

@@ -139,7 +139,8 @@ async fn heavy_dashboard_works_behind_nginx() {
     )
     .await;
 
-    for app in ["shop-dev", "shop-staging", "shop-prod"] {
+    // The walkthrough has edited the port of staging in place.
+    for (app, port) in [("shop-dev", 8080), ("shop-staging", 9090), ("shop-prod", 8080)] {
         let token = fleet.cli.ok(&["--format", "json", "consumer", "token", "create", app, "--wait"]).await.json();
         let file = home.path().join("token");
         let socket = fleet.socket("edge-1");
@@ -153,7 +154,7 @@ async fn heavy_dashboard_works_behind_nginx() {
         assert_eq!(
             (
                 environment.matches(&marker).count(),
-                environment.contains("PORT=8080\n"),
+                environment.contains(&format!("PORT={port}\n")),
                 environment.contains(&format!("NAME={app}\n"))
             ),
             (33, true, true)
