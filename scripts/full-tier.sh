@@ -75,7 +75,13 @@ part_rotator() {
     local mysql=(mysql-server=9.6.0 mysql-client=9.6.0)
     install_debian "$(target_folder)/clients/databases" mariadb-server redis-server &&
         install_once "$(target_folder)/clients/mysql" "${mysql[*]}" install_from_conda "${mysql[@]}" &&
-        run_heavy "${filters[rotator]}" --success-output immediate
+        install_once "$(target_folder)/clients/postgres-16.4" postgresql=16.4 install_old_postgres &&
+        run_heavy "${filters[rotator]}" --test-threads 1 --success-output immediate
+}
+
+# This release forgets a user's role when a pool resets its connection. PostgreSQL must know the directory in which it will end up.
+install_old_postgres() {
+    install_from_conda --relocate-prefix "$(target_folder)/clients/postgres-16.4/files" postgresql=16.4 "$1"
 }
 
 part_simulation() {

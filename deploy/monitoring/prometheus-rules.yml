@@ -341,7 +341,7 @@ groups:
         annotations:
           summary: 'An automatic rotation needs attention: {{ $labels.kind }} (count: {{ $value }}).'
           description: >-
-            It has failed or is overdue, or an old user cannot be revoked yet. Old passwords stay valid meanwhile.
+            It has failed or is overdue, or an old user will not be revoked unless you act. Old passwords stay valid meanwhile.
           first_command: 'cinnabar rotator list'
       - alert: CinnabarAccessLogIncomplete
         expr: increase(cinnabar_access_log_lost_total[15m]) > 0 or ignoring (name) increase(cinnabar_job_failures_total{name="access_log"}[15m]) > 0

@@ -74,6 +74,10 @@ impl EdgeReader {
         let timeout = session.global.timeout;
         let is_remote = matches!(edge, EdgeChoice::Remote(_));
 
+        // An edge knows the machine of a local caller, but not of a remote one.
+        let is_remote_unit = is_remote && kind == ReaderKind::Exec && !instance.is_empty();
+        let instance = if is_remote_unit { crate::in_use::add_machine_name(&instance) } else { instance };
+
         // `fetch` keeps the token in `issued`, and returns any edge addresses that came with it.
         let mut issued = None;
         let mut fetch = async |credential: &Credential| {

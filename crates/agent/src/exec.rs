@@ -16,14 +16,18 @@ pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
         return supervise::run(session, &arguments).await;
     }
 
+    if arguments.check.is_some() {
+        return Err(Failure::usage("`--check` requires `--on-change restart`"));
+    }
+
     let instance = in_use::systemd_unit_name().unwrap_or_default();
     let (edge, launch) = Launch::connect_and_read(session, &arguments, wire::ReaderKind::Exec, instance).await?;
-    in_use::report_once(&edge, launch.describe_use()).await;
+    in_use::report_once(&edge, launch.describe_use(&arguments.command)).await;
 
     launch.warn_about_skipped(session.out);
     if !launch.list_candidates().is_empty() {
         session.out.warn(
-            "a rollout is testing a new value on this edge. Without `--on-change restart`, a failure of the \
+            "a rollout is testing a new value on this edge. Without `--on-change restart`, a single failure of the \
              command does not roll it back",
         );
     }

@@ -3,11 +3,13 @@
 
 use std::{
     convert::Infallible,
-    hash::{BuildHasher, RandomState},
+    ffi::OsString,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher, RandomState},
     path::Path,
     time::Duration,
 };
 
+use sha2::{Digest, Sha256};
 use tokio::{sync::watch, time::timeout};
 use wire::v1;
 
@@ -47,6 +49,18 @@ impl InUse {
             if let Some(report) = current {
                 report.pending_tags.append(&mut report.tags);
             }
+        });
+    }
+
+    /// Marks these values as known to work, or as pending.
+    pub(crate) fn mark(&self, tags: &[u64], is_working: bool) {
+        self.0.send_if_modified(|current| {
+            let Some(v1::ReportUseRequest { tags: working, pending_tags: pending, .. }) = current else { return false };
+            let (from, to) = if is_working { (pending, working) } else { (working, pending) };
+
+            let count = to.len();
+            to.extend(from.extract_if(.., |tag| tags.contains(tag)));
+            to.len() != count
         });
     }
 
@@ -121,6 +135,36 @@ pub(crate) fn systemd_unit_name() -> Option<String> {
     groups.lines().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service")).map(str::to_owned)
 }
 
+/// Makes a unit's name unique across machines, which can look alike from behind one address. Clones may share their
+/// hostname or their machine id, so both are used. The id is confidential, and is therefore hashed.
+pub(crate) fn add_machine_name(unit: &str) -> String {
+    name_unit_on(unit, &hostname(), &std::fs::read("/etc/machine-id").unwrap_or_default())
+}
+
+fn name_unit_on(unit: &str, hostname: &str, machine_id: &[u8]) -> String {
+    let hash = Sha256::new_with_prefix("cinnabar instance name").chain_update(machine_id).finalize();
+    format!("{hostname}#{}:{}", types::to_hex(&hash[..3]), &unit[..unit.floor_char_boundary(PATH_BYTES_MAX)])
+}
+
+/// Returns a number that is the same for each start of this command, and is never zero.
+pub(crate) fn identify_program(command: &[OsString]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(command) | 1
+}
+
 fn hostname() -> String {
     rustix::system::uname().nodename().to_bytes().escape_ascii().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn same_unit_on_another_machine_is_another_instance() {
+        let name = |hostname, machine_id: &str| name_unit_on("shop.service", hostname, machine_id.as_bytes());
+
+        assert_eq!(name("web", "1"), name("web", "1"));
+        assert_ne!(name("web", "1"), name("web", "2"));
+        assert_ne!(name("web-1", "1"), name("web-2", "1"));
+    }
 }

@@ -275,9 +275,10 @@ impl Launch {
         self.values.iter().map(|entry| entry.variable.clone()).collect()
     }
 
-    pub(crate) fn describe_use(&self) -> v1::ReportUseRequest {
+    pub(crate) fn describe_use(&self, command: &[OsString]) -> v1::ReportUseRequest {
         v1::ReportUseRequest {
             tags: self.values.iter().map(|entry| entry.variable.tag).collect(),
+            program: crate::in_use::identify_program(command),
             ..Default::default()
         }
     }

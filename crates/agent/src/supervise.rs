@@ -17,11 +17,12 @@
 //! 3. The command is not restarted after it exits on its own, or after a request to stop. The exception is a command
 //!    that fails while it holds a rollout candidate: it restarts with the old value ([`rollout_health`]).
 //! 4. The front never holds a value or a token. The supervisor holds values only from reading them until the next
-//!    start, and briefly whenever it checks a candidate's status.
+//!    start, briefly whenever it checks a candidate's status, and for as long as it runs a health [check].
 //!
 //! **Failure**: While no edge responds, or a secret is no longer bound, the command keeps running with its current
 //! values.
 
+mod check;
 mod front;
 mod handover;
 mod restart;
@@ -39,15 +40,17 @@ use wire::{ReaderKind, v1};
 
 pub use self::handover::read_command_line;
 use self::{
+    check::{CheckEvent, HealthCheck},
     handover::{Handover, Role},
     rollout_health::RolloutHealth,
     signals::{SignalClassifier, SignalEvent},
     tree::{ProcessTree, STOP_TIMEOUT},
 };
 use crate::{
-    edge_reader::EdgeReader,
+    edge_reader::{EdgeReader, Following},
     in_use::{self, InUse},
     launch::Launch,
+    variables::Variable,
 };
 
 /// How often to poll the edge for new values.
@@ -110,18 +113,20 @@ async fn run_and_restart(
 ) -> Result<WaitStatus, Failure> {
     let mut following = edge.follow(session, POLL_INTERVAL);
     let mut health = RolloutHealth::default();
+    let mut check = HealthCheck::new(arguments.check.as_deref(), supervisor.tree.helper_exits.clone());
 
     loop {
         let held = launch.variables();
         health.record_start(launch.list_candidates());
-        in_use.set(launch.describe_use());
+        in_use.set(launch.describe_use(&arguments.command));
+        check.record_start(&launch, in_use);
         supervisor.start_command(arguments, launch).map_err(explain)?;
 
         // Run until the command exits, or has been stopped because new values are ready.
         let (exit_sender, child_exit) = oneshot::channel();
         let early_report = Box::pin(report_early(edge, in_use, health.clone(), child_exit));
-        let next_start =
-            Box::pin(restart::prepare_next(session.out, edge, &mut following, arguments, &held, &mut health, in_use));
+        let service = Service { out: session.out, edge, arguments, held: &held, in_use };
+        let next_start = Box::pin(service.prepare_restart(&mut following, &mut health, &mut check));
         let outcome = tokio::select! {
             biased;
             outcome = supervisor.monitor_command(next_start, exit_sender) => outcome,
@@ -158,6 +163,48 @@ async fn run_and_restart(
                 return Ok(status);
             }
         };
+    }
+}
+
+/// One start of the command.
+struct Service<'a> {
+    out: Output,
+    edge: &'a EdgeReader,
+    arguments: &'a ExecArgs,
+    held: &'a [Variable],
+    in_use: &'a InUse,
+}
+
+impl Service<'_> {
+    /// Waits until the command must restart, because it has new values or fails its health check with a candidate.
+    async fn prepare_restart(
+        self,
+        following: &mut Following,
+        health: &mut RolloutHealth,
+        check: &mut HealthCheck<'_>,
+    ) -> Launch {
+        let Self { out, edge, arguments, held, in_use } = self;
+        loop {
+            let event = tokio::select! {
+                biased;
+                launch = Box::pin(restart::prepare_next(out, edge, following, arguments, held, health, in_use)) => return launch,
+                event = Box::pin(check.next_event(edge, in_use)) => event,
+            };
+
+            match event {
+                CheckEvent::Ready(startup) => health.record_ready(startup),
+                CheckEvent::Failed { startup_allowed } if health.blame_for_check(startup_allowed) => {
+                    out.warn(
+                        "the health check keeps failing during a rollout; restarting the command with the old value",
+                    );
+                    match Box::pin(restart::prepare_fallback(out, edge, following, arguments, held, health)).await {
+                        Ok(launch) => return launch,
+                        Err(failure) => out.warn(&format!("cannot restart the command: {failure}")),
+                    }
+                }
+                CheckEvent::Failed { .. } => {}
+            }
+        }
     }
 }
 

@@ -135,5 +135,10 @@ pub fn describe_excess(quota: &v1::Quota, new_secrets: usize, longest: usize) ->
 }
 
 pub fn name_user_state(user: &v1::RotatedUser) -> String {
-    user.state().as_str_name().trim_start_matches("USER_STATE_").to_lowercase()
+    match user.state() {
+        v1::UserState::Old if user.locked => "locked".to_owned(),
+        v1::UserState::Old if user.unused => "unused".to_owned(),
+        v1::UserState::Unmanaged if user.kept => "kept".to_owned(),
+        state => state.as_str_name().trim_start_matches("USER_STATE_").to_lowercase(),
+    }
 }

@@ -182,8 +182,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::RotatorFailed =>
             "Fix the cause that `cinnabar rotator list` shows, and retry with `cinnabar secret rotate STORE/NAME`",
         FindingKind::OldUserWaiting =>
-            "Restart its holders. If nothing uses it, as after a node's crash, run `cinnabar rotator retire \
-             STORE/NAME USER` or set a deadline",
+            "Restart what still uses it, and see `cinnabar rotator list`. If nothing does, run `cinnabar rotator retire \
+             STORE/NAME USER`",
         FindingKind::SecretsOverdue =>
             "Find the overdue secrets with `cinnabar secret list STORE`, and rotate each with `cinnabar secret set \
              STORE/NAME`",

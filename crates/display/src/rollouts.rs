@@ -26,6 +26,9 @@ pub fn describe_plan(plan: &v1::RolloutPlan) -> String {
     if plan.silent_edges > 0 {
         parts.push(format!("silent edges allowed: {}", plan.silent_edges));
     }
+    if plan.strict {
+        parts.push("strict".to_owned());
+    }
     parts.join("; ")
 }
 

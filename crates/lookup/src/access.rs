@@ -129,7 +129,7 @@ impl Serving {
             });
         }
 
-        accesses.holders.retire_exited();
+        accesses.holders.retire_exited(now.monotonic);
         accesses.drain_counters(&self.table, now);
         for (reader, report) in self.table.take_reports() {
             accesses.holders.apply_report(&reader, report, now);

@@ -91,13 +91,19 @@ impl Lookup {
         let pending = report.pending_tags.iter().map(|tag| (*tag, false));
         let tags: BTreeMap<u64, bool> = report.tags.iter().map(|tag| (*tag, true)).chain(pending).collect();
 
+        // Older control nodes would reject a report with an untried reader.
+        let knows_untried =
+            view.state.settings()?.is_some_and(|settings| settings.supports(state::Feature::UntriedFiles));
+
         let mut values = Vec::new();
         let mut has_candidate = false;
         let now = serving.clock().wall();
         list_readable(view, &consumer, |id, record| {
             for entry in record.versions.iter().filter(|entry| tags.contains_key(&entry.value_id.tag())) {
                 has_candidate |= record.candidate == Some(entry.version);
-                values.push((id, Holding::new(record.store, entry.version, entry.value_id.tag(), now)));
+                let mut holding = Holding::new(record.store, entry.version, entry.value_id.tag(), now);
+                holding.is_untried = knows_untried && report.untried_tags.contains(&holding.tag);
+                values.push((id, holding));
             }
         })?;
 
@@ -107,6 +113,7 @@ impl Lookup {
             is_partial: report.partial,
             is_following: report.following,
             is_blocked: report.restart_blocked,
+            program: report.program,
         };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
         Ok(v1::ReportUseReply { has_candidate })

@@ -12,22 +12,32 @@
 //!
 //! **Failure**: observations are kept only in memory. After a restart, the soak and the evidence start over.
 
+mod early_exits;
 mod evidence;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use state::{
-    EdgeEvidence, HealthReport,
+    EdgeEvidence, HealthReport, Propagated, RecordError,
     record::{HealthOutcome, StagedRecord},
 };
 use types::{ConsumerRef, Position, SecretId, escape_invisible};
 use wire::ReaderKind;
 
-use self::evidence::{CandidateUse, ERRORS_MIN};
+use self::{
+    early_exits::EarlyExits,
+    evidence::{CandidateUse, ERRORS_MIN},
+};
 use crate::{
     LookupError, Serving,
-    access::{Reader, holders::Moment},
+    access::{
+        Reader,
+        holders::{Moment, Run},
+    },
 };
 
 /// The maximum length of a reported failure reason. Longer ones are truncated.
@@ -65,6 +75,7 @@ struct RolloutObservations {
     /// The last time that a consumer got a candidate for the first time.
     last_new_reader: Option<Duration>,
     failure: Option<HealthOutcome>,
+    early_exits: EarlyExits,
 }
 
 #[derive(Clone, Copy)]
@@ -157,6 +168,32 @@ impl RolloutObservations {
         }
     }
 
+    /// Fails the rollout if a service keeps exiting early with one of its candidates.
+    fn check_runs(
+        &mut self,
+        state: &Propagated,
+        secrets: &[(SecretId, StagedRecord)],
+        runs: &[Run],
+    ) -> Result<(), RecordError> {
+        for (secret, staged) in secrets {
+            let Some(record) = state.secret(staged.store, *secret)? else { continue };
+            let Some(candidate) = record.version(staged.version) else { continue };
+            let soak = Duration::from_millis(staged.soak_ms);
+
+            for run in runs.iter().filter(|run| run.secret == *secret) {
+                // Only a consumer that was served a candidate can fail it.
+                let has_candidate = run.tag == candidate.value_id.tag();
+                if has_candidate && !self.uses.contains_key(&run.consumer) {
+                    continue;
+                }
+                if let Some(reason) = self.early_exits.add(run, has_candidate, soak) {
+                    self.fail(run.consumer.clone(), &reason);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Judges a rollout that began at feature level 8, where any read counts as evidence that the candidate works.
     /// Returns `None` while there is no outcome yet.
     fn judge_by_reads(&self, soak: Duration, now: Duration) -> Option<HealthOutcome> {
@@ -198,12 +235,15 @@ impl Serving {
         // because a concurrent lookup may already have served their candidates.
         self.health.0.lock().retain(|rollout, _| running.contains_key(rollout) || *rollout > view.position());
         if running.is_empty() {
+            self.accesses.lock().holders.discard_runs();
             return Ok(reports);
         }
 
         let mut accesses = self.collect_accesses();
         let now = Moment::read(&**self.clock());
         accesses.holders.rollouts.retain(|rollout, _| running.contains_key(rollout));
+        let staged: BTreeSet<_> = running.values().flatten().map(|(secret, _)| *secret).collect();
+        let runs = accesses.holders.take_runs(now.monotonic, |secret| staged.contains(&secret));
 
         for (rollout, secrets) in running {
             let StagedRecord { account, reach, soak_ms, .. } = &secrets[0].1;
@@ -222,6 +262,7 @@ impl Serving {
 
             // Report a failure, or the health of a rollout that needs no evidence.
             observed.check_errors(soak);
+            observed.check_runs(&view.state, &secrets, &runs)?;
             let has_soaked =
                 is_reached && observed.time_stage(stage, soak, now.monotonic) && observed.failure.is_none();
             let outcome = if has_soaked && !needs_evidence {

@@ -26,7 +26,7 @@ pub struct RotatorConfig {
     /// Required only if the token has roles in several accounts. Example: `"default"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) account: Option<String>,
-    /// How often to list a database's users and sessions while nothing is due.
+    /// How often to check a database's users while nothing is due. An old user's sessions are sampled continuously.
     #[serde(with = "duration")]
     pub(crate) check_every: Duration,
     /// Time limit for each run of a recipe, and for a new user to pass its test.
@@ -48,9 +48,23 @@ pub(crate) struct RotateGroup {
     /// The recipe and its first arguments. With `[]`, the password is only a random value.
     /// Example: `["/usr/share/cinnabar/rotators/postgres", "shop"]`
     pub(crate) command: Vec<String>,
+    /// The database user in the value from before the first rotation. It is listed until you retire it. The PostgreSQL
+    /// recipe defaults to its owner. Example: `"shop"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) original_user: Option<String>,
     /// Additional environment variables for the recipe.
     #[serde(default)]
     pub(crate) env: BTreeMap<String, String>,
+}
+
+impl RotateGroup {
+    fn uses_recipe(&self, names: &[&str]) -> bool {
+        self.command.first().is_some_and(|program| names.iter().any(|name| program.ends_with(name)))
+    }
+
+    pub(crate) fn lacks_original_user(&self) -> bool {
+        self.original_user.is_none() && self.uses_recipe(&["/mysql", "/redis"])
+    }
 }
 
 impl Default for RotatorConfig {
@@ -79,13 +93,20 @@ impl Checks for RotatorConfig {
         require((1..=180).contains(&self.recipe_timeout.as_secs()), "recipe_timeout", "must be between 1s and 3m")?;
 
         let mut secrets = BTreeSet::new();
-        for RotateGroup { store, values, prefix, command, .. } in &self.rotate {
+        for group in &self.rotate {
+            let RotateGroup { store, values, prefix, command, original_user, .. } = group;
             let is_word = prefix.starts_with(|first: char| first.is_ascii_lowercase())
                 && prefix.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
             require(
                 is_word && prefix.len() <= PREFIX_BYTES_MAX,
                 "rotate.prefix",
                 "must be a letter and up to 18 more of a-z, 0-9 and _",
+            )?;
+
+            require(
+                original_user.as_ref().is_none_or(|user| !user.is_empty() && !user.contains(char::is_whitespace)),
+                "rotate.original_user",
+                "must be a name without spaces",
             )?;
 
             let uses = |placeholder| values.values().any(|template| template.contains(placeholder));
@@ -97,9 +118,7 @@ impl Checks for RotatorConfig {
                 "is empty, so nothing would create {user}",
             )?;
 
-            let is_database = command
-                .first()
-                .is_some_and(|program| ["/postgres", "/mysql", "/redis"].iter().any(|name| program.ends_with(name)));
+            let is_database = group.uses_recipe(&["/postgres", "/mysql", "/redis"]);
             require(
                 uses("{user}") || !is_database,
                 "rotate.values",

@@ -1,4 +1,5 @@
-//! The errors of one group's rotation. Their messages are printed, and stored in the group's record.
+//! The errors of one group's rotation. Their messages are stored in the group's record, where anyone with a role in
+//! the store can read them. A recipe's stderr may contain the rotator's own credentials, so it goes only to the log.
 
 use std::process::ExitStatus;
 
@@ -35,8 +36,9 @@ pub(crate) enum RotatorError {
     RecipeTimeout { verb: &'static str },
     #[error("{verb} failed: {cause}")]
     RecipeIo { verb: &'static str, cause: String },
-    #[error("{verb} failed ({status}): {stderr}")]
-    RecipeExit { verb: &'static str, status: ExitStatus, stderr: String },
+    /// `problem` is the line that the recipe has marked for the cluster.
+    #[error("{verb} failed ({status}): {}", problem.as_deref().unwrap_or("see the rotator's log"))]
+    RecipeExit { verb: &'static str, status: ExitStatus, problem: Option<String>, stderr: String },
 
     // The recipe broke its contract.
     #[error("{verb} printed something other than text")]
@@ -47,6 +49,19 @@ pub(crate) enum RotatorError {
     NewUserNotListed,
     #[error("{user} is still listed after revoke")]
     RevokedUserListed { user: String },
+    #[error("{user} is still listed after lock")]
+    LockedUserListed { user: String },
+    #[error("cannot unlock {user}: the database does not list it")]
+    UnlockedUserMissing { user: String },
+}
+
+impl RotatorError {
+    pub(crate) fn describe_for_log(&self) -> String {
+        match self {
+            Self::RecipeExit { verb, status, stderr, .. } => format!("{verb} failed ({status}): {stderr}"),
+            other => other.to_string(),
+        }
+    }
 }
 
 impl From<ClientError> for RotatorError {

@@ -1,25 +1,39 @@
 //! Rotates one group of secrets. A *pass* takes the steps that are due in the group's record. A *round* repeats passes
-//! until nothing is due, and records the outcome in the cluster.
+//! until nothing is due, and records the outcome in the cluster. Between rounds, the rotator *samples* the database's
+//! sessions while an old user could still have some.
 
-use std::{fmt::Display, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    fmt::Display,
+    time::Duration,
+};
 
-use cli_core::Output;
+use cli_core::{Output, RotatorRunArgs};
 use client::Client;
-use wire::v1::{self, step_rotator_request::Step};
+use tokio::time::Instant;
+use types::to_millis;
+use wire::v1::{self, RecipeEvidence, step_rotator_request::Step};
 
 use crate::{
     config::{RotateGroup, RotatorConfig},
     error::RotatorError,
+    listing::Listing,
     pause,
-    recipe::{Recipe, Users},
-    users::{Comparison, compare_users, is_issued, is_retired, is_served, is_unused},
+    recipe::{NewLogin, Recipe},
+    template,
+    users::{
+        awaits_unlock, is_issued, is_ready, is_retired, is_served, is_watched, recorded_survey, select_names,
+        survey_users,
+    },
+    watch::Watch,
 };
 
+const SAMPLE_TIME_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of loop iterations in one round of rotation work, so that a busy database cannot prolong the
-/// round forever. A full rotation fits: report the database's users, rotate, report again, then retire and revoke the
-/// old user.
-const PASSES_MAX: usize = 6;
+/// round forever. A full rotation fits: report the database's users, rotate, report again, then lock one old user,
+/// and retire and revoke another.
+const PASSES_MAX: usize = 8;
 
 #[derive(PartialEq, Eq)]
 enum StepOutcome {
@@ -34,6 +48,13 @@ pub(crate) struct Rotator<'a> {
     secret: v1::SecretRef,
     recipe: Recipe<'a>,
     may_repair: bool,
+    runs_once: bool,
+    /// Whether the last listing has announced the verbs `lock` and `unlock`, and the verb `check`.
+    can_lock: Cell<bool>,
+    can_check: Cell<bool>,
+    watch: RefCell<Watch>,
+    /// Why the last sample failed. The next round reports it.
+    sample_error: Cell<Option<RotatorError>>,
 }
 
 impl<'a> Rotator<'a> {
@@ -42,7 +63,7 @@ impl<'a> Rotator<'a> {
         client: &'a Client,
         config: &RotatorConfig,
         group: &'a RotateGroup,
-        may_repair: bool,
+        arguments: &RotatorRunArgs,
     ) -> Self {
         let secret = v1::SecretRef {
             account: config.account.clone().unwrap_or_default(),
@@ -53,7 +74,12 @@ impl<'a> Rotator<'a> {
             out,
             client,
             secret,
-            may_repair,
+            may_repair: arguments.repair,
+            runs_once: arguments.once,
+            can_lock: Cell::default(),
+            can_check: Cell::default(),
+            watch: RefCell::default(),
+            sample_error: Cell::default(),
             recipe: Recipe { group, time_limit: config.recipe_timeout, is_urgent: false },
         }
     }
@@ -81,15 +107,16 @@ impl<'a> Rotator<'a> {
     /// is due or `check_interval` has passed.
     pub(crate) async fn run_forever(&self, check_interval: Duration) {
         let poll_interval = POLL_INTERVAL.min(check_interval);
-        let mut since_last_round = check_interval;
+        let mut next_check = Instant::now();
         let mut last_result: Result<(), RotatorError> = Ok(());
 
         loop {
-            let is_check_due = since_last_round >= check_interval;
-            let result = match self.fetch_record().await {
+            let started = Instant::now();
+            let is_check_due = started >= next_check;
+            let result = match self.fetch_and_sample(is_check_due, check_interval).await {
                 // If the last round failed, do not retry pending work until `check_interval` has passed.
-                Ok(record) if is_check_due || (has_work(&record) && record.check_error.is_empty()) => {
-                    since_last_round = Duration::ZERO;
+                Ok(record) if is_check_due || self.has_news(&record) => {
+                    next_check = Instant::now() + check_interval;
                     self.run_round(record).await
                 }
                 Ok(_) => last_result.clone(),
@@ -99,14 +126,70 @@ impl<'a> Rotator<'a> {
             if result != last_result {
                 match &result {
                     Ok(()) => self.out.warn(&self.label("working again")),
-                    Err(error) => self.out.warn(&self.label(error)),
+                    Err(error) => self.out.warn(&self.label(error.describe_for_log())),
                 }
             }
             last_result = result;
 
-            since_last_round += poll_interval;
-            pause(poll_interval).await;
+            pause(poll_interval.saturating_sub(started.elapsed())).await;
         }
+    }
+
+    /// Returns the group's record, after sampling the database's sessions if any user's matter.
+    async fn fetch_and_sample(
+        &self,
+        is_check_due: bool,
+        check_interval: Duration,
+    ) -> Result<v1::Rotator, RotatorError> {
+        let record = self.fetch_record().await?;
+
+        // A served user needs only one session, to show that it is in use.
+        let awaits_first_session = record.users.iter().any(|user| is_served(user) && user.last_seen_ms == 0);
+        let is_needed = record.users.iter().any(is_watched) || (is_check_due && awaits_first_session);
+        if !is_needed || record.evidence() != RecipeEvidence::Sessions || record.urgent || self.has_news(&record) {
+            return Ok(record);
+        }
+
+        let started = Instant::now();
+        let length = SAMPLE_TIME_MAX.min(check_interval).min(self.recipe.time_limit / 2);
+        let sampled = tokio::select! {
+            biased;
+            sampled = self.recipe.sample(length) => sampled,
+            newer = self.wait_for_work() => return Ok(newer),
+        };
+
+        self.sample_error.set(sampled.as_ref().err().cloned());
+        if let Ok(Some(listing)) = sampled {
+            let mut watch = self.watch.borrow_mut();
+            watch.add_sessions(&record, &listing);
+            watch.add_time(started, length);
+        }
+        self.fetch_record().await
+    }
+
+    /// Waits for a request that must not be delayed by a sample.
+    async fn wait_for_work(&self) -> v1::Rotator {
+        loop {
+            pause(POLL_INTERVAL).await;
+            if let Ok(record) = self.fetch_record().await
+                && record.check_error.is_empty()
+                && (record.may_begin || record.users.iter().any(|user| is_retired(user) || awaits_unlock(user)))
+            {
+                return record;
+            }
+        }
+    }
+
+    fn has_news(&self, record: &v1::Rotator) -> bool {
+        let is_report_due = record.evidence() == RecipeEvidence::Sessions && self.watch.borrow().is_report_due(record);
+        record.check_error.is_empty() && (is_report_due || self.has_work(record))
+    }
+
+    fn has_work(&self, record: &v1::Rotator) -> bool {
+        let awaits_lock =
+            |user: &v1::RotatedUser| self.can_lock.get() && is_issued(user) && user.unused && !user.missing;
+        let awaits_step = |user| is_retired(user) || is_ready(user) || awaits_lock(user) || awaits_unlock(user);
+        record.may_begin || record.needs_survey || record.users.iter().any(awaits_step)
     }
 
     async fn run_round(&self, mut record: v1::Rotator) -> Result<(), RotatorError> {
@@ -114,9 +197,15 @@ impl<'a> Rotator<'a> {
         for _ in 0..PASSES_MAX {
             result = self.run_pass(&record).await;
             record = self.fetch_record().await?;
-            if result.is_err() || !has_work(&record) {
+            if result.is_err() || !self.has_work(&record) {
                 break;
             }
+        }
+        if let Some(error) = self.sample_error.take() {
+            result = result.and(Err(error));
+        }
+        if result.is_ok() && self.can_check.get() {
+            result = self.recipe.check().await;
         }
 
         // An empty message clears the recorded error.
@@ -134,22 +223,31 @@ impl<'a> Rotator<'a> {
         self.check_configuration(record)?;
 
         let recipe = Recipe { is_urgent: record.urgent, ..self.recipe };
-        let listed = match recipe.list().await {
-            Ok(listed) => listed,
+        let mut listing = match recipe.list().await {
+            Ok(listing) => listing,
             Err(error) => {
-                // Listing the users failed, perhaps because a database replica is down. Revoke the retired users
-                // anyway, so that a leaked password does not stay valid on the primary.
-                revoke_retired_unverified(&recipe, record).await;
+                // Listing the users failed, perhaps because a database replica is down.
+                self.change_users_unverified(&recipe, record).await;
                 return Err(error);
             }
         };
+        self.can_lock.set(listing.as_ref().is_some_and(|listing| listing.can_lock));
+        self.can_check.set(listing.as_ref().is_some_and(|listing| listing.can_check));
 
-        // Report how the database differs from the record.
-        let Comparison { survey, must_report } = compare_users(record, listed.as_ref());
-        self.check_database(record, &survey)?;
-        if must_report {
-            self.send(Step::Survey(survey.clone())).await?;
+        // A failure to lock, unlock or revoke one user must not block a rotation.
+        let mut locks = Ok(());
+        if let Some(listing) = &mut listing {
+            self.watch.borrow_mut().add_sessions(record, listing);
+            locks = self.update_locks(&recipe, record, listing).await;
         }
+
+        let survey = self.survey(record, listing.as_ref(), locks.is_ok());
+        if let Err(error) = self.check_database(record, &survey) {
+            // A node that was down during a leak lacks the new user, and still has the leaked one.
+            self.change_users_unverified(&recipe, record).await;
+            return Err(error);
+        }
+        self.report(record, &survey).await?;
 
         // During an urgent rotation the recipe may skip database replicas, so a connected user could look idle. Do not
         // retire idle users then.
@@ -157,12 +255,139 @@ impl<'a> Rotator<'a> {
             self.retire_idle(record, &survey).await?;
         }
 
-        // A failed revocation must not block a rotation.
-        let revoked = self.revoke_retired(record, listed.as_ref()).await;
+        let revoked = self.revoke_retired(record, listing.as_ref()).await;
         if record.may_begin {
             self.rotate().await?;
         }
-        revoked
+        revoked.and(locks)
+    }
+
+    /// Locks the unused users and unlocks those that are needed again. Updates `listing`, and returns the first error.
+    async fn update_locks(
+        &self,
+        recipe: &Recipe<'_>,
+        record: &v1::Rotator,
+        listing: &mut Listing,
+    ) -> Result<(), RotatorError> {
+        // After a restore, the record may be wrong about any lock.
+        if record.restored {
+            return Ok(());
+        }
+
+        let mut result = Ok(());
+        for user in record.users.iter().filter(|user| is_issued(user) && user.may_be_locked) {
+            let listed = listing.users.get(&user.name);
+            let is_idle = !self.watch.borrow().seen.contains(&user.name);
+
+            if user.unused && listed.is_some() && is_idle && listing.can_lock {
+                result = result.and(self.lock(recipe, &user.name, listing).await);
+            } else if !user.unused && listed.is_none_or(|listed| listed.is_partial) {
+                result = result.and(self.unlock(recipe, &user.name, listing).await);
+            }
+        }
+        result
+    }
+
+    async fn lock(&self, recipe: &Recipe<'_>, user: &str, listing: &mut Listing) -> Result<(), RotatorError> {
+        recipe.change_user("lock", user).await?;
+        *listing = recipe.list().await?.unwrap_or_default();
+        if listing.contains(user) {
+            return Err(RotatorError::LockedUserListed { user: user.to_owned() });
+        }
+
+        self.out.say(&self.label(format!("locked {user}")));
+        Ok(())
+    }
+
+    async fn unlock(&self, recipe: &Recipe<'_>, user: &str, listing: &mut Listing) -> Result<(), RotatorError> {
+        if listing.can_lock {
+            recipe.change_user("unlock", user).await?;
+            *listing = recipe.list().await?.unwrap_or_default();
+        }
+        if listing.users.get(user).is_none_or(|listed| listed.is_partial) {
+            return Err(RotatorError::UnlockedUserMissing { user: user.to_owned() });
+        }
+
+        self.out.say(&self.label(format!("unlocked {user}")));
+        Ok(())
+    }
+
+    /// Describes how the database differs from the record, and what has been seen since the last report.
+    fn survey(&self, record: &v1::Rotator, listing: Option<&Listing>, are_locks_current: bool) -> v1::UserSurvey {
+        let watch = self.watch.borrow();
+        let mut survey = listing.map(|listing| survey_users(record, listing, &watch.seen)).unwrap_or_default();
+        if record.quiet_period_ms == 0 {
+            return survey;
+        }
+
+        // A user that could not be unlocked is replaced only at an operator's request.
+        let is_still_locked = |user: &v1::RotatedUser| user.may_be_locked && !are_locks_current && !self.may_repair;
+        let lockable = select_names(record, |user| user.unused || is_still_locked(user));
+        let locked = survey.missing.extract_if(.., |name| lockable.contains(name)).collect();
+
+        survey.watch = Some(v1::UserWatch {
+            evidence: self.classify_recipe(record, listing).into(),
+            watched_ms: to_millis(watch.watched),
+            seen: watch.seen.iter().cloned().collect(),
+            locked,
+        });
+        survey
+    }
+
+    fn classify_recipe(&self, record: &v1::Rotator, listing: Option<&Listing>) -> RecipeEvidence {
+        let Some(listing) = listing else { return RecipeEvidence::Unspecified };
+
+        // A single run cannot watch. If a timer has run the rotator since version 0.2, waiting for watched time would
+        // stop its retirements.
+        let was_watched = record.evidence() == RecipeEvidence::Sessions;
+        let has_quiet_period = record.schedule.as_ref().is_some_and(|schedule| schedule.quiet_period_ms.is_some());
+        let may_watch = !self.runs_once || was_watched || has_quiet_period;
+
+        if may_watch && listing.counts_sessions.unwrap_or(was_watched) {
+            RecipeEvidence::Sessions
+        } else {
+            RecipeEvidence::Users
+        }
+    }
+
+    /// Sends the survey, unless it would tell the cluster nothing new.
+    async fn report(&self, record: &v1::Rotator, survey: &v1::UserSurvey) -> Result<(), RotatorError> {
+        let recorded = recorded_survey(record);
+        let watch = survey.watch.clone().unwrap_or_default();
+
+        let absent: Vec<_> = survey.missing.iter().chain(&watch.locked).collect();
+        let has_same_users = absent.len() == recorded.missing.len()
+            && absent.iter().all(|name| recorded.missing.contains(name))
+            && survey.unknown == recorded.unknown;
+
+        // Sessions that come and go are reported with the watched time.
+        let is_watching = watch.evidence() == RecipeEvidence::Sessions && !self.runs_once;
+        let has_session_news = if is_watching {
+            self.watch.borrow().is_report_due(record)
+        } else {
+            survey.connected != recorded.connected
+        };
+
+        let is_news = record.needs_survey || !has_same_users || watch.evidence != record.evidence || has_session_news;
+        if is_news {
+            self.send(Step::Survey(survey.clone())).await?;
+        }
+        if is_news || !is_watching {
+            self.watch.borrow_mut().clear();
+        }
+        Ok(())
+    }
+
+    /// Revokes the retired users and unlocks the needed ones, when the result cannot be verified. Errors are ignored,
+    /// because the cluster's record keeps both requests until a later pass has verified them.
+    async fn change_users_unverified(&self, recipe: &Recipe<'_>, record: &v1::Rotator) {
+        for user in record.users.iter().filter(|user| recipe.is_own_name(&user.name)) {
+            if is_retired(user) {
+                drop(recipe.change_user("revoke", &user.name).await);
+            } else if awaits_unlock(user) && self.can_lock.get() && !record.restored {
+                drop(recipe.change_user("unlock", &user.name).await);
+            }
+        }
     }
 
     fn check_configuration(&self, record: &v1::Rotator) -> Result<(), RotatorError> {
@@ -195,7 +420,7 @@ impl<'a> Rotator<'a> {
 
     async fn retire_idle(&self, record: &v1::Rotator, survey: &v1::UserSurvey) -> Result<(), RotatorError> {
         for user in &record.users {
-            if is_unused(user) && !survey.connected.contains(&user.name) {
+            if is_ready(user) && !survey.connected.contains(&user.name) {
                 self.send(Step::Retire(user.name.clone())).await?;
             }
         }
@@ -203,23 +428,23 @@ impl<'a> Rotator<'a> {
     }
 
     /// Tries to revoke every retired user, and returns the first error.
-    async fn revoke_retired(&self, record: &v1::Rotator, listed: Option<&Users>) -> Result<(), RotatorError> {
+    async fn revoke_retired(&self, record: &v1::Rotator, listing: Option<&Listing>) -> Result<(), RotatorError> {
         let mut result = Ok(());
         for user in &record.users {
             if is_retired(user) {
-                let revoked = self.revoke(&user.name, listed).await;
+                let revoked = self.revoke(&user.name, listing).await;
                 result = result.and(revoked);
             }
         }
         result
     }
 
-    async fn revoke(&self, user: &str, listed: Option<&Users>) -> Result<(), RotatorError> {
+    async fn revoke(&self, user: &str, listing: Option<&Listing>) -> Result<(), RotatorError> {
         // Revoke only this group's users, so that the cluster cannot make the rotator revoke an arbitrary database
         // user.
-        let belongs_to_group = self.recipe.is_own_name(user) || listed.is_some_and(|users| users.contains_key(user));
+        let belongs_to_group = self.recipe.is_own_name(user) || listing.is_some_and(|listing| listing.contains(user));
         if belongs_to_group {
-            self.recipe.revoke(user).await?;
+            self.recipe.change_user("revoke", user).await?;
             if self.recipe.is_listed(user).await? {
                 return Err(RotatorError::RevokedUserListed { user: user.to_owned() });
             }
@@ -241,7 +466,7 @@ impl<'a> Rotator<'a> {
             Ok(StepOutcome::Applied) => self.out.say(&self.label(format!("published {user}"))),
             Ok(StepOutcome::Overtaken) => self.out.say(&self.label(format!("a newer request has replaced {user}"))),
             Err(error) => {
-                self.out.warn(&self.label(&error));
+                self.out.warn(&self.label(error.describe_for_log()));
                 self.send(Step::Abandon(v1::AbandonUser { user, error: error.to_string() })).await?;
             }
         }
@@ -253,12 +478,15 @@ impl<'a> Rotator<'a> {
         // is reported after this point, another rotation replaces the new user.
         let is_urgent = self.fetch_record().await?.urgent;
         let recipe = Recipe { is_urgent, ..self.recipe };
-        let password = recipe.create(user).await?;
+        let NewLogin { password, warnings } = recipe.create_and_test(user).await?;
+        for warning in warnings {
+            self.out.warn(&self.label(format!("warning: {warning}")));
+        }
 
         let mut values = Vec::new();
         for (secret, template) in &self.recipe.group.values {
-            let value = template.replace("{user}", user).replace("{password}", &password);
-            values.push(v1::NewValue { secret: secret.clone(), value: value.into(), ..Default::default() });
+            let value = template::fill(template, user, &password).as_bytes().to_vec();
+            values.push(v1::NewValue { secret: secret.clone(), value, ..Default::default() });
         }
         self.send(Step::Publish(v1::PublishUser { user: user.to_owned(), values })).await
     }
@@ -278,18 +506,4 @@ impl<'a> Rotator<'a> {
             Err(failed) => Err(failed.into()),
         }
     }
-}
-
-/// Revokes the retired users when the database's users cannot be listed. Errors are ignored, because the users stay in
-/// the cluster's record and are revoked again later.
-async fn revoke_retired_unverified(recipe: &Recipe<'_>, record: &v1::Rotator) {
-    for user in &record.users {
-        if is_retired(user) && recipe.is_own_name(&user.name) {
-            drop(recipe.revoke(&user.name).await);
-        }
-    }
-}
-
-fn has_work(record: &v1::Rotator) -> bool {
-    record.may_begin || record.needs_survey || record.users.iter().any(|user| is_retired(user) || is_unused(user))
 }

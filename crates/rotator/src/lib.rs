@@ -11,12 +11,17 @@
 //! 3. The record is read before the database is listed, so a user that was just issued is never taken for missing.
 //! 4. If the cluster serves the credentials of a user that the database lacks, it may be the wrong database. The
 //!    rotator then proceeds only with `--repair`, or after a restore of the cluster.
+//! 5. Locks follow the record. A user is unlocked only if the record says that a rotator may have locked it, so a lock
+//!    that a database administrator has set stays.
 
 mod config;
 mod error;
 mod group;
+mod listing;
 mod recipe;
+mod template;
 mod users;
+mod watch;
 
 use std::{path::Path, time::Duration};
 
@@ -37,7 +42,13 @@ async fn run_groups(out: Output, arguments: RotatorRunArgs) -> Result<(), Failur
     let config: RotatorConfig = runtime::config::load(&arguments.config).map_err(misused)?;
     let client = connect(&config, &arguments)?;
     let rotators: Vec<_> =
-        config.rotate.iter().map(|group| Rotator::new(out, &client, &config, group, arguments.repair)).collect();
+        config.rotate.iter().map(|group| Rotator::new(out, &client, &config, group, &arguments)).collect();
+
+    for (rotator, group) in rotators.iter().zip(&config.rotate) {
+        if group.lacks_original_user() {
+            out.warn(&rotator.label("warning: without `original_user`, the login from before rotation is not tracked"));
+        }
+    }
 
     // A signal cancels the rotations and kills running recipes. That is safe, because a rotation tolerates a crash at
     // any step.
@@ -59,7 +70,7 @@ async fn run_each_once(rotators: &[Rotator<'_>]) -> Result<(), Failure> {
     let mut errors = Vec::new();
     for (rotator, result) in rotators.iter().zip(results) {
         if let Err(error) = result {
-            errors.push(rotator.label(error));
+            errors.push(rotator.label(error.describe_for_log()));
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(Failure::failed(errors.join("\n"))) }

@@ -1,32 +1,50 @@
-//! Runs a group's recipe with the verbs `create`, `test`, `list` and `revoke`. `docs/reference/rotator.md` has the
-//! contract. A password is passed only on stdin, and is masked in errors.
+//! Runs a group's recipe. `docs/reference/rotator.md` has the contract. A password is never an argument, and is masked
+//! in errors.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use runtime::{OsEntropy, subprocess};
 use tokio::{process::Command, time::timeout};
 use types::to_hex;
 use zeroize::Zeroizing;
 
-use crate::{config::RotateGroup, error::RotatorError, pause};
+use crate::{config::RotateGroup, error::RotatorError, listing::Listing, pause, template};
 
 const OUTPUT_BYTES_MAX: usize = types::VALUE_BYTES_MAX;
 const SUFFIX_BYTES: usize = 6;
+const URL_VARIABLES: [&str; 3] = ["URL_HOST", "URL_PORT", "URL_DATABASE"];
 
-pub(crate) type Users = BTreeMap<String, ListedUser>;
-
-#[derive(Default)]
-pub(crate) struct ListedUser {
-    pub(crate) has_sessions: bool,
-    /// The user exists on only some of the database's nodes.
-    pub(crate) is_partial: bool,
-}
-
+#[derive(Clone, Copy)]
 pub(crate) struct Recipe<'a> {
     pub(crate) group: &'a RotateGroup,
     pub(crate) time_limit: Duration,
     /// Whether the rotation is urgent. The recipe may then skip database replicas, so its listing may omit sessions.
     pub(crate) is_urgent: bool,
+}
+
+/// One run of the recipe.
+#[derive(Clone, Copy, Default)]
+struct Invocation<'a> {
+    verb: &'static str,
+    user: Option<&'a str>,
+    password: &'a str,
+    /// For `test`, the template of the value to test.
+    template: Option<&'a str>,
+    /// For `list`, how long it may sample sessions.
+    sample_time: Duration,
+}
+
+/// What a successful run has printed.
+#[derive(Default)]
+struct Printed {
+    stdout: Zeroizing<String>,
+    warnings: Vec<String>,
+}
+
+pub(crate) struct NewLogin {
+    pub(crate) password: Zeroizing<String>,
+    /// What the recipe could not test.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Recipe<'_> {
@@ -42,28 +60,31 @@ impl Recipe<'_> {
         })
     }
 
-    /// Creates and tests a user, and returns its password.
-    pub(crate) async fn create(&self, user: &str) -> Result<Zeroizing<String>, RotatorError> {
+    pub(crate) async fn create_and_test(&self, user: &str) -> Result<NewLogin, RotatorError> {
         if self.group.command.is_empty() {
-            return Ok(to_hex(&OsEntropy::bytes::<32>()).into());
+            return Ok(NewLogin { password: to_hex(&OsEntropy::bytes::<32>()).into(), warnings: Vec::new() });
         }
 
         // The suffix satisfies password policies, and needs no escaping in a URL.
         let offered = Zeroizing::new(format!("{}-Aa1", to_hex(&OsEntropy::bytes::<20>())));
-        let printed = self.run("create", Some(user), &offered).await?;
-        let password = choose_password(offered, printed);
+        let create = Invocation { verb: "create", user: Some(user), password: &offered, ..Invocation::default() };
+        let printed = self.run(create).await?;
+        let password = choose_password(offered, printed.stdout);
 
-        self.test_until_ready(user, &password).await?;
-        Ok(password)
+        let warnings = self.test_until_ready(user, &password).await?;
+        Ok(NewLogin { password, warnings })
     }
 
     /// Retries the test with backoff. At the time limit, returns the error of the last completed attempt.
-    async fn test_until_ready(&self, user: &str, password: &str) -> Result<(), RotatorError> {
+    async fn test_until_ready(&self, user: &str, password: &str) -> Result<Vec<String>, RotatorError> {
         let mut last_error = RotatorError::RecipeTimeout { verb: "test" };
         let attempts = async {
             let mut delay = Duration::from_millis(250);
-            while let Err(error) = self.test(user, password).await {
-                last_error = error;
+            loop {
+                match self.test(user, password).await {
+                    Ok(warnings) => return warnings,
+                    Err(error) => last_error = error,
+                }
                 pause(delay).await;
                 delay = (delay * 2).min(Duration::from_secs(10));
             }
@@ -73,48 +94,67 @@ impl Recipe<'_> {
         finished.map_err(|_| last_error)
     }
 
-    async fn test(&self, user: &str, password: &str) -> Result<(), RotatorError> {
-        self.run("test", Some(user), password).await?;
+    /// Tests each value that will be published, and returns the recipe's warnings.
+    async fn test(&self, user: &str, password: &str) -> Result<Vec<String>, RotatorError> {
+        let test = Invocation { verb: "test", user: Some(user), password, ..Invocation::default() };
+        // An operator who overrides the URL's parts has a rotator that cannot use the value's own address.
+        let is_overridden = URL_VARIABLES.iter().any(|name| self.group.env.contains_key(*name));
+        let values = self.group.values.iter();
+        let values: Vec<_> =
+            values.filter(|(_, template)| template::needs_own_test(template) && !is_overridden).collect();
+
+        let mut warnings = Vec::new();
+        if values.is_empty() {
+            warnings = self.run(test).await?.warnings;
+        }
+        for (secret, template) in values {
+            let printed = self.run(Invocation { template: Some(template), ..test }).await?;
+            warnings.extend(printed.warnings.iter().map(|warning| format!("{secret}: {warning}")));
+        }
 
         // Check that `list` includes the new user, which would otherwise count as missing and be replaced endlessly.
         if !self.is_listed(user).await? {
             return Err(RotatorError::NewUserNotListed);
         }
-        Ok(())
+        Ok(warnings)
     }
 
     pub(crate) async fn is_listed(&self, user: &str) -> Result<bool, RotatorError> {
-        Ok(self.list().await?.is_some_and(|users| users.contains_key(user)))
+        Ok(self.list().await?.is_some_and(|listing| listing.contains(user)))
     }
 
     /// Lists the database's users. Returns `None` if the group has no recipe and only rotates a random value.
-    pub(crate) async fn list(&self) -> Result<Option<Users>, RotatorError> {
+    pub(crate) async fn list(&self) -> Result<Option<Listing>, RotatorError> {
+        self.sample(Duration::ZERO).await
+    }
+
+    /// Like [`Self::list`], but lets the recipe look for sessions for up to `sample_time`.
+    pub(crate) async fn sample(&self, sample_time: Duration) -> Result<Option<Listing>, RotatorError> {
         if self.group.command.is_empty() {
             return Ok(None);
         }
 
-        let output = self.run("list", None, "").await?;
-        parse_users(&output).map(Some)
+        let printed = self.run(Invocation { verb: "list", sample_time, ..Invocation::default() }).await?;
+        Listing::parse(&printed.stdout).map(Some)
     }
 
-    pub(crate) async fn revoke(&self, user: &str) -> Result<(), RotatorError> {
-        self.run("revoke", Some(user), "").await.map(drop)
+    pub(crate) async fn check(&self) -> Result<(), RotatorError> {
+        self.run(Invocation { verb: "check", ..Invocation::default() }).await.map(drop)
     }
 
-    /// Runs the recipe with `password` on stdin, and returns its trimmed stdout.
-    async fn run(
-        &self,
-        verb: &'static str,
-        user: Option<&str>,
-        password: &str,
-    ) -> Result<Zeroizing<String>, RotatorError> {
-        let Some((program, arguments)) = self.group.command.split_first() else {
-            return Ok(Zeroizing::default());
-        };
+    /// Runs `lock`, `unlock` or `revoke`.
+    pub(crate) async fn change_user(&self, verb: &'static str, user: &str) -> Result<(), RotatorError> {
+        self.run(Invocation { verb, user: Some(user), ..Invocation::default() }).await.map(drop)
+    }
+
+    /// Runs the recipe with the password on stdin.
+    async fn run(&self, invocation: Invocation<'_>) -> Result<Printed, RotatorError> {
+        let Invocation { verb, user, password, .. } = invocation;
+        let Some((program, arguments)) = self.group.command.split_first() else { return Ok(Printed::default()) };
 
         let mut command = Command::new(program);
         command.args(arguments).arg(verb).args(user);
-        self.set_environment(&mut command);
+        self.set_environment(&mut command, invocation);
         let child = subprocess::spawn(&mut command)
             .map_err(|error| RotatorError::RecipeSpawn { program: program.clone(), cause: error.to_string() })?;
 
@@ -126,10 +166,6 @@ impl Recipe<'_> {
             .map_err(|error| RotatorError::RecipeIo { verb, cause: error.to_string() })?;
 
         let stdout = std::str::from_utf8(&stdout).map_err(|_| RotatorError::OutputNotText { verb })?.trim();
-        if status.success() {
-            return Ok(stdout.to_owned().into());
-        }
-
         let mut stderr = String::from_utf8_lossy(&stderr).into_owned();
         mask_secret(&mut stderr, password);
         if verb == "create" {
@@ -137,18 +173,31 @@ impl Recipe<'_> {
             // failed.
             mask_secret(&mut stderr, stdout);
         }
-        Err(RotatorError::RecipeExit { verb, status, stderr: summarize_stderr(&stderr) })
+
+        if status.success() {
+            return Ok(Printed { stdout: stdout.to_owned().into(), warnings: find_marked_lines(&stderr, "warning: ") });
+        }
+        let problem = find_marked_lines(&stderr, "problem: ").pop();
+        Err(RotatorError::RecipeExit { verb, status, problem, stderr: summarize_stderr(&stderr) })
     }
 
-    /// Sets the recipe's environment variables. The group's `env` setting can override all of them except
-    /// `ROTATOR_PREFIX`.
-    fn set_environment(&self, command: &mut Command) {
-        let url = self.group.values.values().find_map(|template| split_url(template)).unwrap_or_default();
+    /// Sets the recipe's environment variables. The group's `env` setting can override those before it.
+    fn set_environment(&self, command: &mut Command, invocation: Invocation<'_>) {
+        let url = match invocation.template {
+            Some(template) => template::split_url(template),
+            None => self.group.values.values().find_map(|template| template::split_url(template)),
+        };
+        let Invocation { user, password, .. } = invocation;
+        let value = template::fill(invocation.template.unwrap_or_default(), user.unwrap_or_default(), password);
+
         command
-            .envs(["URL_HOST", "URL_PORT", "URL_DATABASE"].into_iter().zip(url))
+            .envs(URL_VARIABLES.into_iter().zip(url.unwrap_or_default()))
             .env("ROTATOR_URGENT", if self.is_urgent { "1" } else { "" })
             .envs(&self.group.env)
-            .env("ROTATOR_PREFIX", &self.group.prefix);
+            .env("ROTATOR_PREFIX", &self.group.prefix)
+            .env("ROTATOR_ORIGINAL_USER", self.group.original_user.as_deref().unwrap_or_default())
+            .env("ROTATOR_VALUE", &*value)
+            .env("ROTATOR_WATCH", invocation.sample_time.as_secs().to_string());
     }
 }
 
@@ -158,20 +207,9 @@ fn choose_password(offered: Zeroizing<String>, printed: Zeroizing<String>) -> Ze
     if printed.is_empty() { offered } else { printed }
 }
 
-/// Parses lines of the form `USER [SESSIONS] [partial]`, and merges those that name the same user.
-fn parse_users(output: &str) -> Result<Users, RotatorError> {
-    let mut users = Users::new();
-    for line in output.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let is_partial = line.ends_with(" partial");
-        let line = line.strip_suffix(" partial").unwrap_or(line);
-        let (user, sessions) = line.rsplit_once([' ', '\t']).unwrap_or((line, "0"));
-        let sessions: u64 = sessions.parse().map_err(|_| RotatorError::MalformedList)?;
-
-        let listed = users.entry(user.trim_end().to_owned()).or_default();
-        listed.has_sessions |= sessions > 0;
-        listed.is_partial |= is_partial;
-    }
-    Ok(users)
+/// Returns the rest of each line that starts with `mark`.
+fn find_marked_lines(stderr: &str, mark: &str) -> Vec<String> {
+    stderr.lines().filter_map(|line| subprocess::last_line(line.strip_prefix(mark)?.as_bytes())).collect()
 }
 
 fn mask_secret(text: &mut String, secret: &str) {
@@ -187,15 +225,5 @@ fn summarize_stderr(stderr: &str) -> String {
     let mut lines: Vec<_> =
         stderr.lines().rev().filter_map(|line| subprocess::last_line(line.as_bytes())).take(2).collect();
     lines.reverse();
-    lines.join(" ")
-}
-
-/// Returns the host, port and database of a plain URL, so that a recipe can test what will be published.
-fn split_url(template: &str) -> Option<[&str; 3]> {
-    let target = template.split_once("://{user}:{password}@")?.1.split('?').next()?;
-    let (address, database) = target.split_once('/').unwrap_or((target, ""));
-    let (host, port) = address.split_once(':').unwrap_or((address, ""));
-
-    let is_plain = target.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte));
-    is_plain.then_some([host, port, database])
+    lines.join(" ").replace("problem: ", "")
 }

@@ -133,7 +133,7 @@ impl RolloutDriver {
         };
         let values = self.secrets.iter().map(seal).collect();
 
-        let plan = RolloutPlan { stages, soak_ms: SOAK_MS, failures: 1, silent_edges: 0 };
+        let plan = RolloutPlan { stages, soak_ms: SOAK_MS, failures: 1, ..RolloutPlan::default() };
         CommandBody::SetValuesByPlan {
             account: ACCOUNT,
             store: self.store,
@@ -235,7 +235,7 @@ impl RolloutDriver {
                 record.secrets.iter().any(|entry| self.tried.get(entry).is_some_and(|(_, is_bad)| *is_bad)),
             ),
             RolloutDecision::Advance if record.reach.stages.len() < record.plan.stages.len() => return,
-            RolloutDecision::Advance => (
+            RolloutDecision::Advance | RolloutDecision::PromoteUntried(_) => (
                 "rollouts promoted",
                 record.secrets.iter().any(has_soaked)
                     && record.secrets.iter().all(|entry| has_soaked(entry) || !in_use.contains(&entry.0)),

@@ -46,7 +46,7 @@ pub use nodes::{
     NodeEnvelope, RotateAuthority,
 };
 pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
-pub use rotators::{RotatorChange, RotatorStep, UserSurvey};
+pub use rotators::{RotatorChange, RotatorStep, UserSurvey, UserWatch};
 pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use secrets::{CopiedSecret, NewSecret, NewValue, PointerMove, Reminder, ReportedRead, SealedInput, Stage};
 pub use workers::{BindingSource, NewBinding, NewDeployment, WorkerCode, WorkerEdit, WorkerUpload};

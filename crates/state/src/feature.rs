@@ -159,6 +159,10 @@ features! {
     Apps: level 10;
     /// Binding to a consumer needs the permission to bind in every store that it already reads.
     ConsumerBindCheck: level 10;
+    /// Rotators watch database sessions, and lock a user before they revoke it. Groups have a window and a pause.
+    ReversibleRetirement: level 10;
+    /// A file that no program is known to have loaded is no evidence for a rollout.
+    UntriedFiles: level 10;
 }
 
 impl Feature {

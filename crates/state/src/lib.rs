@@ -69,7 +69,7 @@ pub use command::{
     NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit,
     ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction, RolloutDecision,
     RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage, TokenHolder, UserSurvey,
-    WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};

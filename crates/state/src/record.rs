@@ -14,10 +14,13 @@ mod ownership;
 mod readers;
 mod registry;
 mod rollouts;
+mod rotator_details;
+mod rotator_rules;
 mod rotators;
 mod secrets;
 mod sessions;
 mod time;
+mod time_window;
 mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
@@ -50,10 +53,13 @@ pub use rollouts::{
     DroppedRecord, Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent,
     RolloutHealthRecord, RolloutPlan, RolloutRecord, SelectionRecord, StagedRecord,
 };
+pub use rotator_details::{RecipeEvidence, RotatorDetails, RotatorOptions, UserActivity};
+pub use rotator_rules::{RotatorRules, UserWait};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};
 pub use secrets::{AccountRecord, AuthorsRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
 pub use sessions::{SessionRecord, SessionStage};
 pub use time::TimeResetRecord;
+pub use time_window::{InvalidWindow, TimeWindow};
 pub use workers::{
     BindingKind, Deployment, ModuleKind, OWN_SECRETS_STORE, ReplacedVersion, VersionShare, WorkerBinding,
     WorkerContent, WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget,

@@ -1,9 +1,10 @@
 # shellcheck shell=bash
 # Starts a database in the current directory, with statement logging, and stops it when stdin closes. rotator.rs runs this as:
 #
-#   databases.sh CLIENTS postgres|mysql|mariadb|redis PORT SECOND_PORT
+#   databases.sh CLIENTS postgres|postgres-16.4|mysql|mariadb|redis PORT SECOND_PORT
 #
 # The clients go to ./bin, and ./ready appears last. The second port has PgBouncer, or another Redis node.
+# PgBouncer pools by session, except for the database `by_transaction`. The user `shop` has the password `initial`.
 set -euo pipefail
 clients=$1 kind=$2 port=$3 second=$4
 mkdir bin
@@ -21,7 +22,7 @@ retry() {
 }
 
 case $kind in
-    postgres)
+    postgres | postgres-16.4)
         # PostgreSQL does not run as root. Its user keeps the right to reach these directories.
         unprivileged=() stop_signal=INT
         ((EUID != 0)) || unprivileged=(setpriv --reuid 65534 --securebits +no_setuid_fixup --{inh,ambient}-caps=+dac_override)
@@ -29,14 +30,20 @@ case $kind in
         for name in initdb postgres psql pg_dumpall; do
             add_program "$name" env "LD_LIBRARY_PATH=${libraries%:}" "$clients"/postgres/files/usr/lib/postgresql/*/bin/"$name"
         done
+        if [[ $kind != postgres ]]; then
+            for name in initdb postgres; do
+                add_program "$name" "$clients/$kind/files/bin/$name"
+            done
+        fi
         add_program admin env PGPASSWORD=admin PGHOST=127.0.0.1 "PGPORT=$port" PGUSER=postgres
         echo admin >password
         "${unprivileged[@]}" initdb --no-sync --username postgres --pwfile password --auth scram-sha-256 --encoding UTF8 data
         "${unprivileged[@]}" postgres -D data -F -h 127.0.0.1 -p "$port" -k '' -c log_statement=all &
         retry admin psql -c "CREATE ROLE shop LOGIN PASSWORD 'initial'"
         admin psql -c 'CREATE DATABASE shop OWNER shop' -c "ALTER ROLE shop IN DATABASE shop SET search_path = 'a b', public"
-        echo '"postgres" "admin"' >users
-        printf '%s\n' '[databases]' "* = host=127.0.0.1 port=$port" '[pgbouncer]' listen_addr=127.0.0.1 "listen_port=$second" \
+        printf '"%s" "admin"\n' postgres rotator >users
+        printf '%s\n' '[databases]' "* = host=127.0.0.1 port=$port" \
+            "by_transaction = host=127.0.0.1 port=$port dbname=shop pool_mode=transaction" '[pgbouncer]' stats_users=rotator listen_addr=127.0.0.1 "listen_port=$second" \
             unix_socket_dir= auth_type=scram-sha-256 auth_file=users auth_user=postgres server_idle_timeout=2 >pgbouncer.ini
         "${unprivileged[@]}" "$clients/postgres/bin/pgbouncer" pgbouncer.ini &
         retry admin psql -p "$second" -c ''
@@ -57,11 +64,13 @@ case $kind in
         # The role's name needs quoting.
         retry env -u MYSQL_PWD -u MYSQL_HOST mysql --no-defaults -S socket -u root --execute "CREATE DATABASE shop; CREATE ROLE \`sh'o\`\`p\`;
             GRANT ALL ON shop.* TO \`sh'o\`\`p\`; CREATE USER rotator IDENTIFIED BY 'admin'; GRANT SELECT ON mysql.$table TO rotator;
-            GRANT CREATE USER, PROCESS, $admin ON *.* TO rotator; GRANT \`sh'o\`\`p\` TO rotator WITH ADMIN OPTION"
+            GRANT CREATE USER, PROCESS, $admin ON *.* TO rotator; GRANT \`sh'o\`\`p\` TO rotator WITH ADMIN OPTION;
+            CREATE USER shop IDENTIFIED BY 'initial'; GRANT ALL ON shop.* TO shop; GRANT SELECT ON performance_schema.users TO rotator"
         ;;
     redis)
         add_program redis-cli "$clients/databases/bin/redis-cli"
-        echo 'user rotator on >admin +acl +client|list +config|rewrite' | tee users.acl >"$second.conf"
+        printf 'user %s\n' 'rotator on >admin +acl +client|list +client|kill +config|rewrite' 'shop on >initial ~shop:* +@list +select' |
+            tee users.acl >"$second.conf"
         echo 'aclfile users.acl' >"$port.conf"
         for node in "$port" "$second"; do
             "$clients/databases/bin/redis-server" "./$node.conf" --bind 127.0.0.1 --port "$node" &

@@ -1,16 +1,21 @@
 //! Rotates the passwords of real databases, starting from `docs/guides/rotate-database-passwords.md`.
 #![allow(clippy::print_stdout, reason = "the number of connections is part of the result")]
 
+mod readers;
+mod recipes;
+mod retirement;
+
 use std::{
     fs,
     path::{Path, PathBuf},
     process::{Child, Stdio},
+    time::Duration,
 };
 
 use serde_json::Value;
 use tests::{
     clients::{Programs, Wrangler, installed},
-    process::{Fleet, FleetOptions, Ports, binary, until},
+    process::{Fleet, FleetOptions, Ports, binary, until, until_within},
     support::api::text,
 };
 
@@ -18,6 +23,9 @@ const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/rotators");
 const RUN: &str = "cinnabar rotator run --config rotator.toml";
 const ROTATE: &str = "cinnabar secret rotate shop/DATABASE_URL";
+/// The shortest interval, after which unused users are retired. The closed window prevents further rotations.
+const SHORT_INTERVAL: &str = r#"--every 1m --window "$(date -ud '+3 days' +%a) 00:00-01:00""#;
+const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// Repeatedly connects to the port in `$2` and alters a table. While the file `only` exists, it rejects every other
 /// URL.
 const SERVICE: &str = r#"echo "$DATABASE_URL" | tee -a urls >"$1.url"
@@ -104,7 +112,7 @@ impl Fixture {
             fs::metadata(fixture.home_path("ready")).map_err(|_| fixture.read("database.log"))
         })
         .await;
-        if kind == "postgres" {
+        if kind.starts_with("postgres") {
             fixture
                 .run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", guide_block("sql")))
                 .await;
@@ -180,7 +188,23 @@ impl Fixture {
     }
 
     async fn shorten_overlap(&self) {
-        self.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s").await;
+        self.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --quiet-period 2s").await;
+    }
+
+    /// Waits until all old users are unused. Then retires them, instead of waiting for an interval.
+    async fn retire_old_users(&self) {
+        let group = until("the old users to be unused", async || {
+            let group = self.fetch_group().await;
+            let is_done = join_states(&group).split(' ').all(|state| state != "old");
+            if is_done { Ok(group) } else { Err(format!("{group}\n{}", self.read("rotator.log"))) }
+        })
+        .await;
+
+        for user in group["users"].as_array().unwrap() {
+            if user["state"] == "locked" || user["state"] == "unused" {
+                self.run(&format!("cinnabar rotator retire shop/DATABASE_URL {} --yes", user["name"])).await;
+            }
+        }
     }
 
     async fn start_service(&self, name: &str, edge: &str, options: &str, port: &str) -> Process {
@@ -220,7 +244,7 @@ impl Fixture {
     async fn assert_only_login(&self) -> String {
         let current = text(&self.wait_for_users("current", &[]).await["users"][0], "name");
         assert_eq!(
-            self.run(r#"admin psql -Atc "SELECT rolname FROM pg_roles WHERE rolcanlogin AND rolname ~ '^shop'""#)
+            self.run(r#"admin psql -Atc "SELECT rolname FROM pg_roles WHERE rolcanlogin AND rolvaliduntil IS NULL AND rolname ~ '^shop'""#)
                 .await
                 .trim(),
             current
@@ -263,22 +287,20 @@ async fn rotator_keeps_database_users_still_in_use() {
     fixture.shorten_overlap().await;
     let old = fixture.assert_only_login().await;
 
-    // A service under a plain `exec` and a frozen edge both still hold the old password. Either one makes the rotator
-    // keep the old database user. Once the plain service has stopped, the deadline ends the wait.
+    // A service under a plain `exec` and one on a frozen edge both still use the old password.
     let plain = fixture.start_service("plain", "edge-1", "", "$PORT").await;
     let behind = fixture.start_service("behind", "edge-2", "--on-change restart", "$PORT").await;
     fixture.fleet.freeze("edge-2");
     fixture.run(ROTATE).await;
-    fixture.wait_for_users("current old", &["worker/shop on edge-1 (running)", "edge-2: no report for"]).await;
-    assert!(fixture.run("cinnabar doctor --all || true").await.contains(&old));
+    fixture.wait_for_users("current old", &["worker/shop on edge-1 (running)", "last session"]).await;
+    assert!(!fixture.run("cinnabar doctor --all || true").await.contains(&old), "the services have time to switch");
     for name in ["plain", "behind"] {
         fixture.wait_for_connection(name).await;
     }
 
     fixture.fleet.thaw("edge-2");
     drop(plain);
-    fixture.wait_for_users("current old", &[r#"["worker/shop on edge-1 (may still hold it)"]"#]).await;
-    fixture.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --deadline 1s").await;
+    fixture.retire_old_users().await;
     let leaked = fixture.assert_only_login().await;
 
     fixture.expect(3, "cinnabar secret rollback shop/DATABASE_URL 2").await;
@@ -302,8 +324,9 @@ async fn failed_recipe_leaves_the_secret_unchanged() {
     fixture.run("mkdir keys; cinnabar secret create default/SYNC <<<value").await;
 
     // A failing recipe publishes nothing.
-    fixture.set_recipe(&["sh", "-c", r#"[ $0 != create ] || { echo "bad $(cat)" >&2; exit 1; }"#]);
-    assert!(fixture.expect(1, &once).await.contains("bad ***") && fixture.run(get).await.contains("initial"));
+    fixture.set_recipe(&["sh", "-c", r#"[ $0 != create ] || { echo "bad $(cat) $PGPASSWORD" >&2; exit 1; }"#]);
+    assert!(fixture.expect(1, &once).await.contains("bad *** admin") && fixture.run(get).await.contains("initial"));
+    assert_eq!(fixture.fetch_group().await["problem"], "create failed (exit status: 1): see the rotator's log");
     assert!(fixture.run("cinnabar doctor --format json || true").await.contains("rotator_failed"));
 
     // A recipe can return its own value, such as an API key.
@@ -379,7 +402,7 @@ async fn heavy_password_rotation_causes_no_failed_connections() {
     let mut rotators = [(); 2].map(|()| fixture.spawn("rotator", RUN));
     let mut crashes = 0;
 
-    let crash_points: Vec<_> = ["create", "test", "list", "revoke"]
+    let crash_points: Vec<_> = ["create", "test", "list", "lock", "revoke"]
         .into_iter()
         .flat_map(|verb| [format!("before-{verb}"), format!("after-{verb}")])
         .collect();
@@ -394,7 +417,11 @@ async fn heavy_password_rotation_causes_no_failed_connections() {
         if let Some(point) = crash_points.get(round) {
             fixture.write(point, "");
         }
-        let before = fixture.fetch_group().await.to_string();
+        let group = fixture.fetch_group().await;
+        if let Some(user) = group["users"].as_array().unwrap().iter().find(|user| user["state"] == "locked") {
+            fixture.run(&format!("cinnabar rotator retire shop/DATABASE_URL {} --yes", user["name"])).await;
+        }
+        let before = group.to_string();
         fixture.run(ROTATE).await;
 
         // The leader fails during the rotation.
@@ -426,6 +453,7 @@ async fn heavy_password_rotation_causes_no_failed_connections() {
     }
 
     assert_eq!(crashes, crash_points.len());
+    fixture.retire_old_users().await;
     fixture.wait_for_users("current unmanaged", &[]).await;
     fixture.run(&guide_commands()[5]).await;
     fixture.assert_only_login().await;
@@ -450,6 +478,7 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
     fixture
         .run(&format!("cinnabar snapshot save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait"))
         .await;
+    fixture.retire_old_users().await;
     let lost = fixture.assert_only_login().await;
     drop(rotator);
 
@@ -485,6 +514,7 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
     fixture.run("cinnabar whoami").await;
 
     let rotator = fixture.spawn("rotator", RUN);
+    fixture.retire_old_users().await;
     fixture.wait_for_users("current unmanaged", &[&lost]).await;
     until("the service to switch", async || {
         if fixture.read("web.url").contains(&lost) { Err(fixture.read("web.log")) } else { Ok(()) }
@@ -508,6 +538,7 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
 
     fixture.run(&format!("{RUN} --once --repair")).await;
     let _rotator = fixture.spawn("rotator", RUN);
+    fixture.retire_old_users().await;
     assert_ne!(fixture.assert_only_login().await, current);
     fixture.wait_for_connection("web").await;
     drop(service);
@@ -528,6 +559,9 @@ async fn heavy_rotator_closes_sessions_only_after_a_leak() {
         let mut fixture = Fixture::start(kind, 1, 1).await;
         fixture.shorten_overlap().await;
         fixture.set_recipe(&[&format!("{RECIPES}/{recipe}"), role]);
+        if kind == "redis" {
+            fixture.run("sed -i 's|/shop\"|/0\"|' rotator.toml").await;
+        }
         fixture.write("connect", &format!("IFS=:/@ read -r _ _ _ user password _ <urls\n{connect}"));
 
         let rotator = fixture.spawn("rotator", RUN);
@@ -541,11 +575,16 @@ async fn heavy_rotator_closes_sessions_only_after_a_leak() {
 
         let mut session = fixture.spawn("session", "bash connect 300");
         fixture.run(&format!("{ROTATE} --wait")).await;
-        fixture.wait_for_users("current old", &["open database sessions"]).await;
+        until("the session to be seen", async || {
+            let group = fixture.fetch_group().await;
+            let old_user = group["users"][1].to_string();
+            if old_user.contains("open database sessions") { Ok(()) } else { Err(group.to_string()) }
+        })
+        .await;
 
         fixture.run(&format!("{ROTATE} --leaked --wait")).await;
         until("the session to close", async || session.0.try_wait().unwrap().ok_or_else(|| kind.to_owned())).await;
-        fixture.run("(bash connect 0.01 2>&1 || true) | grep -E 'is locked|WRONGPASS'").await;
+        fixture.run("(bash connect 0.01 2>&1 || true) | grep -E 'is locked|Access denied|WRONGPASS'").await;
         fixture.assert_no_password_is_stored().await;
 
         fixture.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
@@ -627,6 +666,7 @@ async fn heavy_rotator_reports_misconfiguration_and_outages() {
 
     // The store moves to another key domain while an edge is frozen.
     fixture.fleet.freeze("edge-1");
+    fixture.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --deadline 8d").await;
     fixture.run(&format!("{ROTATE}; {RUN} --once; cinnabar key domain create pay")).await;
     fixture.expect(7, "cinnabar store move shop --domain pay --yes --wait --timeout 10s").await;
     fixture.wait_for_users("current old", &["edge-1: no report"]).await;

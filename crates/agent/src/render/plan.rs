@@ -59,6 +59,12 @@ pub(super) struct Target {
     /// Example: `["systemctl", "try-reload-or-restart", "shop"]`
     #[serde(default)]
     pub(super) on_change: Vec<String>,
+    /// During a rollout, this command is repeated to test the service. If it does not pass within
+    /// `file.on_change_timeout`, the new value is rolled back.
+    ///
+    /// Example: `["curl", "-fsS", "http://localhost:8080/health"]`
+    #[serde(default)]
+    pub(super) check: Vec<String>,
     /// The command is stopped and counts as failed after this long. Defaults to 60 seconds.
     on_change_timeout: Option<DurationOrNever>,
     /// Files with the same `set` or the same command are updated together or not at all.

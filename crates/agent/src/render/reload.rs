@@ -1,13 +1,18 @@
-//! Runs one `on_change` command with a timeout.
+//! Runs `on_change` commands and health checks with a timeout.
 
 use std::time::Duration;
 
 use runtime::process::with_inherited_umask;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tokio::{process::Command, time::timeout};
+use tokio::{
+    process::Command,
+    time::{Instant, sleep_until, timeout},
+};
 
 /// How long a command that timed out may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command. An error describes why it failed. Dropping the future sends SIGTERM to the command.
 ///
@@ -45,6 +50,28 @@ pub(super) async fn run_command(words: &[String], limit: Duration, keeps_termina
             "{program} timed out after {} and was stopped: increase `on_change_timeout`",
             humantime::format_duration(limit)
         )),
+    }
+}
+
+/// Repeats each check until it passes. Fails if one has not passed after `patience`.
+pub(super) async fn run_checks(checks: &[&[String]], patience: Duration) -> Result<(), String> {
+    let started = Instant::now();
+    for words in checks {
+        while let Err(reason) = run_check(words).await {
+            if started.elapsed() >= patience {
+                return Err(format!("the health check keeps failing: {reason}"));
+            }
+            sleep_until(Instant::now() + CHECK_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+async fn run_check(words: &[String]) -> Result<(), String> {
+    let started = Instant::now();
+    match run_command(words, CHECK_TIMEOUT, false).await {
+        Err(_) if started.elapsed() >= CHECK_TIMEOUT => Err(format!("{} timed out", words[0])),
+        result => result,
     }
 }
 

@@ -2,12 +2,13 @@
 //!
 //! A *pass* renders all files once. The `on_change` commands that one pass triggers run sequentially, in the order of
 //! the configuration. A slow command does not delay commands that another pass triggered, or the writing of other file
-//! sets.
+//! sets. While a set has rollout candidates, its health checks run after its commands, and then repeatedly.
 
 use std::{
     fs,
     io::{self, IsTerminal},
     pin::pin,
+    time::Duration,
 };
 
 use cli_core::{Failure, Output};
@@ -22,7 +23,7 @@ use super::{
     contents::{Content, FileValues},
     files::{self, Access, Prepared},
     plan::{Plan, Target},
-    reload::run_command,
+    reload::{CHECK_INTERVAL, run_checks, run_command},
     suspects::Suspects,
     template::ContentError,
 };
@@ -42,8 +43,7 @@ pub(super) struct Sets<'a> {
     in_use: &'a InUse,
     sets: Vec<FileSet<'a>>,
     reloads: Vec<Reload<'a>>,
-    /// Each future yields the command's index in `reloads`, and its result.
-    running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
+    running: FuturesUnordered<LocalBoxFuture<'a, Finished>>,
     reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
     /// Rendered contents that are still to be written. A file set cannot be written while one of its commands is
     /// running.
@@ -72,15 +72,35 @@ struct FileSet<'a> {
     working: Option<Vec<u64>>,
 }
 
-/// An `on_change` command, and the files that trigger it.
+/// An `on_change` command, the files that trigger it, and their health checks.
 struct Reload<'a> {
+    /// Empty if the files have only checks.
     words: &'a [String],
+    checks: Vec<&'a [String]>,
+    /// When the checks last passed. `None` if they have failed since, or have not run with the files' content.
+    checked_at: Option<Instant>,
     files: Vec<&'a Target>,
     set: usize,
     /// The number of the rendering pass that made the command due, or `None` if the command is not due.
     due_since: Option<u64>,
     is_running: bool,
     retry: RetryState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Task {
+    /// Run the command. During a rollout, then wait for the checks to pass.
+    Reload,
+    AwaitChecks,
+    /// Run the checks once more.
+    Probe,
+}
+
+struct Finished {
+    /// The index in `Sets::reloads`.
+    number: usize,
+    task: Task,
+    result: Result<(), String>,
 }
 
 /// The last failure of a write or command, and when to retry it.
@@ -182,19 +202,28 @@ impl<'a> Sets<'a> {
     /// commands have succeeded.
     fn describe_use(&mut self) -> v1::ReportUseRequest {
         let mut report = v1::ReportUseRequest::default();
+        let mut tried = Vec::new();
         for (number, set) in self.sets.iter_mut().enumerate() {
-            let is_pending = |reload: &Reload<'_>| {
-                reload.set == number && (reload.due_since.is_some() || reload.retry.failure.is_some())
-            };
-            if set.retry.failure.is_none() && !self.reloads.iter().any(is_pending) {
+            let reloads: Vec<_> = self.reloads.iter().filter(|reload| reload.set == number).collect();
+            let is_pending = reloads.iter().any(|reload| reload.due_since.is_some() || reload.retry.failure.is_some());
+            if set.retry.failure.is_none() && !is_pending {
                 set.working = Some(set.written.tags.clone());
             }
 
-            let working = set.working.as_deref().unwrap_or_default();
-            report.tags.extend(working);
+            let mut working = set.working.clone().unwrap_or_default();
+            if reloads.iter().any(|reload| reload.is_unchecked()) {
+                working.retain(|tag| set.written.candidates.iter().all(|candidate| candidate.tag != *tag));
+            }
             report.pending_tags.extend(set.written.tags.iter().filter(|tag| !working.contains(tag)));
             report.partial |= set.working.is_none();
+
+            if !reloads.is_empty() {
+                tried.extend(&set.written.tags);
+            }
+            report.tags.extend(working);
         }
+
+        report.untried_tags = report.tags.iter().copied().filter(|tag| !tried.contains(tag)).collect();
         report
     }
 
@@ -228,15 +257,19 @@ impl<'a> Sets<'a> {
     /// Runs each outstanding `on_change` command once. Returns all failures as one error.
     pub(super) async fn finish(mut self) -> Result<(), Failure> {
         self.start_due_commands();
-        while let Some((number, result)) = self.running.next().await {
-            self.handle_command_exit(number, result);
+        while let Some(finished) = self.running.next().await {
+            let number = finished.number;
+            self.handle_command_exit(finished);
             self.reloads[number].due_since = None;
             self.start_due_commands();
         }
 
         while self.reports.next().await.is_some() {}
-        in_use::report_once(self.edge, self.describe_use()).await;
-        for candidate in self.sets.iter().filter(|set| set.working.is_some()).flat_map(|set| &set.written.candidates) {
+        let report = self.describe_use();
+        let candidates = self.sets.iter().flat_map(|set| &set.written.candidates);
+        let working: Vec<_> = candidates.filter(|candidate| report.tags.contains(&candidate.tag)).collect();
+        in_use::report_once(self.edge, report).await;
+        for candidate in working {
             if let Err(failure) = candidate.report(self.edge, v1::UseResult::Success, None).await {
                 self.out.warn(&format!("cannot report to a rollout: {failure}"));
             }
@@ -250,8 +283,8 @@ impl<'a> Sets<'a> {
     /// Returns when no command is running, or at `deadline`. Unfinished commands continue.
     pub(super) async fn run_commands_until(&mut self, deadline: Instant) {
         self.start_due_commands();
-        while let Ok(Some((number, result))) = timeout_at(deadline, self.running.next()).await {
-            self.handle_command_exit(number, result);
+        while let Ok(Some(finished)) = timeout_at(deadline, self.running.next()).await {
+            self.handle_command_exit(finished);
             self.start_due_commands();
         }
     }
@@ -274,9 +307,10 @@ impl<'a> Sets<'a> {
 
             tokio::select! {
                 biased;
-                Some((number, result)) = self.running.next() => {
-                    self.handle_command_exit(number, result);
-                    self.write_deferred(self.reloads[number].set);
+                Some(finished) = self.running.next() => {
+                    let set = self.reloads[finished.number].set;
+                    self.handle_command_exit(finished);
+                    self.write_deferred(set);
                 }
                 Some(()) = self.reports.next() => {}
                 done = &mut work => return done,
@@ -326,12 +360,13 @@ impl<'a> Sets<'a> {
         // A command has to run if one of its files changed, or if a marker file shows that an earlier `render` did not
         // complete it.
         for reload in self.reloads.iter_mut().filter(|reload| reload.set == number) {
-            let is_changed = replaced.iter().any(|file| file.is_new_content && file.target.on_change == reload.words);
+            let is_changed = replaced.iter().any(|file| file.is_new_content && reload.files.contains(&file.target));
             let is_left_over =
                 reload.due_since.is_none() && reload.files.iter().any(|target| files::is_marker_left_over(target));
             if is_changed || is_left_over {
                 reload.due_since = Some(self.passes);
                 reload.retry.retry_at = None;
+                reload.checked_at = None;
             }
         }
     }
@@ -339,30 +374,67 @@ impl<'a> Sets<'a> {
     fn start_due_commands(&mut self) {
         for number in 0..self.reloads.len() {
             let reload = &self.reloads[number];
-            let is_due = reload.due_since.is_some() && reload.retry.retry_at.is_none_or(|at| at <= Instant::now());
-            let must_wait = self
-                .reloads
-                .iter()
-                .any(|other| other.is_running && (other.set == reload.set || other.due_since == reload.due_since));
+            let is_same_pass = |other: &Reload<'_>| reload.due_since.is_some() && other.due_since == reload.due_since;
+            let must_wait =
+                self.reloads.iter().any(|other| other.is_running && (other.set == reload.set || is_same_pass(other)));
 
-            if is_due && !must_wait && self.sets[reload.set].retry.failure.is_none() {
-                let words = reload.words;
-                let limit = Target::command_timeout(&reload.files);
-                let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
-                let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_marker(target)).collect();
-                self.running.push(Box::pin(async move {
-                    let result = run_command(words, limit, keeps_terminal).await;
-                    drop(locks);
-                    (number, result)
-                }));
-                self.reloads[number].is_running = true;
+            if !must_wait
+                && self.sets[reload.set].retry.failure.is_none()
+                && let Some(task) = self.choose_task(reload)
+            {
+                self.start_task(number, task);
             }
         }
     }
 
-    fn handle_command_exit(&mut self, number: usize, result: Result<(), String>) {
+    fn choose_task(&self, reload: &Reload<'_>) -> Option<Task> {
+        if reload.due_since.is_some() {
+            return reload.retry.retry_at.is_none_or(|at| at <= Instant::now()).then_some(Task::Reload);
+        }
+
+        let has_candidates = !self.sets[reload.set].written.candidates.is_empty();
+        if reload.checks.is_empty() || !has_candidates || reload.retry.failure.is_some() {
+            return None;
+        }
+        match reload.checked_at {
+            None => Some(Task::AwaitChecks),
+            Some(at) if self.is_watching && at.elapsed() >= CHECK_INTERVAL => Some(Task::Probe),
+            Some(_) => None,
+        }
+    }
+
+    fn start_task(&mut self, number: usize, task: Task) {
+        let reload = &mut self.reloads[number];
+        reload.is_running = true;
+
+        // After a failure, the checks also show whether the old values work.
+        let is_rolling_out = !self.sets[reload.set].written.candidates.is_empty() || self.suspects.has_any_for(number);
+        let checks = if is_rolling_out { reload.checks.clone() } else { Vec::new() };
+        let words = if task == Task::Reload { reload.words } else { &[] };
+        let limit = Target::command_timeout(&reload.files);
+        let patience = if task == Task::Probe { Duration::ZERO } else { limit };
+        let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
+        let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_marker(target)).collect();
+
+        self.running.push(Box::pin(async move {
+            let mut result = run_command(words, limit, keeps_terminal).await;
+            if result.is_ok() {
+                result = run_checks(&checks, patience).await;
+            }
+            drop(locks);
+            Finished { number, task, result }
+        }));
+    }
+
+    fn handle_command_exit(&mut self, Finished { number, task, result }: Finished) {
         let reload = &mut self.reloads[number];
         reload.is_running = false;
+        reload.checked_at = result.is_ok().then(Instant::now);
+
+        // One failed check only interrupts the soak time.
+        if task == Task::Probe {
+            return;
+        }
 
         // Record the files' owners and modes again, because the command may have moved a file or changed its mode. That
         // must not trigger a rendering pass, which would rerun the command.
@@ -378,10 +450,10 @@ impl<'a> Sets<'a> {
             self.reports.push(Box::pin(async move { drop(suspects.report(edge).await) }));
         }
 
+        let command = if reload.words.is_empty() { "the check" } else { "the on_change command" };
         if let Err(reason) = result {
-            reload
-                .retry
-                .record(Failure::failed(format!("the on_change command for {names} is still pending: {reason}")));
+            reload.due_since = reload.due_since.or(Some(self.passes));
+            reload.retry.record(Failure::failed(format!("{command} for {names} is still pending: {reason}")));
             let candidates = if self.is_watching { Vec::new() } else { set.written.candidates.clone() };
             return self.report_failure(candidates, reason);
         }
@@ -392,12 +464,12 @@ impl<'a> Sets<'a> {
             let _ = fs::remove_file(files::marker_path(target));
         }
         if reload.retry.clear() {
-            self.out.warn(&format!("the on_change command for {names} succeeded"));
+            self.out.warn(&format!("{command} for {names} succeeded"));
         }
     }
 }
 
-/// Creates one `Reload` per distinct command, in plan order.
+/// Creates one `Reload` per distinct command, and one for the files of each set that have only checks, in plan order.
 fn list_reloads<'a>(sets: &[FileSet<'a>]) -> Vec<Reload<'a>> {
     let mut files: Vec<_> = sets
         .iter()
@@ -407,17 +479,44 @@ fn list_reloads<'a>(sets: &[FileSet<'a>]) -> Vec<Reload<'a>> {
     files.sort_by_key(|((index, _), _)| *index);
 
     let mut reloads: Vec<Reload<'a>> = Vec::new();
-    for ((_, target), set) in files.into_iter().filter(|((_, target), _)| !target.on_change.is_empty()) {
+    for ((_, target), set) in files {
+        if target.on_change.is_empty() && target.check.is_empty() {
+            continue;
+        }
+
         let words = &target.on_change[..];
-        match reloads.iter_mut().find(|reload| reload.words == words) {
-            Some(reload) => reload.files.push(target),
-            None => {
-                let files = vec![target];
-                reloads.push(Reload { words, files, set, due_since: None, is_running: false, retry: RetryState::NONE });
-            }
+        let known = reloads.iter().position(|reload| reload.words == words && reload.set == set);
+        let number = known.unwrap_or_else(|| {
+            reloads.push(Reload::new(words, set));
+            reloads.len() - 1
+        });
+
+        let reload = &mut reloads[number];
+        reload.files.push(target);
+        if !target.check.is_empty() && !reload.checks.contains(&&target.check[..]) {
+            reload.checks.push(&target.check);
         }
     }
     reloads
+}
+
+impl<'a> Reload<'a> {
+    fn new(words: &'a [String], set: usize) -> Self {
+        Self {
+            words,
+            checks: Vec::new(),
+            checked_at: None,
+            files: Vec::new(),
+            set,
+            due_since: None,
+            is_running: false,
+            retry: RetryState::NONE,
+        }
+    }
+
+    fn is_unchecked(&self) -> bool {
+        !self.checks.is_empty() && self.checked_at.is_none()
+    }
 }
 
 impl<'a> FileSet<'a> {

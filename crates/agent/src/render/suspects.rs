@@ -62,6 +62,10 @@ impl Suspects {
         self.have_changed.update(|changed| changed || all.len() != count);
     }
 
+    pub(super) fn has_any_for(&self, command: usize) -> bool {
+        self.all.borrow().iter().any(|suspect| suspect.command == command)
+    }
+
     /// Redirects `wanted` to the fallback version if it would return a candidate that is suspected of causing a
     /// failure.
     pub(super) fn avoid(&self, wanted: v1::Wanted) -> v1::Wanted {

@@ -20,7 +20,7 @@ use std::{
             process::CommandExt,
         },
     },
-    process::Command,
+    process::{Command, Stdio},
 };
 
 use cli_core::{Cli, Failure, OnChange};
@@ -36,13 +36,17 @@ use crate::launch::{self, HANDOVER};
 pub(super) enum Role {
     Supervisor,
     Command,
+    /// Like `Command`, but in a process group of its own, without input, output or a connection to systemd.
+    Check,
+    /// Like `Check`, and without stderr.
+    SilentCheck,
 }
 
 impl Role {
     fn name(self) -> &'static str {
         match self {
             Self::Supervisor => "exec-supervisor",
-            Self::Command => "exec-command",
+            Self::Command | Self::Check | Self::SilentCheck => "exec-command",
         }
     }
 }
@@ -88,6 +92,13 @@ pub(super) fn start(
     // Newer versions of systemd also identify the recipient of sockets by its pidfd, which would not match the child.
     // That check is optional, so remove its variable.
     command.arg0(role.name()).envs(variables).env_remove("LISTEN_PIDFDID");
+    if matches!(role, Role::Check | Role::SilentCheck) {
+        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).env_remove(systemd::NOTIFY_SOCKET);
+    }
+    if role == Role::SilentCheck {
+        command.stderr(Stdio::null());
+    }
+
     let child = command.env(HANDOVER, format!("{} {}", role.name(), reader.as_raw_fd())).spawn()?;
     drop(reader);
 

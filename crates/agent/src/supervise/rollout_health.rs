@@ -5,7 +5,8 @@
 //! the control plane.
 //!
 //! The failure counts only once the command has run longer with the old values than it did with the candidates. If the
-//! real cause is elsewhere, such as a database outage, the command fails with the old values too.
+//! real cause is elsewhere, such as a database outage, the command fails with the old values too. After a failed
+//! health check, it counts once the check has passed with the old values in the time that the candidates were given.
 
 use std::time::Duration;
 
@@ -31,8 +32,16 @@ pub(super) struct RolloutHealth {
     reason: String,
     /// When the running command was started, or `None` while no command runs.
     started: Option<Instant>,
-    /// How long the command must run with the old values before its earlier failure is blamed on the candidates.
-    comparison: Duration,
+    comparison: Comparison,
+}
+
+/// What the command must do with the old values before its earlier failure is blamed on the candidates.
+#[derive(Clone, Copy, Default)]
+enum Comparison {
+    #[default]
+    Done,
+    RunFor(Duration),
+    PassCheckWithin(Duration),
 }
 
 impl RolloutHealth {
@@ -51,7 +60,7 @@ impl RolloutHealth {
             return out.warn("the command also fails with the old value, so this says nothing about the new one");
         }
 
-        self.comparison = Duration::ZERO;
+        self.comparison = Comparison::Done;
         if let Err(failure) = self.sync_with_edge(edge).await {
             out.warn(&format!("cannot report the failure of the new value: {failure}"));
         }
@@ -69,16 +78,42 @@ impl RolloutHealth {
             (None, Some(signal)) => format!("the command was killed by signal {signal}"),
         };
 
-        self.comparison =
-            self.started.take().map_or(Duration::ZERO, |at| at.elapsed() * 2).clamp(COMPARISON_MIN, COMPARISON_MAX);
+        let ran_for = self.started.take().map_or(Duration::ZERO, |at| at.elapsed());
+        self.comparison = Comparison::RunFor((ran_for * 2).clamp(COMPARISON_MIN, COMPARISON_MAX));
         self.failed.append(&mut self.running);
         Some(&self.reason)
+    }
+
+    /// Marks the candidates as failed after the health check has kept failing. Returns false if there are none.
+    pub(super) fn blame_for_check(&mut self, startup_allowed: Duration) -> bool {
+        if self.running.is_empty() {
+            return false;
+        }
+
+        "the health check keeps failing".clone_into(&mut self.reason);
+        self.comparison = Comparison::PassCheckWithin(startup_allowed);
+        self.failed.append(&mut self.running);
+        true
+    }
+
+    /// Records that the health check has first passed, `startup` after the start. If the old values needed longer than
+    /// the candidates were given, the candidates are tried again.
+    pub(super) fn record_ready(&mut self, startup: Duration) {
+        let Comparison::PassCheckWithin(allowed) = self.comparison else { return };
+        if startup > allowed {
+            self.failed.clear();
+        }
+        self.comparison = Comparison::Done;
     }
 
     /// Reports the failed candidates, and stops tracking each candidate whose rollout is over. Reports are repeated,
     /// because an edge loses them when it restarts. This is safe to cancel.
     pub(super) async fn sync_with_edge(&mut self, edge: &EdgeReader) -> Result<(), Failure> {
-        let do_old_values_work = self.started.is_some_and(|at| at.elapsed() >= self.comparison);
+        let do_old_values_work = match self.comparison {
+            Comparison::Done => true,
+            Comparison::RunFor(time) => self.started.is_some_and(|at| at.elapsed() >= time),
+            Comparison::PassCheckWithin(_) => false,
+        };
         for candidate in self.failed.clone() {
             if candidate.report_suspicion(edge, &self.reason, do_old_values_work).await? != CandidateStatus::RollingOut
             {

@@ -25,7 +25,7 @@ use rustix::net::{
 };
 use tokio::{io::Interest, net::UnixDatagram};
 
-const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+pub(super) const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// The maximum size of a notification. systemd ignores longer ones.
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// The buffer size for a message's credentials and descriptors. Linux passes at most 253 descriptors in one message.

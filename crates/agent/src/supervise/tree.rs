@@ -8,9 +8,11 @@
 //! twice. SIGKILL follows after [`STOP_TIMEOUT`].
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, HashSet},
     fs, io,
     path::Path,
+    rc::Rc,
     time::Duration,
 };
 
@@ -21,6 +23,7 @@ use rustix::{
 };
 use tokio::{
     signal::unix::{self, SignalKind},
+    sync::oneshot,
     time::Instant,
 };
 
@@ -36,6 +39,31 @@ pub(super) struct ProcessTree {
     exits: unix::Signal,
     out: Output,
     run: Run,
+    pub(super) helper_exits: HelperExits,
+}
+
+/// Passes on the exit status of one other child, such as a health check, because the tree reaps all children.
+#[derive(Clone, Default)]
+pub(super) struct HelperExits(Rc<RefCell<Option<Helper>>>);
+
+struct Helper {
+    id: Pid,
+    exit: oneshot::Sender<WaitStatus>,
+}
+
+impl HelperExits {
+    pub(super) fn watch(&self, id: Pid) -> oneshot::Receiver<WaitStatus> {
+        let (exit, receiver) = oneshot::channel();
+        self.0.replace(Some(Helper { id, exit }));
+        receiver
+    }
+
+    fn notify(&self, id: Pid, status: WaitStatus) {
+        if let Some(helper) = self.0.borrow_mut().take_if(|helper| helper.id == id) {
+            // The receiver is gone if the helper has timed out.
+            let _ = helper.exit.send(status);
+        }
+    }
 }
 
 /// The state of one child and its descendants.
@@ -56,7 +84,12 @@ struct Run {
 impl ProcessTree {
     pub(super) fn new(out: Output) -> io::Result<Self> {
         process::set_child_subreaper(Some(process::getpid()))?;
-        Ok(Self { exits: unix::signal(SignalKind::child())?, out, run: Run::default() })
+        Ok(Self {
+            exits: unix::signal(SignalKind::child())?,
+            out,
+            run: Run::default(),
+            helper_exits: HelperExits::default(),
+        })
     }
 
     pub(super) fn watch_child(&mut self, child: Pid) {
@@ -133,7 +166,8 @@ impl ProcessTree {
                     self.run.status = Some(status);
                     self.set_deadline();
                 }
-                Ok(Some(_)) | Err(Errno::INTR) => {}
+                Ok(Some((id, status))) => self.helper_exits.notify(id, status),
+                Err(Errno::INTR) => {}
                 Ok(None) => return false,
                 Err(_) => return true,
             }

@@ -68,6 +68,7 @@ pub(super) struct PlanRow {
     soak_ms: u64,
     failures: u32,
     silent_edges: u32,
+    strict: bool,
     #[serde(skip)]
     pub(super) text: String,
 }
@@ -80,6 +81,7 @@ impl From<v1::RolloutPlan> for PlanRow {
             soak_ms: plan.soak_ms,
             failures: plan.failures,
             silent_edges: plan.silent_edges,
+            strict: plan.strict,
             text,
         }
     }
@@ -272,6 +274,7 @@ fn build_plan(arguments: &PlanArgs) -> v1::RolloutPlan {
         soak_ms: arguments.soak.map_or(0, to_millis),
         failures: arguments.failures.unwrap_or(0),
         silent_edges: arguments.silent_edges.unwrap_or(0),
+        strict: arguments.strict,
     }
 }
 
@@ -467,6 +470,9 @@ async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rol
         )));
     }
     session.out.say(&format!("the new value of {name} was promoted after {took}"));
+    if !rollout.warning.is_empty() {
+        session.out.warn(&format!("warning: {}", escape_invisible(&rollout.warning)));
+    }
 
     let store = session.store(&rollout.store_id)?;
     let secret = rollout.secrets.first().map(|secret| secret.id.clone()).unwrap_or_default();

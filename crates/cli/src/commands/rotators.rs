@@ -12,7 +12,7 @@ use wire::{
     v1::{UserState, change_rotator_request::Change},
 };
 
-use super::fetch::explain_old_node;
+use super::fetch::{explain_old_node, reject_old_node};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum time to wait once a rotator has started to create a database user. Testing the new user's login can take
@@ -26,6 +26,9 @@ struct GroupRow {
     every_ms: u64,
     overlap_ms: u64,
     deadline_ms: Option<u64>,
+    quiet_period_ms: Option<u64>,
+    window: Option<String>,
+    paused: bool,
     due: String,
     problem: Option<String>,
     users: Vec<UserRow>,
@@ -36,19 +39,24 @@ struct UserRow {
     name: String,
     state: String,
     missing: bool,
+    last_session: Option<String>,
     waiting_for: Vec<String>,
 }
 
 impl From<v1::Rotator> for GroupRow {
     fn from(group: v1::Rotator) -> Self {
-        let v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms } = group.schedule.unwrap_or_default();
+        let v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms, window, .. } =
+            group.schedule.clone().unwrap_or_default();
+        // Until a rotator has reported, assume that its recipe lists sessions, as most do.
+        let has_quiet_period = group.quiet_period_ms > 0 && group.evidence() != v1::RecipeEvidence::Users;
         let users = group
             .users
             .into_iter()
             .map(|user| UserRow {
                 state: name_user_state(&user),
                 name: user.name,
-                missing: user.missing,
+                missing: user.missing && !user.locked,
+                last_session: (user.last_seen_ms > 0).then(|| format_time(user.last_seen_ms)),
                 waiting_for: user.waiting_for,
             })
             .collect();
@@ -59,6 +67,9 @@ impl From<v1::Rotator> for GroupRow {
             every_ms,
             overlap_ms,
             deadline_ms,
+            quiet_period_ms: has_quiet_period.then_some(group.quiet_period_ms),
+            window: non_empty(window),
+            paused: group.paused,
             due: format_time(group.due_ms),
             problem: non_empty(group.problem),
             users,
@@ -76,30 +87,19 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
                 .await;
             print_groups(session, listed.map_err(|error| explain_old_node(error, "rotate secrets"))?.rotators)
         }
-        RotatorCommand::Enable { secrets, every, overlap, deadline } => {
-            let client = session.control()?;
-            let secrets = secrets.iter().map(|name| session.secret(name)).collect::<Result<Vec<_>, _>>()?;
-            let (first, others) = secrets
-                .split_first()
-                .filter(|(first, others)| others.iter().all(|other| other.store == first.store))
-                .ok_or_else(|| Failure::usage("secrets that rotate together must be in one store"))?;
-
-            let schedule = Some(v1::RotatorSchedule {
+        RotatorCommand::Enable { secrets, every, overlap, quiet_period, window, deadline } => {
+            let schedule = v1::RotatorSchedule {
                 every_ms: to_millis(every),
                 overlap_ms: to_millis(overlap),
                 deadline_ms: deadline.map(to_millis),
-            });
-            change(
-                &client,
-                first,
-                Change::Enable(v1::EnableRotator {
-                    others: others.iter().map(|other| other.secret.clone()).collect(),
-                    schedule,
-                }),
-            )
-            .await?;
-            print_groups(session, vec![fetch_group(&client, first).await?.0])
+                quiet_period_ms: Some(quiet_period.map_or(0, to_millis)),
+                window: window.unwrap_or_default(),
+            };
+            enable(session, &secrets, schedule).await
         }
+        RotatorCommand::Pause { secret } => set_paused(session, &session.secret(&secret)?, true).await,
+        RotatorCommand::Resume { secret } => set_paused(session, &session.secret(&secret)?, false).await,
+        RotatorCommand::Keep { secret, user } => keep(session, &session.secret(&secret)?, &user).await,
         RotatorCommand::Disable { secret } => {
             let client = session.control()?;
             let secret = session.secret(&secret)?;
@@ -114,22 +114,81 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
     }
 }
 
+async fn enable(session: &Session, names: &[String], schedule: v1::RotatorSchedule) -> Result<(), Failure> {
+    let client = session.control()?;
+    let secrets = names.iter().map(|name| session.secret(name)).collect::<Result<Vec<_>, _>>()?;
+    let (first, others) = secrets
+        .split_first()
+        .filter(|(first, others)| others.iter().all(|other| other.store == first.store))
+        .ok_or_else(|| Failure::usage("secrets that rotate together must be in one store"))?;
+
+    let has_options = schedule.quiet_period_ms > Some(0) || !schedule.window.is_empty();
+    let others = others.iter().map(|other| other.secret.clone()).collect();
+    change(&client, first, Change::Enable(v1::EnableRotator { others, schedule: Some(schedule) })).await?;
+
+    // A control node of version 0.2 ignores these options.
+    let (group, _) = fetch_group(&client, first).await?;
+    if has_options && group.quiet_period_ms == 0 {
+        return Err(reject_old_node("apply `--quiet-period` or `--window`, so rotation is enabled without them"));
+    }
+    print_groups(session, vec![group])
+}
+
+async fn set_paused(session: &Session, secret: &v1::SecretRef, is_paused: bool) -> Result<(), Failure> {
+    let client = session.control()?;
+    change(&client, secret, Change::Paused(is_paused)).await?;
+    print_groups(session, vec![fetch_group(&client, secret).await?.0])
+}
+
+/// Returns only when the user can log in again.
+async fn keep(session: &Session, secret: &v1::SecretRef, name: &str) -> Result<(), Failure> {
+    let client = session.control()?;
+    change(&client, secret, Change::Keep(name.to_owned())).await?;
+
+    let mut waited = Duration::ZERO;
+    while waited < session.global.timeout {
+        let (group, _) = fetch_group(&client, secret).await?;
+        let Some(user) = group.users.iter().find(|user| user.name == name) else {
+            session.out.warn(&format!("{name} is revoked. If you restore it in the database, rotators leave it alone"));
+            return print_groups(session, vec![group]);
+        };
+        if user.missing && !user.locked {
+            return Err(Failure::failed(format!(
+                "{name} cannot log in, and no rotator has locked it: check the database"
+            )));
+        }
+        if !user.locked {
+            return print_groups(session, vec![group]);
+        }
+
+        waited += POLL_INTERVAL;
+        pause().await;
+    }
+    Err(Failure::with_kind(
+        ErrorKind::DeadlineExceeded,
+        format!("no rotator has unlocked {name} yet. The request stays in place: see `cinnabar rotator list`"),
+    ))
+}
+
 async fn retire(session: &Session, secret: &v1::SecretRef, name: String, yes: bool) -> Result<(), Failure> {
     let client = session.control()?;
     let users = fetch_group(&client, secret).await?.0.users;
     if let Some(user) =
         users.iter().find(|user| user.name == name && matches!(user.state(), UserState::Old | UserState::Unmanaged))
     {
+        let mut warning = format!("whoever still uses {name} loses access");
         let tracked = if user.state() == UserState::Old {
             Some(user)
         } else {
             users.iter().find(|user| user.name == ORIGINAL_USER)
         };
-        let waits = tracked
-            .filter(|user| !user.waiting_for.is_empty())
-            .map(|user| format!(", and {} is waiting for {}", user.name, user.waiting_for.join("; ")));
-        session
-            .prompt_to_continue(&format!("whoever still uses {name} loses access{}", waits.unwrap_or_default()), yes)?;
+        if let Some(tracked) = tracked.filter(|tracked| !tracked.unused && !tracked.waiting_for.is_empty()) {
+            warning = format!("{warning}, and {} is waiting for {}", tracked.name, tracked.waiting_for.join("; "));
+            if yes {
+                session.out.warn(&format!("warning: {warning}"));
+            }
+        }
+        session.prompt_to_continue(&warning, yes)?;
     }
 
     let next = if name == ORIGINAL_USER {
@@ -195,6 +254,7 @@ async fn wait_for_rotation(
 
     let mut waited = Duration::ZERO;
     let mut limit = session.global.timeout;
+    let mut last_reasons = Vec::new();
     while waited < limit {
         let (group, receipt) = fetch_group(client, secret).await?;
         let has = |state| group.users.iter().any(|user| user.state() == state);
@@ -205,7 +265,19 @@ async fn wait_for_rotation(
             return Ok((group, receipt));
         }
         if !is_rolling_out && !group.problem.is_empty() {
-            return Err(Failure::failed(format!("the rotation failed: {}", group.problem)));
+            let outcome = if group.users.iter().any(is_new) {
+                "the new user is published, but older ones are not revoked everywhere yet"
+            } else {
+                "the rotation failed"
+            };
+            return Err(Failure::failed(format!("{outcome}: {}", group.problem)));
+        }
+
+        if let Some(candidate) = group.users.iter().find(|user| user.state() == UserState::Candidate)
+            && candidate.waiting_for != last_reasons
+        {
+            last_reasons.clone_from(&candidate.waiting_for);
+            session.out.say(&format!("{} is waiting for {}", candidate.name, last_reasons.join("; ")));
         }
 
         if has(UserState::Pending) {
@@ -263,17 +335,8 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
         out.say("no secret is rotated automatically: see `cinnabar rotator enable --help`");
     }
 
-    let span = |millis| roughly(Duration::from_millis(millis));
     for row in rows {
-        out.line(&format!(
-            "{}/{}: every {}, overlap {}, deadline {}, next due {}",
-            row.store,
-            row.secrets.join(", "),
-            span(row.every_ms),
-            span(row.overlap_ms),
-            row.deadline_ms.map_or_else(|| "none".to_owned(), span),
-            row.due
-        ))?;
+        out.line(&format!("{}/{}: {}", row.store, row.secrets.join(", "), describe_schedule(&row)))?;
         if let Some(problem) = &row.problem {
             out.line(&format!("  problem: {problem}"))?;
         }
@@ -292,6 +355,17 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
         }
     }
     Ok(())
+}
+
+fn describe_schedule(row: &GroupRow) -> String {
+    let span = |millis| roughly(Duration::from_millis(millis));
+
+    let mut parts = vec![format!("every {}", span(row.every_ms)), format!("overlap {}", span(row.overlap_ms))];
+    parts.extend(row.quiet_period_ms.map(|quiet| format!("quiet period {}", span(quiet))));
+    parts.extend(row.deadline_ms.map(|deadline| format!("deadline {}", span(deadline))));
+    parts.extend(row.window.iter().map(|window| format!("window {window} UTC")));
+    parts.push(if row.paused { "paused".to_owned() } else { format!("next due {}", row.due) });
+    parts.join(", ")
 }
 
 #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]

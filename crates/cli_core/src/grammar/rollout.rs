@@ -63,7 +63,7 @@ pub enum RolloutCommand {
         #[command(flatten)]
         plan: PlanArgs,
         /// Remove the default plan, so that new values take effect everywhere immediately
-        #[arg(long, conflicts_with_all = ["soak", "failures", "silent_edges"])]
+        #[arg(long, conflicts_with_all = ["soak", "failures", "silent_edges", "strict"])]
         none: bool,
     },
 }
@@ -96,6 +96,9 @@ pub struct PlanArgs {
     /// Advance even if this many edges have not reported. Failures on those edges go undetected. Defaults to 0
     #[arg(long, value_name = "N", requires = "stages")]
     pub silent_edges: Option<u32>,
+    /// Do not advance while a consumer only has the value in a file without `on_change` or `check`
+    #[arg(long, requires = "stages")]
+    pub strict: bool,
 }
 
 #[derive(Debug, Clone, Default, Args)]
@@ -103,7 +106,7 @@ pub struct StagingArgs {
     #[command(flatten)]
     pub plan: PlanArgs,
     /// Skip the store's default rollout plan and apply the value everywhere immediately
-    #[arg(long, conflicts_with_all = ["stages", "soak", "failures", "silent_edges"])]
+    #[arg(long, conflicts_with_all = ["stages", "soak", "failures", "silent_edges", "strict"])]
     pub now: bool,
 }
 

@@ -1,23 +1,30 @@
-//! Determines what blocks the rotator from retiring an old user, such as a database account that it has replaced. The
-//! same list of blockers is shown to operators and enforced at retirement.
+//! Describes a rotation group, and determines what keeps each old user from being locked or retired. The same reasons
+//! are shown to operators and enforced for a rotator's steps. The rules that need only the replicated state are in
+//! [`RotatorRules`]. This module adds the holders.
 //!
-//! Open sessions and running holders always block the retirement. Holders that may have exited, and silent or departed
-//! nodes, block it until the operator's deadline, if there is one. For a node, the deadline counts from when it went
-//! silent or left, because it may have had a running holder until then.
+//! A running holder always keeps a user. Holders that may have exited, and silent or departed nodes, matter only if the
+//! database's sessions are not watched, or if the schedule asks for it. They then keep the user until the deadline, if
+//! there is one. For a node, the deadline counts from when it went silent or left, because it may have had a running
+//! holder until then.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use state::{
-    RecordError, State,
-    record::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, SecretRecord, UserState},
+    Feature, RecordError, State,
+    record::{
+        LostHolders, RecipeEvidence, RotatedUser, RotatorDetails, RotatorRecord, RotatorRules, RotatorSchedule,
+        SecretRecord, UserState, UserWait,
+    },
 };
-use types::{ORIGINAL_USER, SecretId, StoreId, UnixMillis, roughly};
+use types::{ORIGINAL_USER, SecretId, StoreId, UnixMillis, roughly, to_millis};
 use wire::{v1, v1::FindingKind};
 
 use super::holders::{collect_holders, list_newly_silent};
 use crate::core::Core;
 
 const OVERDUE_AFTER: Duration = Duration::from_secs(15 * 60);
+/// A running rotator revokes a retired user within this time.
+const REVOKED_WITHIN: Duration = Duration::from_secs(60);
 const REASONS_MAX: usize = 10;
 
 /// Descriptions, for operators, of the consumers and nodes that may still use a rotated user's old credentials, and so
@@ -29,12 +36,21 @@ struct Blockers {
     uncertain: BTreeSet<String>,
 }
 
+/// Why an old user cannot take its next step.
+#[derive(Default)]
+pub(crate) struct Waits {
+    pub(crate) reasons: Vec<String>,
+    /// The wait has lasted too long, and will not end by itself.
+    needs_person: bool,
+}
+
 /// A rotator record together with the secrets that it rotates.
 pub(crate) struct Rotation<'a> {
     core: &'a Core,
     state: &'a State,
     now: UnixMillis,
     pub(crate) record: RotatorRecord,
+    details: RotatorDetails,
     /// The rotated secrets, in the order of `record.secrets`. Never empty.
     secrets: Vec<SecretRecord>,
 }
@@ -49,14 +65,24 @@ impl<'a> Rotation<'a> {
         let Some(record) = state.rotator(store, secret)? else { return Ok(None) };
         let secrets: Option<Vec<_>> =
             record.secrets.iter().map(|secret| state.secret(store, *secret)).collect::<Result<_, _>>()?;
-        Ok(secrets.map(|secrets| Self { core, state, now: crate::keys::now(core, state), record, secrets }))
+        let details = state.rotator_details(&record)?;
+        Ok(secrets.map(|secrets| Self { core, state, now: crate::keys::now(core, state), record, details, secrets }))
+    }
+
+    pub(crate) fn rules(&self) -> RotatorRules<'_> {
+        RotatorRules { record: &self.record, details: &self.details, first: &self.secrets[0] }
     }
 
     pub(crate) fn describe(&self) -> Result<v1::Rotator, RecordError> {
         let record = &self.record;
         let first = &self.secrets[0];
         let generation = self.state.generation();
-        let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = record.schedule;
+        let can_watch = self.state.supports(Feature::ReversibleRetirement)?;
+        let evidence = match self.details.evidence {
+            RecipeEvidence::None => v1::RecipeEvidence::Unspecified,
+            RecipeEvidence::Users => v1::RecipeEvidence::Users,
+            RecipeEvidence::Sessions => v1::RecipeEvidence::Sessions,
+        };
 
         let unmanaged = record.unmanaged.iter().map(|name| Ok(self.describe_unmanaged_user(name)));
         let is_unchecked = |user: &RotatedUser| {
@@ -69,31 +95,44 @@ impl<'a> Rotation<'a> {
         Ok(v1::Rotator {
             store_name: self.state.store(first.store)?.map(|store| store.name.into()).unwrap_or_default(),
             secrets: secret_names.into_iter().collect(),
-            schedule: Some(v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms }),
-            due_ms: record.compute_due_time(first).get(),
+            schedule: Some(self.describe_schedule()),
+            due_ms: self.rules().compute_due_time().get(),
             requested: record.requested.is_some(),
             urgent: record.is_urgent(),
             restored: record.users.iter().any(|user| user.state == UserState::Issued && user.generation != generation),
-            may_begin: record.may_begin(first, generation, self.now),
-            needs_survey: record.users.iter().any(is_unchecked),
+            may_begin: self.rules().may_begin(generation, self.now),
+            needs_survey: record.users.iter().any(is_unchecked) || !self.list_unused_but_held()?.is_empty(),
             users: users.collect::<Result<_, _>>()?,
             problem: self.find_problem().unwrap_or_default(),
             check_error: record.check_error.clone(),
+            paused: self.details.is_paused,
+            quiet_period_ms: if can_watch { to_millis(self.rules().quiet_period()) } else { 0 },
+            evidence: evidence.into(),
         })
+    }
+
+    fn describe_schedule(&self) -> v1::RotatorSchedule {
+        let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = self.record.schedule;
+        let quiet_period_ms = self.details.options.map(|options| options.quiet_ms);
+        let window = self.details.window().map(|window| window.to_string()).unwrap_or_default();
+        v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms, quiet_period_ms, window }
     }
 
     fn find_problem(&self) -> Option<String> {
         let record = &self.record;
         let first = &self.secrets[0];
-        let late = self.now.since(record.compute_due_time(first));
+        let late = self.now.since(self.rules().compute_due_time());
         let is_idle = first.candidate.is_none() || record.is_urgent();
 
         if !record.attempt_error.is_empty() {
             Some(record.attempt_error.clone())
         } else if !record.check_error.is_empty() {
             Some(record.check_error.clone())
-        } else if record.is_full(first) {
-            Some(format!("stopped, because {} old users are waiting", RotatorRecord::WAITING_MAX))
+        } else if let Some(limit) = self.rules().find_reached_limit() {
+            Some(format!("stopped, because {limit} old users are waiting"))
+        } else if self.details.is_paused && record.requested.is_none() {
+            let is_forgotten = late > self.rules().interval();
+            is_forgotten.then(|| format!("paused, and overdue by {}: run `cinnabar rotator resume`", roughly(late)))
         } else if is_idle && late > OVERDUE_AFTER {
             Some(format!("overdue by {}: is a rotator running?", roughly(late)))
         } else if is_idle && record.requested.is_none() && record.attempts > 0 && first.current != first.newest {
@@ -104,81 +143,156 @@ impl<'a> Rotation<'a> {
     }
 
     fn describe_user(&self, user: &RotatedUser) -> Result<v1::RotatedUser, RecordError> {
-        let (state, waiting_for) = match user.state {
-            UserState::Pending => (v1::UserState::Pending, Vec::new()),
-            UserState::Retired => (v1::UserState::Retired, vec!["the rotator to revoke it".to_owned()]),
-            UserState::Issued if user.is_old(&self.secrets[0]) => (v1::UserState::Old, self.list_waits(user)?),
-            UserState::Issued if user.versions.first() == Some(&self.secrets[0].current) => {
-                (v1::UserState::Current, Vec::new())
+        let first = &self.secrets[0];
+        let (state, waits) = match user.state {
+            UserState::Pending => (v1::UserState::Pending, Waits::default()),
+            UserState::Retired => {
+                let needs_person = self.details.retired_at.is_none_or(|at| self.now.since(at) > REVOKED_WITHIN);
+                (v1::UserState::Retired, Waits { reasons: vec!["the rotator to revoke it".to_owned()], needs_person })
             }
-            UserState::Issued => (v1::UserState::Candidate, Vec::new()),
+            UserState::Issued if user.is_old(first) => (v1::UserState::Old, self.list_waits(user)?),
+            UserState::Issued if user.versions.first() == Some(&first.current) => {
+                (v1::UserState::Current, Waits::default())
+            }
+            UserState::Issued => (v1::UserState::Candidate, Waits::default()),
         };
 
-        let overlap = Duration::from_millis(self.record.schedule.overlap_ms);
-        // Fall back to the secret's modification time if the rotator stopped before it recorded `old_since`.
-        let old_since = user.old_since.unwrap_or(self.secrets[0].modified);
-        let blocked = match state {
-            v1::UserState::Retired => true,
-            v1::UserState::Old => self.now.since(old_since) >= overlap,
-            _ => false,
-        };
-
+        let activity = self.details.activity_of(&user.name);
         Ok(v1::RotatedUser {
             name: user.name.clone(),
             state: state.into(),
-            waiting_for,
-            blocked,
+            waiting_for: waits.reasons,
+            blocked: waits.needs_person,
             missing: user.is_missing,
             has_sessions: user.has_sessions,
+            unused: activity.unused_since.is_some(),
+            locked: self.rules().is_locked(user),
+            may_be_locked: activity.may_be_locked,
+            last_seen_ms: activity.last_seen.map_or(0, UnixMillis::get),
+            kept: false,
         })
     }
 
     fn describe_unmanaged_user(&self, name: &str) -> v1::RotatedUser {
-        v1::RotatedUser {
-            name: name.to_owned(),
-            state: v1::UserState::Unmanaged.into(),
-            waiting_for: vec!["an operator to retire it".to_owned()],
-            // Before the first rotation, the application is expected to use a user that the rotator does not manage. Do
-            // not report that user as blocked.
-            blocked: self.record.users.iter().all(|user| user.name != ORIGINAL_USER),
-            ..Default::default()
+        let mut user = v1::RotatedUser { name: name.to_owned(), ..Default::default() };
+        user.set_state(v1::UserState::Unmanaged);
+        user.kept = self.details.kept.contains(name);
+
+        // The application is expected to use a user that the rotator does not manage until it has left the original
+        // value behind.
+        let is_expected =
+            self.record.users.iter().any(|user| user.name == ORIGINAL_USER && !self.rules().is_unused(user));
+        if !user.kept && !is_expected {
+            user.waiting_for = vec!["an operator to retire or keep it".to_owned()];
+            user.blocked = true;
+        }
+        user
+    }
+
+    /// Lists everything that keeps an old user from being locked or, after that, retired.
+    pub(crate) fn list_waits(&self, user: &RotatedUser) -> Result<Waits, RecordError> {
+        let waits = self.rules().list_waits(user, self.now);
+        let Blockers { certain, uncertain } = self.find_blockers(user)?;
+        let mut reasons: Vec<_> = waits.iter().map(|wait| self.describe_wait(user, *wait)).collect();
+
+        // Fall back to the secret's modification time if the rotator stopped before it recorded `old_since`.
+        let old_since = user.old_since.unwrap_or(self.secrets[0].modified);
+        let is_held = !certain.is_empty() || (!uncertain.is_empty() && self.record.schedule.deadline_ms.is_none());
+        let patience_end = old_since.plus(self.compute_patience());
+        let is_stuck = is_held || waits.contains(&UserWait::Successor) || self.is_still_in_use(user, patience_end);
+        let mut needs_person = is_stuck && self.now >= patience_end && !self.details.is_paused;
+
+        if let Some(absence) = self.find_rotator_absence(&waits, old_since) {
+            reasons.push(format!("a rotator that keeps running (none for {})", roughly(absence)));
+            needs_person = true;
+        }
+
+        // The user waits for nothing, so a running rotator would have taken its next step long ago.
+        if reasons.is_empty() && certain.is_empty() && uncertain.is_empty() {
+            let unused_since = self.details.activity_of(&user.name).unused_since;
+            let due = unused_since.map_or(patience_end, |since| since.plus(self.rules().interval()));
+            needs_person = self.now.since(due) > OVERDUE_AFTER;
+        }
+
+        reasons.extend(certain);
+        reasons.extend(uncertain);
+        if reasons.len() > REASONS_MAX {
+            let more = reasons.len() - REASONS_MAX;
+            reasons.truncate(REASONS_MAX);
+            reasons.push(format!("{more} more"));
+        }
+        Ok(Waits { reasons, needs_person })
+    }
+
+    fn describe_wait(&self, user: &RotatedUser, wait: UserWait) -> String {
+        match wait {
+            UserWait::NextCheck => "the rotator's next check".to_owned(),
+            UserWait::Overlap(left) => format!("the overlap ({} left)", roughly(left)),
+            UserWait::Kept(left) => format!("the end of `rotator keep` ({} left)", roughly(left)),
+            UserWait::Sessions => "open database sessions".to_owned(),
+            UserWait::Quiet(left) => match self.details.activity_of(&user.name).last_seen {
+                Some(at) => format!(
+                    "the quiet period ({} left; last session {} ago)",
+                    roughly(left),
+                    roughly(self.now.since(at))
+                ),
+                None => format!("the quiet period ({} left)", roughly(left)),
+            },
+            UserWait::Successor => "a session of the new user".to_owned(),
+            UserWait::Interval(left) => format!("one more interval, in case it is needed ({} left)", roughly(left)),
+            UserWait::Pause => "`rotator resume`".to_owned(),
+            UserWait::Window(left) => format!("the window (opens in {})", roughly(left)),
         }
     }
 
-    /// Lists everything that blocks the retirement of `user`. An empty list means that it may be retired.
-    pub(crate) fn list_waits(&self, user: &RotatedUser) -> Result<Vec<String>, RecordError> {
-        let schedule = self.record.schedule;
+    /// How long readers have to switch by themselves, for example at their next deployment.
+    fn compute_patience(&self) -> Duration {
+        let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = self.record.schedule;
+        Duration::from_millis(deadline_ms.unwrap_or(every_ms).max(overlap_ms))
+    }
+
+    /// Whether the user has logged in after `since`, and recently. An eighth of the default quiet period is a day, so
+    /// the result does not change between the runs of a daily job.
+    fn is_still_in_use(&self, user: &RotatedUser, since: UnixMillis) -> bool {
+        let activity = self.details.activity_of(&user.name);
+        let is_recent = Duration::from_millis(activity.quiet_ms) < self.rules().quiet_period() / 8;
+        user.has_sessions || (activity.last_seen >= Some(since) && is_recent)
+    }
+
+    /// Returns for how long no rotator has been watching, if that keeps this user waiting.
+    fn find_rotator_absence(&self, waits: &[UserWait], old_since: UnixMillis) -> Option<Duration> {
+        let since = match waits.iter().find(|wait| matches!(wait, UserWait::NextCheck | UserWait::Quiet(_)))? {
+            UserWait::Quiet(_) => self.details.watched_at.max(Some(old_since))?,
+            _ => old_since,
+        };
+        Some(self.now.since(since)).filter(|absence| *absence > OVERDUE_AFTER)
+    }
+
+    /// Lists the unused users that have a running holder after all, for example on an edge that has reconnected.
+    pub(crate) fn list_unused_but_held(&self) -> Result<Vec<String>, RecordError> {
+        let mut held = Vec::new();
+        for user in self.record.users.iter().filter(|user| self.rules().is_unused(user)) {
+            if !self.find_blockers(user)?.certain.is_empty() {
+                held.push(user.name.clone());
+            }
+        }
+        Ok(held)
+    }
+
+    fn find_blockers(&self, user: &RotatedUser) -> Result<Blockers, RecordError> {
         let age = user.old_since.map(|since| self.now.since(since));
-        let deadline = schedule.deadline_ms.map(Duration::from_millis);
+        let deadline = self.record.schedule.deadline_ms.map(Duration::from_millis);
         let passed_deadline = deadline.filter(|deadline| age >= Some(*deadline));
 
         let mut blockers = self.find_holders(user, passed_deadline)?;
         self.add_lost_holders(user, passed_deadline, &mut blockers);
 
-        // A replaced user stays valid for the overlap period, counted from when the rotator first saw that it was
-        // replaced.
-        let mut waits = Vec::new();
-        let overlap = Duration::from_millis(schedule.overlap_ms);
-        match age {
-            None => waits.push("the rotator's next check".to_owned()),
-            Some(age) if age < overlap => {
-                waits.push(format!("the overlap ({} left)", roughly(overlap.saturating_sub(age))))
-            }
-            Some(_) => {}
+        // A deadline, or a schedule from version 0.2, still waits for what it waited for in that version.
+        let is_database_enough = self.rules().is_watched(user) && self.details.options.is_some() && deadline.is_none();
+        if is_database_enough || self.rules().is_unused(user) {
+            blockers.uncertain.clear();
         }
-
-        if user.has_sessions {
-            waits.push("open database sessions".to_owned());
-        }
-        waits.extend(blockers.certain);
-        waits.extend(blockers.uncertain);
-
-        if waits.len() > REASONS_MAX {
-            let more = waits.len() - REASONS_MAX;
-            waits.truncate(REASONS_MAX);
-            waits.push(format!("{more} more"));
-        }
-        Ok(waits)
+        Ok(blockers)
     }
 
     /// Finds the holders of the user's credentials on registered nodes, and the nodes with incomplete reports.

@@ -283,13 +283,18 @@ pub(crate) fn show_rollout(
 
     if let Some((ended, end)) = &record.end {
         shown.set_state(match end {
-            RolloutEnd::Completed | RolloutEnd::Promoted { .. } => v1::RolloutState::Promoted,
+            RolloutEnd::Completed | RolloutEnd::Promoted { .. } | RolloutEnd::Untried { .. } => {
+                v1::RolloutState::Promoted
+            }
             RolloutEnd::Failed(_) => v1::RolloutState::Failed,
             RolloutEnd::Aborted { .. } => v1::RolloutState::Aborted,
             RolloutEnd::Replaced | RolloutEnd::RolledBack | RolloutEnd::Deleted | RolloutEnd::Moved => {
                 v1::RolloutState::Overtaken
             }
         });
+        if let RolloutEnd::Untried { .. } = end {
+            shown.warning = wording::describe_end(end);
+        }
         return Ok(v1::Rollout { ended_ms: ended.get(), reason: wording::describe_result(end, record), ..shown });
     }
 

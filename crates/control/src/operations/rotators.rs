@@ -1,12 +1,14 @@
 //! Operations for automatic credential rotation. A control node only stores the rotation's state: it never connects to
 //! a database or runs a recipe.
 
+pub(super) mod unlock;
+
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, GrantScope, Principal, Reason, RecordError, Right, RotatorChange, RotatorStep, State,
-    UserSurvey,
-    record::{RotatorRecord, RotatorSchedule},
+    CommandBody, CommandKind, Feature, GrantScope, Principal, Reason, RecordError, Right, RotatorChange, RotatorStep,
+    State, UserSurvey, UserWatch,
+    record::{RecipeEvidence, RotatorOptions, RotatorRecord, RotatorSchedule, TimeWindow},
 };
 use types::{ValueId, escape_invisible};
 use wire::{
@@ -20,6 +22,7 @@ use super::{
     lists::run_scan,
     resolve,
     resolve::{ResolvedSecret, parse_required},
+    rollouts::show_rollout,
     secrets::find_writable_secret,
     write,
 };
@@ -65,11 +68,27 @@ async fn list(
     run_scan(move || {
         let found =
             groups.into_iter().filter_map(|(store, secret)| Rotation::find(&core, &state, store, secret).transpose());
-        let mut rotators: Vec<_> = found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>()?;
+        let mut rotators: Vec<_> =
+            found.map(|rotation| describe_group(&core, &state, &rotation?)).collect::<Result<_, _>>()?;
         rotators.sort_by(|one, other| (&one.store_name, &one.secrets).cmp(&(&other.store_name, &other.secrets)));
         Ok(v1::ListRotatorsReply { rotators, receipt: Some(state.position().into()) })
     })
     .await
+}
+
+/// Describes a group, and says what the rollout of its candidate is waiting for.
+fn describe_group(core: &Core, state: &State, rotation: &Rotation<'_>) -> Result<v1::Rotator, ApiError> {
+    let mut group = rotation.describe()?;
+    if let Some(staged) = state.staged(rotation.record.secrets[0])?
+        && let Some(rollout) = state.rollout(staged.account, staged.rollout)?
+        && let Some(candidate) = group.users.iter_mut().find(|user| user.state() == v1::UserState::Candidate)
+    {
+        let shown = show_rollout(core, state, staged.rollout, &rollout, crate::keys::now(core, state))?;
+        let is_soaking = shown.state() == v1::RolloutState::Soaking;
+        let reason = if is_soaking { "a stage is soaking" } else { &shown.reason };
+        candidate.waiting_for = vec![format!("its rollout ({reason})")];
+    }
+    Ok(group)
 }
 
 pub(crate) static CHANGE: Operation<v1::ChangeRotatorRequest, v1::RotatorReply> =
@@ -87,6 +106,9 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) 
             Change::Disable(false) => return Err(FieldError::new("disable", "must be true").into()),
             Change::Rotate(request) => RotatorChange::Rotate { is_leaked: request.leaked },
             Change::Retire(user) => RotatorChange::Retire { user: parse_user(user)? },
+            Change::Paused(true) => RotatorChange::Pause,
+            Change::Paused(false) => RotatorChange::Resume,
+            Change::Keep(user) => RotatorChange::Keep { user: parse_user(user)? },
         };
 
         let body = CommandBody::ChangeRotator {
@@ -105,27 +127,51 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) 
 }
 
 fn plan_enable(state: &State, secret: &ResolvedSecret, enable: &v1::EnableRotator) -> Result<RotatorChange, ApiError> {
-    let v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms } = parse::required("schedule", enable.schedule)?;
+    let requested = parse::required("schedule", enable.schedule.as_ref())?;
+    let v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms, .. } = *requested;
     if deadline_ms.is_some_and(|deadline| deadline < overlap_ms) {
         return Err(FieldError::new("deadline", "is shorter than the overlap").into());
     }
-    if overlap_ms / RotatorRecord::WAITING_MAX as u64 >= every_ms {
-        return Err(FieldError::new(
-            "overlap",
-            "must be shorter than eight intervals, or too many old users would wait",
-        )
-        .into());
-    }
+    check_wait("overlap", overlap_ms, every_ms)?;
     check_group_size(enable.others.len() + 1)?;
 
     let others = enable
         .others
         .iter()
         .map(|name| Ok(resolve::secret_in_store(state, &secret.store, &IdOrName::parse("others", name.clone())?)?.0));
-    Ok(RotatorChange::Enable {
-        others: others.collect::<Result<_, ApiError>>()?,
-        schedule: RotatorSchedule { every_ms, overlap_ms, deadline_ms },
+    let others = others.collect::<Result<_, ApiError>>()?;
+
+    let schedule = RotatorSchedule { every_ms, overlap_ms, deadline_ms };
+    Ok(match parse_options(state, requested)? {
+        Some(options) => RotatorChange::Configure { others, schedule, options },
+        None => RotatorChange::Enable { others, schedule },
     })
+}
+
+/// Returns `None` if the client knows no options, or if it wants their defaults from a cluster that has none yet.
+fn parse_options(state: &State, schedule: &v1::RotatorSchedule) -> Result<Option<RotatorOptions>, ApiError> {
+    let window = match schedule.window.as_str() {
+        "" => None,
+        text => Some(text.parse::<TimeWindow>().map_err(|error| FieldError::new("window", error.to_string()))?),
+    };
+    let chosen_quiet_ms = schedule.quiet_period_ms.filter(|quiet_ms| *quiet_ms > 0);
+
+    if window.is_some() || chosen_quiet_ms.is_some() {
+        write::require_feature(state, Feature::ReversibleRetirement, "a quiet period or a window")?;
+    } else if schedule.quiet_period_ms.is_none() || !state.supports(Feature::ReversibleRetirement)? {
+        return Ok(None);
+    }
+
+    let quiet_ms = chosen_quiet_ms.unwrap_or(RotatorOptions::default_quiet_ms(schedule.every_ms));
+    check_wait("quiet_period", quiet_ms, schedule.every_ms)?;
+    Ok(Some(RotatorOptions { quiet_ms, window }))
+}
+
+fn check_wait(field: &'static str, wait_ms: u64, every_ms: u64) -> Result<(), FieldError> {
+    if wait_ms / RotatorRecord::WAITING_MAX as u64 >= every_ms {
+        return Err(FieldError::new(field, "must be shorter than eight intervals, or too many old users would wait"));
+    }
+    Ok(())
 }
 
 pub(crate) static STEP: Operation<v1::StepRotatorRequest, v1::RotatorReply> =
@@ -149,11 +195,7 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
             Step::Retire(user) => plan_retirement(&core, state, secret, user)?
                 .ok_or_else(|| from_rejection(Reason::RotationOvertaken.into()))?,
             Step::Forget(user) => RotatorStep::Forget { user: parse_user(user)? },
-            Step::Survey(survey) => RotatorStep::Survey(UserSurvey {
-                missing: parse_users(&survey.missing)?,
-                connected: parse_users(&survey.connected)?,
-                unknown: parse_users(&survey.unknown)?,
-            }),
+            Step::Survey(survey) => plan_survey(&core, state, secret, survey)?,
             Step::CheckError(error) => RotatorStep::ReportCheck { error: shorten(error) },
         };
         Ok(CommandBody::StepRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, step })
@@ -187,8 +229,37 @@ fn plan_publish(
     Ok(RotatorStep::Publish { user: parse_user(&publish.user)?, values, new_dek: key.new_dek })
 }
 
-/// Plans the retirement of a user. Returns `None` if the user has not been superseded, or if something blocks the
-/// retirement.
+fn plan_survey(
+    core: &Core,
+    state: &State,
+    secret: &ResolvedSecret,
+    message: &v1::UserSurvey,
+) -> Result<RotatorStep, ApiError> {
+    let survey = UserSurvey {
+        missing: parse_users(&message.missing)?,
+        connected: parse_users(&message.connected)?,
+        unknown: parse_users(&message.unknown)?,
+    };
+    let Some(watch) = &message.watch else { return Ok(RotatorStep::Survey(survey)) };
+    if !state.supports(Feature::ReversibleRetirement)? {
+        return Ok(RotatorStep::Survey(survey));
+    }
+
+    let held = match Rotation::find(core, state, secret.store.id, secret.id)? {
+        Some(rotation) => rotation.list_unused_but_held()?,
+        None => Vec::new(),
+    };
+    let evidence = match watch.evidence() {
+        v1::RecipeEvidence::Unspecified => RecipeEvidence::None,
+        v1::RecipeEvidence::Users => RecipeEvidence::Users,
+        v1::RecipeEvidence::Sessions => RecipeEvidence::Sessions,
+    };
+    let seen = parse_users(&watch.seen)?;
+    let locked = parse_users(&watch.locked)?;
+    Ok(RotatorStep::Watch(survey, UserWatch { evidence, watched_ms: watch.watched_ms, seen, locked, held }))
+}
+
+/// Plans the next step in a user's retirement. Returns `None` if the user has not been superseded, or must still wait.
 fn plan_retirement(
     core: &Core,
     state: &State,
@@ -197,10 +268,14 @@ fn plan_retirement(
 ) -> Result<Option<RotatorStep>, RecordError> {
     let Some(rotation) = Rotation::find(core, state, secret.store.id, secret.id)? else { return Ok(None) };
     let Some(user) = rotation.record.users.iter().find(|user| user.name == name) else { return Ok(None) };
-    if !rotation.list_waits(user)?.is_empty() {
+    let Some(old_since) = user.old_since else { return Ok(None) };
+    if !rotation.list_waits(user)?.reasons.is_empty() {
         return Ok(None);
     }
-    Ok(user.old_since.map(|old_since| RotatorStep::Retire { user: name.to_owned(), old_since }))
+
+    let is_lock_next = rotation.rules().is_lock_next(user);
+    let user = name.to_owned();
+    Ok(Some(if is_lock_next { RotatorStep::Lock { user, old_since } } else { RotatorStep::Retire { user, old_since } }))
 }
 
 fn check_group_size(secrets: usize) -> Result<(), FieldError> {

@@ -601,6 +601,8 @@ async fn move_pointer(
     };
 
     let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, &target);
+    super::rotators::unlock::unlock_before_move(&core, &call, find, to).await?;
+
     let plan = |_: &State, _: Principal, secret: &ResolvedSecret| {
         let account = secret.store.account;
         let store = secret.store.id;

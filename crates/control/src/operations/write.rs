@@ -297,7 +297,7 @@ impl Core {
     /// a node that runs an older version cannot decode it, and would halt.
     async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, ApiError> {
         let command = body.kind().name();
-        let mut needed = body.kind().level();
+        let mut needed = body.level();
         for modifier in modifiers.iter().filter(|modifier| !modifier.is_precondition()) {
             needed = needed.max(modifier.level());
         }

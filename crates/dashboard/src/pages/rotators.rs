@@ -13,11 +13,16 @@ pub(super) async fn render_card(request: &PageRequest) -> Result<Option<Markup>,
     let message = v1::ListRotatorsRequest { secret: Some(request.secret()), ..Default::default() };
     let Some(group) = request.call(message).await?.rotators.pop() else { return Ok(None) };
 
-    let facts = [
+    let schedule = group.schedule.unwrap_or_default();
+    let mut facts = vec![
         ("Secrets", ui::chips(&group.secrets, "")),
-        ("Every", html! { (ui::approximate_duration(group.schedule.unwrap_or_default().every_ms)) }),
-        ("Next due", ui::when(group.due_ms)),
+        ("Every", html! { (ui::approximate_duration(schedule.every_ms)) }),
+        ("Next due", if group.paused { ui::badge(Tone::Warn, "Paused") } else { ui::when(group.due_ms) }),
     ];
+    if !schedule.window.is_empty() {
+        facts.push(("Window", html! { (schedule.window) " UTC" }));
+    }
+
     let body = html! {
         @if !group.problem.is_empty() { (ui::callout(Tone::Bad, ui::user_text(&group.problem))) }
         (ui::facts(&facts))
@@ -33,7 +38,7 @@ fn render_user(user: &v1::RotatedUser) -> Markup {
             td.main { code { (user.name) } }
             td {
                 (ui::badge(tone, ui::capitalise(&display::name_user_state(user))))
-                @if user.missing { " " (ui::badge(Tone::Bad, "Not in the database")) }
+                @if user.missing && !user.locked { " " (ui::badge(Tone::Bad, "Not in the database")) }
             }
             td { @for reason in &user.waiting_for { div { (reason) } } }
         }

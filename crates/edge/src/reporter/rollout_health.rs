@@ -163,7 +163,7 @@ fn encode_evidence(rollout: Position, evidence: &EdgeEvidence) -> internal::Roll
         readers.extend(states.iter().map(|(consumer, state)| internal::ReaderEvidence {
             secret_id: secret_id.clone(),
             consumer: consumer.clone(),
-            state: *state as u32,
+            state: state.index(),
         }));
     }
 

@@ -27,6 +27,7 @@ const HOLDINGS_MAX: usize = 100_000;
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
+const ENDED_RUNS_MAX: usize = 10_000;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
@@ -50,6 +51,28 @@ pub(crate) struct UseReport {
     pub(crate) is_partial: bool,
     pub(crate) is_following: bool,
     pub(crate) is_blocked: bool,
+    pub(crate) program: u64,
+}
+
+/// The time for which a service that `exec` started has had one value. Times are monotonic.
+#[derive(Clone)]
+pub(crate) struct Run {
+    pub(crate) consumer: ConsumerRef,
+    /// Identifies the service across restarts.
+    pub(crate) program: u64,
+    pub(crate) secret: SecretId,
+    pub(crate) tag: u64,
+    pub(crate) started: Duration,
+    pub(crate) until: Duration,
+    pub(crate) state: RunState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunState {
+    Running,
+    /// A supervisor has restarted the service with another value.
+    Replaced,
+    Exited,
 }
 
 /// All holders that this node knows. This struct is saved to a file. If you change its serialised fields, rename that
@@ -71,6 +94,12 @@ pub struct Holders {
     pub is_running: Option<fn(i32) -> bool>,
     #[serde(skip)]
     prune_at: Duration,
+    /// The runs that have ended since [`Self::take_runs`] was last called.
+    #[serde(skip)]
+    ended_runs: Vec<Run>,
+    /// When the processes were last checked for exits.
+    #[serde(skip)]
+    checked_at: Duration,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -89,6 +118,9 @@ pub(crate) struct Holder {
     /// time to report again.
     #[serde(skip)]
     pub(crate) reported_at: Duration,
+    /// See [`Run::program`]. Zero if the client has reported none.
+    #[serde(skip)]
+    program: u64,
     pub(crate) secrets: BTreeMap<SecretId, Vec<Holding>>,
 }
 
@@ -104,6 +136,12 @@ pub(crate) struct Holding {
     /// Since when the client has reported that the value works.
     #[serde(skip)]
     pub(crate) working_since: Option<Duration>,
+    /// Since when the client has reported that it has the value.
+    #[serde(skip)]
+    reported_since: Option<Duration>,
+    /// The value was only written to a file.
+    #[serde(skip)]
+    pub(crate) is_untried: bool,
     #[serde(skip)]
     pub(crate) reread_at: Option<Duration>,
     #[serde(skip)]
@@ -122,7 +160,18 @@ pub(crate) struct CandidateHistory {
 
 impl Holding {
     pub(crate) fn new(store: StoreId, version: Version, tag: u64, last_seen: UnixMillis) -> Self {
-        Self { store, version, tag, last_seen, is_pinned: false, working_since: None, reread_at: None, sequence: 0 }
+        Self {
+            store,
+            version,
+            tag,
+            last_seen,
+            is_pinned: false,
+            working_since: None,
+            reported_since: None,
+            is_untried: false,
+            reread_at: None,
+            sequence: 0,
+        }
     }
 
     /// Returns whether the held version is the secret's current one, or `None` if it was destroyed. The versions of a
@@ -150,6 +199,16 @@ impl Holder {
 
     pub(crate) fn is_certain(&self, key: &Reader, now: Duration) -> bool {
         key.origin.pid.is_some() || self.is_following(now)
+    }
+
+    fn list_runs<'a>(&'a self, key: &'a Reader, state: RunState, until: Duration) -> impl Iterator<Item = Run> + 'a {
+        let secrets = self.secrets.iter().filter(|_| self.program != 0);
+        let holdings = secrets.flat_map(|(secret, held)| held.iter().map(move |holding| (*secret, holding)));
+        holdings.filter_map(move |(secret, holding)| {
+            let consumer = key.consumer.clone()?;
+            let started = holding.reported_since?;
+            Some(Run { consumer, program: self.program, secret, tag: holding.tag, started, until, state })
+        })
     }
 
     /// Returns true if the version is new to this holder.
@@ -243,6 +302,9 @@ impl Holders {
         let holder = self.find_or_add(reader);
         let is_identified = reader.origin.is_identified();
         let lists_all_values = is_identified && !report.is_partial;
+        let end = if report.is_following { RunState::Replaced } else { RunState::Exited };
+        let runs = holder.list_runs(reader, end, now.monotonic);
+        let ended: Vec<_> = runs.filter(|run| lists_all_values && !report.tags.contains_key(&run.tag)).collect();
         has_changed |= holder.remove(|_, old| lists_all_values && !report.tags.contains_key(&old.tag));
 
         for (secret, new) in report.values {
@@ -250,26 +312,68 @@ impl Holders {
             let is_working = report.tags[&new.tag];
             let working_since =
                 if is_working { Some(old.and_then(|old| old.working_since).unwrap_or(now.monotonic)) } else { None };
-            has_changed |= holder.add(secret, Holding { working_since, ..new });
+            let reported_since = old.and_then(|old| old.reported_since).or(Some(now.monotonic));
+            has_changed |= holder.add(secret, Holding { working_since, reported_since, ..new });
         }
 
         holder.has_reported = is_identified;
         holder.is_following = report.is_following;
         has_changed |= std::mem::replace(&mut holder.is_blocked, report.is_blocked) != report.is_blocked;
         holder.reported_at = now.monotonic;
+        holder.program = if is_identified { report.program } else { 0 };
 
         self.changes += u64::from(has_changed);
+        self.add_ended_runs(ended);
+    }
+
+    fn add_ended_runs(&mut self, runs: impl IntoIterator<Item = Run>) {
+        let room = ENDED_RUNS_MAX.saturating_sub(self.ended_runs.len());
+        self.ended_runs.extend(runs.into_iter().take(room));
+    }
+
+    /// Returns the runs that have ended since the last call, followed by the current ones of the `wanted` secrets.
+    pub(crate) fn take_runs(&mut self, now: Duration, wanted: impl Fn(SecretId) -> bool) -> Vec<Run> {
+        let mut runs = std::mem::take(&mut self.ended_runs);
+        let mut current = Vec::new();
+
+        for (key, holder) in &mut self.instances {
+            if holder.program == 0 {
+                continue;
+            }
+            if holder.is_certain(key, now) {
+                if holder.secrets.keys().any(|secret| wanted(*secret)) {
+                    current.extend(holder.list_runs(key, RunState::Running, now).filter(|run| wanted(run.secret)));
+                }
+                continue;
+            }
+
+            // A supervisor that this node cannot observe was killed, if it stops reporting.
+            if holder.is_following {
+                runs.extend(holder.list_runs(key, RunState::Exited, holder.reported_at));
+            }
+            holder.program = 0;
+        }
+
+        runs.append(&mut current);
+        runs
+    }
+
+    /// Forgets the ended runs, which matter only during a rollout.
+    pub(crate) fn discard_runs(&mut self) {
+        self.ended_runs = Vec::new();
     }
 
     /// Marks exited processes as uncertain holders, which may or may not still use the value. An exited gateway or
     /// Worker is removed instead.
-    pub fn retire_exited(&mut self) {
+    pub fn retire_exited(&mut self, now: Duration) {
         let Some(is_running) = self.is_running else { return };
+        let last_seen_running = std::mem::replace(&mut self.checked_at, now);
         let exited: Vec<_> =
             self.instances.extract_if(.., |key, _| key.origin.pid.is_some_and(|pid| !is_running(pid))).collect();
 
         for (key, holder) in exited {
             self.changes += 1;
+            self.add_ended_runs(holder.list_runs(&key, RunState::Exited, last_seen_running));
 
             if key.origin.kind != ReaderKind::Requests {
                 self.merge(Reader { origin: Origin { pid: None, ..key.origin }, ..key }, holder);

@@ -6,7 +6,7 @@
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
 //! | a client that does not state its kind | its first read is as old as the soak time |
-//! | inspection, plain `exec` over TLS | never |
+//! | inspection, plain `exec` over TLS, a file without `on_change` or `check` | never |
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -58,6 +58,8 @@ struct Instances {
     rereads: bool,
     /// A plain `exec` has run with the old value for the soak time.
     has_service: bool,
+    /// An instance has only written the candidate to a file.
+    has_untried_file: bool,
 }
 
 /// The candidate's tag, and the times by which it is judged.
@@ -87,6 +89,7 @@ impl Soak {
             // If the process started before this node did, measure its lifetime from the node's start.
             let survival = self.judge(holding.working_since.unwrap_or_default(), now);
             let is_candidate = Some(holding.tag) == self.tag;
+            all.has_untried_file |= is_candidate && holding.is_untried;
             all.has_service |= is_exec && !is_candidate && survival == ReaderState::Proven;
             all.rereads |= holding.reread_at.is_some_and(|at| now < at + self.length.max(RELOAD_TIMEOUT));
 
@@ -130,7 +133,8 @@ impl Soak {
         };
 
         let at_most = if instances.rereads { ReaderState::Proven } else { ReaderState::ProvenOnce };
-        instances.slowest_follower.or(instances.best.max(tried).min(Some(at_most)))
+        let state = instances.slowest_follower.or(instances.best.max(tried).min(Some(at_most)));
+        if instances.has_untried_file { state.min(Some(ReaderState::Untried)) } else { state }
     }
 }
 

@@ -81,7 +81,7 @@ impl HolderFile {
         let has_rebooted = boot_time.abs_diff(read_boot_time(serving)) > BOOT_TIME_TOLERANCE_SECONDS;
         if has_rebooted {
             holders.is_running = Some(|_| false);
-            holders.retire_exited();
+            holders.retire_exited(serving.clock().monotonic());
         }
 
         holders.is_running = Some(is_running);

@@ -96,7 +96,10 @@ fn is_housekeeping(body: &CommandBody) -> bool {
             | CommandBody::NoteCredentialUses { .. }
             | CommandBody::RecordRolloutHealth { .. }
             | CommandBody::NoteBackup { .. }
-            | CommandBody::StepRotator { step: RotatorStep::Survey(_) | RotatorStep::ReportCheck { .. }, .. }
+            | CommandBody::StepRotator {
+                step: RotatorStep::Survey(_) | RotatorStep::Watch(..) | RotatorStep::ReportCheck { .. },
+                ..
+            }
             | CommandBody::ResealValues(_)
             | CommandBody::RetireWorkerVersions { .. }
     )

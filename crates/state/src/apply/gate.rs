@@ -39,7 +39,7 @@ impl Identity {
 
 /// Checks that the command's feature level is enabled, and authenticates the caller.
 pub(crate) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
-    let mut needed = command.level.max(command.body.kind().level());
+    let mut needed = command.level.max(command.body.level());
     for modifier in &command.modifiers {
         needed = needed.max(modifier.level());
     }

@@ -391,6 +391,9 @@ pub(crate) fn decide(
         (RolloutDecision::Advance, _) if !is_outdated && view.time >= record.soak_end() => {
             advance_stage(view, at, record)?
         }
+        (RolloutDecision::PromoteUntried(consumers), _) if !is_outdated && view.time >= record.soak_end() => {
+            end(view, at, record, RolloutEnd::Untried { consumers: consumers.clone() }, None)?
+        }
         (RolloutDecision::Select(edges), _) if !is_outdated => {
             selection.edges.extend(edges.iter().map(|edge| (*edge, record.reach.stage())));
             view.put(key::Selection { rollout }, &selection);

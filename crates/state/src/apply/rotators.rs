@@ -5,8 +5,10 @@
 //! A *group* is a set of secrets that rotate together. These steps (capitalised) move a user through its states:
 //!
 //! ```text
-//! Begin -> pending -> Publish -> issued -> Retire -> retired -> Forget
+//! Begin -> pending -> Publish -> issued -> Lock -> issued, but unused -> Retire -> retired -> Forget
 //! ```
+//!
+//! `Lock` can be undone ([`retirement`]). A group without a recipe skips it.
 //!
 //! **Invariants**
 //! 1. The current versions of a group belong to one issued user, and so do its candidates. `rotators/guard.rs` enforces
@@ -14,11 +16,13 @@
 //! 2. A retired user has no versions, and is never issued again.
 
 pub(super) mod guard;
+mod retirement;
 
 use std::time::Duration;
 
 use types::{ORIGINAL_USER, SecretId, StoreId, Version};
 
+use self::retirement::NextStep;
 use super::{
     Halt, Verdict, View,
     keys::deks,
@@ -26,10 +30,11 @@ use super::{
     secrets::{self, SecretRef, deleted, find_secret, reminders},
 };
 use crate::{
-    Prefix, Reason, RecordError, ReplyBody, RotatorChange, RotatorStep, SealedInput, Stage, State, UserSurvey, key,
+    Feature, Prefix, Reason, RecordError, ReplyBody, RotatorChange, RotatorStep, SealedInput, Stage, State, UserSurvey,
+    key,
     record::{
-        LostHolders, NodeRecord, NodeRole, RotatedUser, RotatorRecord, RotatorSchedule, SecretRecord, Urgency,
-        UserState,
+        LostHolders, NodeRecord, NodeRole, RotatedUser, RotatorDetails, RotatorOptions, RotatorRecord, RotatorRules,
+        RotatorSchedule, SecretRecord, Urgency, UserState,
     },
 };
 
@@ -40,6 +45,10 @@ impl State {
     pub fn rotator(&self, store: StoreId, secret: SecretId) -> Result<Option<RotatorRecord>, RecordError> {
         let Some(first) = self.read_control(key::Rotated { secret })? else { return Ok(None) };
         self.read_control(key::Rotator { store, secret: first })
+    }
+
+    pub fn rotator_details(&self, group: &RotatorRecord) -> Result<RotatorDetails, RecordError> {
+        Ok(self.read_control(key::RotatorDetails { secret: group.secrets[0] })?.unwrap_or_default())
     }
 
     /// Lists all rotation groups, each identified by its first secret.
@@ -54,18 +63,31 @@ impl State {
 pub(crate) struct Group {
     first: SecretRef,
     pub(crate) record: RotatorRecord,
+    details: RotatorDetails,
 }
 
 /// Applies an operator's change to a rotation group.
 pub(crate) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange) -> Verdict<ReplyBody> {
     match change {
-        RotatorChange::Enable { others, schedule } => enable(view, at, others, *schedule)?,
+        RotatorChange::Enable { others, schedule } => enable(view, at, others, *schedule, None)?,
+        RotatorChange::Configure { others, schedule, options } => enable(view, at, others, *schedule, Some(*options))?,
+        RotatorChange::Pause | RotatorChange::Resume => {
+            let mut group = Group::load(view, at)?;
+            group.details.is_paused = *change == RotatorChange::Pause;
+            // A rotation that became due during the pause is not overdue.
+            group.record.retry_at = group.record.retry_at.max(view.time);
+            group.save(view);
+        }
+        RotatorChange::Keep { user } => Group::edit(view, at, |group, view| group.keep(view, user))?,
         RotatorChange::Disable => {
-            let Group { first, record } = Group::load(view, at)?;
+            let Group { first, record, details } = Group::load(view, at)?;
             for secret in record.secrets {
                 view.delete(key::Rotated { secret });
             }
             view.delete(key::Rotator { store: first.store, secret: first.secret });
+            if details != RotatorDetails::default() {
+                view.delete(key::RotatorDetails { secret: first.secret });
+            }
         }
         RotatorChange::Rotate { is_leaked } => {
             let urgency = if *is_leaked { Urgency::Leaked } else { Urgency::Normal };
@@ -88,13 +110,13 @@ pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
         }
         RotatorStep::Abandon { user, error } => {
             group.find_user(user, UserState::Pending)?.state = UserState::Retired;
+            group.note_retirement(view)?;
             group.record.attempt_error.clone_from(error);
             group.delay_next_attempt(view);
         }
+        RotatorStep::Lock { user, old_since } => group.mark_unused(view, user, *old_since)?,
         RotatorStep::Retire { user, old_since } => {
-            if group.find_user(user, UserState::Issued)?.old_since != Some(*old_since) {
-                return reject(Reason::RotationOvertaken);
-            }
+            group.check_next_step(view, user, *old_since, NextStep::Retire)?;
             group.retire(view, |other| other.name == *user)?;
         }
         RotatorStep::Forget { user } => {
@@ -103,7 +125,8 @@ pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
             group.record.revoked.insert(0, user.clone());
             group.record.revoked.truncate(REVOKED_KEPT);
         }
-        RotatorStep::Survey(survey) => group.note_survey(view, survey)?,
+        RotatorStep::Survey(survey) => group.note_survey(view, survey, &[])?,
+        RotatorStep::Watch(survey, watch) => group.note_watch(view, survey, watch)?,
         RotatorStep::ReportCheck { error } => group.record.check_error.clone_from(error),
     }
 
@@ -144,7 +167,13 @@ fn is_affected_by_departure(user: &RotatedUser, node: &NodeRecord) -> bool {
     }
 }
 
-fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: RotatorSchedule) -> Verdict<()> {
+fn enable(
+    view: &mut View<'_>,
+    at: SecretRef,
+    others: &[SecretId],
+    schedule: RotatorSchedule,
+    options: Option<RotatorOptions>,
+) -> Verdict<()> {
     reminders::check_interval(Some(schedule.every_ms))?;
 
     let mut secrets = [others, &[at.secret]].concat();
@@ -159,6 +188,11 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
         let mut group = Group::load(view, at)?;
         group.record.schedule = schedule;
         group.record.retry_at = group.record.retry_at.min(view.time.plus(Duration::from_millis(schedule.every_ms)));
+        if let Some(options) = options {
+            group.details.options = Some(options);
+            // A rotation that is due now waits for the window to open, and is not overdue until then.
+            group.record.retry_at = group.record.retry_at.max(view.time);
+        }
         group.save(view);
         return Ok(());
     }
@@ -184,7 +218,7 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
     // The secrets already hold credentials that the rotator did not create. Assign them to a placeholder user.
     let users = vec![new_user(view, ORIGINAL_USER, UserState::Issued, versions)];
     let record = RotatorRecord { secrets, schedule, users, retry_at: view.time, ..RotatorRecord::default() };
-    Group { first, record }.save(view);
+    Group { first, record, details: RotatorDetails { options, ..RotatorDetails::default() } }.save(view);
     Ok(())
 }
 
@@ -220,11 +254,27 @@ impl Group {
         // Stop tracking database users that were pending in a restored backup. Their credentials may have been
         // published after the backup and still be in use, so the rotator must not revoke them.
         record.users.retain(|user| user.state != UserState::Pending || user.generation == view.state.generation());
-        Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record })
+        let details = view.state.rotator_details(&record)?;
+        Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record, details })
     }
 
-    pub(crate) fn save(&self, view: &mut View<'_>) {
+    pub(crate) fn save(mut self, view: &mut View<'_>) {
         view.put(key::Rotator { store: self.first.store, secret: self.first.secret }, &self.record);
+
+        let users = &self.record.users;
+        self.details
+            .activity
+            .retain(|name, _| users.iter().any(|user| user.name == *name && user.state == UserState::Issued));
+
+        // Below feature level 10, the details keep their defaults and are never stored.
+        let details = key::RotatorDetails { secret: self.first.secret };
+        if self.details != RotatorDetails::default() || view.has(details.clone()) {
+            view.put(details, &self.details);
+        }
+    }
+
+    fn rules<'a>(&'a self, first: &'a SecretRecord) -> RotatorRules<'a> {
+        RotatorRules { record: &self.record, details: &self.details, first }
     }
 
     fn edit(
@@ -257,7 +307,7 @@ impl Group {
     fn request(&mut self, view: &mut View<'_>, urgency: Urgency) -> Verdict<()> {
         self.record.requested = self.record.requested.max(Some(urgency));
         self.record.retry_at = view.time;
-        if self.record.is_full(&self.read_first(view)?) {
+        if self.rules(&self.read_first(view)?).find_reached_limit().is_some() {
             return reject(Reason::TooManyOldUsers { max: RotatorRecord::WAITING_MAX });
         }
 
@@ -271,7 +321,7 @@ impl Group {
         let first = self.read_first(view)?;
         let is_taken =
             self.is_tracked(user) || self.record.revoked.contains(user) || self.record.unmanaged.contains(user);
-        if is_taken || !self.record.may_begin(&first, view.state.generation(), view.time) {
+        if is_taken || !self.rules(&first).may_begin(view.state.generation(), view.time) {
             return reject(Reason::RotationOvertaken);
         }
 
@@ -308,6 +358,10 @@ impl Group {
             rollouts::start(view, first.account, first.store, candidates, plan)?;
         }
 
+        if view.supports(Feature::ReversibleRetirement)? {
+            self.details.published = Some(self.read_first(view)?.newest);
+        }
+
         // After a leak, retire every database user except the new one, even if consumers still hold their credentials.
         if self.record.requested.take() == Some(Urgency::Leaked) {
             self.retire(view, |user| user.name != name)?;
@@ -329,6 +383,10 @@ impl Group {
 
     /// Retires the matching users and destroys their versions. Rejects the command if any of them is still served.
     fn retire(&mut self, view: &mut View<'_>, should_retire: impl Fn(&RotatedUser) -> bool) -> Verdict<()> {
+        if self.record.users.iter().any(&should_retire) {
+            self.note_retirement(view)?;
+        }
+
         let first = self.read_first(view)?;
         for user in self.record.users.iter_mut().filter(|user| should_retire(user)) {
             if user.is_served(&first) {
@@ -346,6 +404,13 @@ impl Group {
         }
 
         self.record.users.retain(|user| user.state != UserState::Retired || user.name != ORIGINAL_USER);
+        Ok(())
+    }
+
+    fn note_retirement(&mut self, view: &View<'_>) -> Verdict<()> {
+        if view.supports(Feature::ReversibleRetirement)? {
+            self.details.retired_at = Some(view.time);
+        }
         Ok(())
     }
 
@@ -369,14 +434,16 @@ impl Group {
             }
         }
 
+        self.details.kept.remove(name);
         self.record.users.push(new_user(view, name, UserState::Retired, Vec::new()));
+        self.note_retirement(view)?;
         // Also retire the credentials from before rotation was enabled. Their owner is unknown, so it could be this
         // unmanaged user.
         self.retire(view, |user| user.name == ORIGINAL_USER)
     }
 
     /// Reconciles the record with the users that the rotator found in the database.
-    fn note_survey(&mut self, view: &View<'_>, survey: &UserSurvey) -> Verdict<()> {
+    fn note_survey(&mut self, view: &View<'_>, survey: &UserSurvey, locked: &[String]) -> Verdict<()> {
         let first = self.read_first(view)?;
         let generation = view.state.generation();
 
@@ -387,8 +454,13 @@ impl Group {
             user.is_missing = if user.name == ORIGINAL_USER {
                 user.is_missing || user.generation != generation
             } else {
-                survey.missing.contains(&user.name)
+                survey.missing.contains(&user.name) || locked.contains(&user.name)
             };
+
+            // What a backup says about a user's sessions and lock is out of date.
+            if user.generation != generation {
+                self.details.activity.remove(&user.name);
+            }
 
             if user.generation != generation && !survey.missing.contains(&user.name) {
                 user.lost_holders = Some(LostHolders { node: None, at: view.time });
@@ -396,8 +468,10 @@ impl Group {
             user.generation = generation;
             user.old_since = if user.is_old(&first) { user.old_since.or(Some(view.time)) } else { None };
             user.has_sessions = user.is_old(&first) && survey.connected.contains(&user.name);
-            needs_repair |= user.is_missing && user.is_served(&first);
+            // A locked user is served if a rollback has overtaken this report. Rotators then unlock it.
+            needs_repair |= user.is_missing && user.is_served(&first) && !locked.contains(&user.name);
         }
+        self.note_sessions(view.time, &survey.connected);
 
         // If the served credentials belong to a user that is missing from the database, request an immediate rotation.
         if needs_repair && !self.record.is_urgent() {
@@ -411,6 +485,7 @@ impl Group {
         for name in &survey.unknown {
             if self.record.revoked.extract_if(.., |user| user == name).count() > 0 {
                 self.record.users.push(new_user(view, name, UserState::Retired, Vec::new()));
+                self.note_retirement(view)?;
             } else if !self.is_tracked(name) {
                 self.record.unmanaged.push(name.clone());
             }

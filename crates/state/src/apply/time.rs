@@ -175,6 +175,12 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
         }
         fix.clamp([&mut record.retry_at]);
     })?;
+    batch.edit::<key::RotatorDetails>(Keyspace::RotatorDetails, |details| {
+        for user in details.activity.values_mut() {
+            fix.clamp([&mut user.last_seen, &mut user.unused_since, &mut user.kept_at].into_iter().flatten());
+        }
+        fix.clamp([&mut details.watched_at, &mut details.retired_at].into_iter().flatten());
+    })?;
     batch.edit::<key::Node>(Keyspace::Node, |record| {
         fix.clamp(record.revoked.iter_mut().chain([&mut record.created]))
     })?;

@@ -18,7 +18,7 @@ use super::{
     rotators::{RotatorChange, RotatorStep},
 };
 use crate::{
-    AccessItem, CallNotes, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
+    AccessItem, CallNotes, Feature, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
         BoundTo, Claims, ClientSecret, DomainSet, IssuerKeys, IssuerSettings, RolloutPlan, RuleResult, WorkerContent,
@@ -425,6 +425,35 @@ pub enum CommandBody {
     DeleteApp { consumer: ConsumerRef },
     /// Undeletes an app with its bindings. Its store must have been undeleted first, unless it was empty.
     UndeleteApp { consumer: ConsumerRef },
+}
+
+impl CommandBody {
+    /// The feature level that the command needs. It is above its kind's if older builds cannot decode its payload.
+    pub fn level(&self) -> FeatureLevel {
+        let feature = match self {
+            Self::ChangeRotator {
+                change:
+                    RotatorChange::Configure { .. }
+                    | RotatorChange::Pause
+                    | RotatorChange::Resume
+                    | RotatorChange::Keep { .. },
+                ..
+            }
+            | Self::StepRotator { step: RotatorStep::Watch(..) | RotatorStep::Lock { .. }, .. } => {
+                Feature::ReversibleRetirement
+            }
+            Self::DecideRollout { decision: RolloutDecision::PromoteUntried(_), .. } => Feature::UntriedFiles,
+            Self::SetValuesByPlan { plan, .. }
+            | Self::SetDefaultPlan { plan, .. }
+            | Self::RetryRollout { plan: Some(plan), .. }
+                if plan.is_strict =>
+            {
+                Feature::UntriedFiles
+            }
+            _ => return self.kind().level(),
+        };
+        feature.level()
+    }
 }
 
 impl fmt::Debug for CommandBody {

@@ -35,4 +35,6 @@ pub enum RolloutDecision {
     /// Begins the next stage, or promotes the candidates after the last one.
     Advance,
     RollBack,
+    /// Promotes the candidates after the last stage, although these consumers only had them written to a file.
+    PromoteUntried(Vec<String>),
 }

@@ -350,6 +350,8 @@ keyspaces! {
     0xfb => UsesReadGrants { token: TokenId }: (),
     /// Deleted apps that can be undeleted.
     0xfc => DeletedApp { consumer: ConsumerRef }: record::DeletedAppRecord,
+    /// The options and observed sessions of each group with automatic rotation, under its first secret.
+    0xfd => RotatorDetails { secret: SecretId }: record::RotatorDetails,
 }
 
 impl Keyspace {

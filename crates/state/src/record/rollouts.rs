@@ -14,6 +14,7 @@ use crate::{digest::hash_parts, format::stored};
 /// The stages in which a new value reaches the edges. With no stages, the value becomes current on all edges
 /// immediately. A store's default plan is stored under the store's id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredPlan", into = "StoredPlan")]
 pub struct RolloutPlan {
     pub stages: Vec<PlanStage>,
     /// Each stage lasts at least this long.
@@ -22,8 +23,54 @@ pub struct RolloutPlan {
     pub failures: u32,
     /// The rollout may advance even if this many edges in its stages have not reported.
     pub silent_edges: u32,
+    /// A file that no program is known to have loaded blocks the rollout.
+    pub is_strict: bool,
 }
 stored!(RolloutPlan, "a rollout plan");
+
+/// The encoding of a plan. Plans are embedded in released commands and records, so they cannot get another field.
+/// `is_strict` is an entry after the stages instead.
+#[derive(Serialize, Deserialize)]
+struct StoredPlan {
+    entries: Vec<PlanEntry>,
+    soak_ms: u64,
+    failures: u32,
+    silent_edges: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+enum PlanEntry {
+    Label { key: String, value: String },
+    Share { percent: u8 },
+    Strict,
+}
+
+impl From<RolloutPlan> for StoredPlan {
+    fn from(plan: RolloutPlan) -> Self {
+        let RolloutPlan { stages, soak_ms, failures, silent_edges, is_strict } = plan;
+        let stages = stages.into_iter().map(|stage| match stage {
+            PlanStage::Label { key, value } => PlanEntry::Label { key, value },
+            PlanStage::Share { percent } => PlanEntry::Share { percent },
+        });
+        let entries = stages.chain(is_strict.then_some(PlanEntry::Strict)).collect();
+        Self { entries, soak_ms, failures, silent_edges }
+    }
+}
+
+impl From<StoredPlan> for RolloutPlan {
+    fn from(stored: StoredPlan) -> Self {
+        let StoredPlan { entries, soak_ms, failures, silent_edges } = stored;
+        let mut plan = Self { soak_ms, failures, silent_edges, ..Self::default() };
+        for entry in entries {
+            match entry {
+                PlanEntry::Label { key, value } => plan.stages.push(PlanStage::Label { key, value }),
+                PlanEntry::Share { percent } => plan.stages.push(PlanStage::Share { percent }),
+                PlanEntry::Strict => plan.is_strict = true,
+            }
+        }
+        plan
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PlanStage {
@@ -183,7 +230,7 @@ pub struct Failures {
     pub reason: String,
 }
 
-/// Why a rollout finished. `Completed` and `Promoted` make its candidates current. All others drop them.
+/// Why a rollout finished. A [promotion](Self::is_promotion) makes its candidates current. All others drop them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutEnd {
     /// All stages were healthy.
@@ -203,11 +250,15 @@ pub enum RolloutEnd {
     Deleted,
     /// The store was moved to another key domain, so different edges now serve it.
     Moved,
+    /// All stages passed, but these consumers only had the candidates written to a file.
+    Untried {
+        consumers: Vec<String>,
+    },
 }
 
 impl RolloutEnd {
     pub const fn is_promotion(&self) -> bool {
-        matches!(self, Self::Completed | Self::Promoted { .. })
+        matches!(self, Self::Completed | Self::Promoted { .. } | Self::Untried { .. })
     }
 }
 

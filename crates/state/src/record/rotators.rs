@@ -12,9 +12,6 @@ use crate::format::stored;
 /// How long a rotator has to publish the credentials of a new database user. After that, the rotator is assumed to have
 /// crashed.
 const PENDING_MAX: Duration = Duration::from_secs(600);
-/// Maximum number of old users awaiting revocation, even for an urgent rotation. This bounds the record's size when the
-/// rotator can create users but not revoke them.
-const USERS_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotatorRecord {
@@ -46,7 +43,7 @@ pub struct RotatorSchedule {
     /// The minimum time for which a replaced user stays valid.
     pub overlap_ms: u64,
     /// How long the retirement of an old user waits for uncertain holders of its credentials, and for unresponsive or
-    /// removed nodes. `None` means indefinitely.
+    /// removed nodes. `None` means not at all if its sessions are watched, and otherwise indefinitely.
     pub deadline_ms: Option<u64>,
 }
 
@@ -79,7 +76,7 @@ pub struct RotatedUser {
     /// When a rotator first saw that the user's credentials are neither current nor a candidate.
     pub old_since: Option<UnixMillis>,
     pub has_sessions: bool,
-    /// The user is missing from the database, so it must not be served again.
+    /// The user is locked or missing in the database, so it must not be served.
     pub is_missing: bool,
     /// The generation in which the user was last checked. After a restore it must be checked again, because it may have
     /// been published or revoked after the backup was taken.
@@ -116,26 +113,5 @@ impl RotatorRecord {
 
     pub fn is_urgent(&self) -> bool {
         self.requested > Some(Urgency::Normal)
-    }
-
-    pub fn is_full(&self, first: &SecretRecord) -> bool {
-        let waiting =
-            self.users.iter().filter(|user| user.state != UserState::Pending && !user.is_served(first)).count();
-        let limit = if self.is_urgent() { USERS_MAX } else { Self::WAITING_MAX };
-        waiting >= limit
-    }
-
-    pub fn compute_due_time(&self, first: &SecretRecord) -> UnixMillis {
-        let scheduled = first
-            .current_entry()
-            .map_or(first.created, |entry| entry.created)
-            .plus(Duration::from_millis(self.schedule.every_ms));
-        if self.requested.is_some() { self.retry_at } else { self.retry_at.max(scheduled) }
-    }
-
-    pub fn may_begin(&self, first: &SecretRecord, generation: Generation, now: UnixMillis) -> bool {
-        let awaits_rollout = first.candidate.is_some() && !self.is_urgent();
-        let is_busy = awaits_rollout || self.users.iter().any(|user| user.is_being_created(generation, now));
-        !is_busy && !self.is_full(first) && self.compute_due_time(first) <= now
     }
 }

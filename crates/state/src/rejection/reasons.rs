@@ -198,6 +198,8 @@ reasons! {
     239 UserOfOtherGroup: Precondition,
         "this user belongs to another rotation, or may be in its original value; rotate that first, with a prefix \
          of its own";
+    240 UserLocked { user: String }: Precondition,
+        "that version's user, {user}, is locked, and no rotator has unlocked it yet";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";

@@ -14,7 +14,8 @@
 //! **Invariants**
 //! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one secret. It also
 //!    needs evidence from each *follower*, a consumer that picks up new values by itself, because a promotion would
-//!    reach that consumer immediately.
+//!    reach that consumer immediately. Unless the plan is strict, a file that was written is enough, but its consumer
+//!    stays listed as untried.
 //! 2. An edge whose reader fetched the candidate and vanished is not replaced. Otherwise a value that crashes its
 //!    readers would spread across the fleet.
 
@@ -35,6 +36,8 @@ use crate::{
 /// How long a new stage waits for reports from edges that have no known readers. After this time, the leader proceeds
 /// without them. A report that arrives later in the stage is still used.
 const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of untried consumers that a finished rollout names.
+const UNTRIED_NAMED: usize = 10;
 
 /// How one consumer on one edge uses a secret. Reports encode it as an index into [`ReaderState::ALL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +51,8 @@ pub enum ReaderState {
     /// The consumer fetched the candidate, and then exited or showed no sign of success.
     Unconfirmed,
     Trying,
+    /// The candidate has been in a file for the soak time, but no command has shown that a program loaded it.
+    Untried,
     /// The consumer has used the candidate for the soak time, but does not reload values on this edge. If the same
     /// consumer does reload values on other edges, a promotion also needs a success on one of those.
     ProvenOnce,
@@ -56,8 +61,20 @@ pub enum ReaderState {
 }
 
 impl ReaderState {
-    pub const ALL: [Self; 7] =
-        [Self::Idle, Self::Holding, Self::Following, Self::Unconfirmed, Self::Trying, Self::ProvenOnce, Self::Proven];
+    pub const ALL: [Self; 8] = [
+        Self::Idle,
+        Self::Holding,
+        Self::Following,
+        Self::Unconfirmed,
+        Self::Trying,
+        Self::ProvenOnce,
+        Self::Proven,
+        Self::Untried,
+    ];
+
+    pub fn index(self) -> u32 {
+        Self::ALL.iter().take_while(|other| **other != self).count() as u32
+    }
 }
 
 /// One edge's report about one rollout.
@@ -155,17 +172,27 @@ impl SurveyedReader<'_> {
     fn is_proven(&self) -> bool {
         self.is_reached() && self.state >= ReaderState::ProvenOnce
     }
+
+    fn is_untried(&self) -> bool {
+        self.is_reached() && self.state == ReaderState::Untried
+    }
 }
 
 struct SurveyedSecret<'a> {
     id: SecretId,
     readers: Vec<SurveyedReader<'a>>,
     is_known_unused: bool,
+    is_strict: bool,
 }
 
 impl SurveyedSecret<'_> {
     fn is_proven(&self) -> bool {
         self.readers.iter().any(SurveyedReader::is_proven)
+    }
+
+    /// Whether the plan asks for no more evidence than the secret has.
+    fn has_enough_evidence(&self) -> bool {
+        self.is_proven() || (!self.is_strict && self.readers.iter().any(SurveyedReader::is_untried))
     }
 
     fn is_proven_by(&self, consumer: &str, from_stage: Option<usize>) -> bool {
@@ -194,6 +221,7 @@ impl SurveyedSecret<'_> {
     fn find_pending_reader(&self) -> Option<Obstacle> {
         let pending = self.readers.iter().filter(|reader| reader.is_reached()).find(|reader| match reader.state {
             ReaderState::Following | ReaderState::Trying => true,
+            ReaderState::Untried => self.is_strict,
             ReaderState::Unconfirmed => !self.is_proven_by(&reader.consumer, reader.edge.stage),
             ReaderState::Idle | ReaderState::Holding | ReaderState::ProvenOnce | ReaderState::Proven => false,
         });
@@ -202,7 +230,7 @@ impl SurveyedSecret<'_> {
         }
 
         let best = self.find_best_reader()?;
-        if best.is_reached() && !self.is_proven() { Some(self.obstacle_for(best)) } else { None }
+        if best.is_reached() && !self.has_enough_evidence() { Some(self.obstacle_for(best)) } else { None }
     }
 
     fn obstacle_for(&self, reader: &SurveyedReader<'_>) -> Obstacle {
@@ -257,10 +285,24 @@ impl Survey<'_> {
 
         // Advancing past the last stage promotes the candidates, which needs complete evidence.
         let is_last = record.reach.stages.len() == record.plan.stages.len();
-        if is_last && let Some(missing) = self.list_missing_evidence().next() {
+        if !is_last {
+            return Ok(RolloutDecision::Advance);
+        }
+        if let Some(missing) = self.list_missing_evidence().next() {
             return Err(missing);
         }
-        Ok(RolloutDecision::Advance)
+
+        let untried = self.name_untried_consumers();
+        Ok(if untried.is_empty() { RolloutDecision::Advance } else { RolloutDecision::PromoteUntried(untried) })
+    }
+
+    fn name_untried_consumers(&self) -> Vec<String> {
+        let mut consumers = BTreeSet::new();
+        for secret in &self.secrets {
+            let untried = secret.readers.iter().filter(|reader| reader.is_untried());
+            consumers.extend(untried.map(|reader| &reader.consumer).filter(|name| !secret.is_proven_by(name, None)));
+        }
+        consumers.into_iter().take(UNTRIED_NAMED).cloned().collect()
     }
 
     /// Whether some consumer has failed on an edge, and cannot succeed anywhere else. Only edges in the failed edge's
@@ -347,7 +389,7 @@ impl Survey<'_> {
         }
 
         let needs_evidence = are_all_unused || !secret.is_known_unused;
-        if secret.is_proven() || !needs_evidence {
+        if secret.has_enough_evidence() || !needs_evidence {
             return None;
         }
 
@@ -493,6 +535,6 @@ impl State {
             .into_iter()
             .any(|to| !self.bound_by_after(to, None, 1).is_empty());
         let is_known_unused = !is_bound || (readers.is_empty() && !may_be_used);
-        Ok(SurveyedSecret { id, readers, is_known_unused })
+        Ok(SurveyedSecret { id, readers, is_known_unused, is_strict: record.plan.is_strict })
     }
 }

@@ -182,6 +182,7 @@ prop_compose! {
             Keyspace::Rotated => TypedKey::Rotated { secret },
             Keyspace::App => TypedKey::App { consumer },
             Keyspace::DeletedApp => TypedKey::DeletedApp { consumer },
+            Keyspace::RotatorDetails => TypedKey::RotatorDetails { secret },
             Keyspace::ReadToken => TypedKey::ReadToken { hash },
             Keyspace::MemberToken => TypedKey::MemberToken { member, token },
             Keyspace::TokenTerms => TypedKey::TokenTerms { token },

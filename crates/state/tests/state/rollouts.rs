@@ -66,7 +66,7 @@ fn share(percent: u8) -> PlanStage {
 }
 
 fn plan(stages: &[PlanStage]) -> RolloutPlan {
-    RolloutPlan { stages: stages.to_vec(), soak_ms: SOAK_MS, failures: 1, silent_edges: 0 }
+    RolloutPlan { stages: stages.to_vec(), soak_ms: SOAK_MS, failures: 1, ..RolloutPlan::default() }
 }
 
 fn make_write(fixture: &mut Fixture, names: &[&str], plan: RolloutPlan) -> CommandBody {

@@ -192,7 +192,7 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::RotatorFailed,
         "An automatic rotation has failed, stopped or is overdue."),
     warning(FindingKind::OldUserWaiting,
-        "A replaced database user can still log in."),
+        "A replaced database user can still log in, and its wait will not end by itself."),
     warning(FindingKind::SecretsOverdue,
         "A value has expired or is overdue for rotation."),
 ];

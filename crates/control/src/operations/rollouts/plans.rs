@@ -22,7 +22,13 @@ pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldE
     }
 
     let soak_ms = if message.soak_ms == 0 { DEFAULT_SOAK_MS } else { message.soak_ms };
-    Ok(RolloutPlan { stages, soak_ms, failures: message.failures.max(1), silent_edges: message.silent_edges })
+    Ok(RolloutPlan {
+        stages,
+        soak_ms,
+        failures: message.failures.max(1),
+        silent_edges: message.silent_edges,
+        is_strict: message.strict,
+    })
 }
 
 fn parse_stage(text: &str) -> Option<PlanStage> {
@@ -33,7 +39,7 @@ fn parse_stage(text: &str) -> Option<PlanStage> {
 }
 
 pub(crate) fn show_plan(plan: &RolloutPlan) -> v1::RolloutPlan {
-    let RolloutPlan { stages, soak_ms, failures, silent_edges } = plan;
+    let RolloutPlan { stages, soak_ms, failures, silent_edges, is_strict } = plan;
     let stages = stages.iter().map(ToString::to_string).collect();
-    v1::RolloutPlan { stages, soak_ms: *soak_ms, failures: *failures, silent_edges: *silent_edges }
+    v1::RolloutPlan { stages, soak_ms: *soak_ms, failures: *failures, silent_edges: *silent_edges, strict: *is_strict }
 }

@@ -43,7 +43,7 @@ pub(crate) fn describe_evaluation(
     let describe = |obstacle: &Obstacle| describe_obstacle(obstacle, secrets, record, now);
     let reason = match &evaluation.next {
         Ok(RolloutDecision::RollBack) => ROLLING_BACK.to_owned(),
-        Ok(RolloutDecision::Advance) => "the stage is complete".to_owned(),
+        Ok(RolloutDecision::Advance | RolloutDecision::PromoteUntried(_)) => "the stage is complete".to_owned(),
         Ok(RolloutDecision::Select(_)) => "selecting edges".to_owned(),
         Err(obstacle) => describe(obstacle),
     };
@@ -78,6 +78,9 @@ fn describe_obstacle(
                 ReaderState::Following => format!("{reader} is not running with the new value of {secret} yet"),
                 ReaderState::Unconfirmed => {
                     format!("{reader} read the new value of {secret}, but has exited or shown no success")
+                }
+                ReaderState::Untried => {
+                    format!("{reader} has only written {secret} to a file: give that file `on_change` or `check`")
                 }
                 ReaderState::Trying | ReaderState::ProvenOnce | ReaderState::Proven => {
                     format!("{reader} is still trying the new value of {secret}")
@@ -127,6 +130,12 @@ fn add_failures(described: String, record: &RolloutRecord) -> String {
 pub(crate) fn describe_end(end: &RolloutEnd) -> String {
     match end {
         RolloutEnd::Completed => "all stages were healthy".to_owned(),
+        RolloutEnd::Untried { consumers } => {
+            format!(
+                "no stage failed, but the value is untried by {}: it was only written to files",
+                consumers.join(", ")
+            )
+        }
         RolloutEnd::Promoted { note } => add_note("promoted by an operator", note),
         RolloutEnd::Aborted { note } => add_note("aborted by an operator", note),
         RolloutEnd::Failed(failures) => describe_failures(failures),

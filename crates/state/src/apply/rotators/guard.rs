@@ -5,13 +5,13 @@ use types::{SecretId, Version};
 
 use super::Group;
 use crate::{
-    CommandBody, PointerMove, Prefix, Reason, ReplyBody,
+    CommandBody, Feature, PointerMove, Prefix, Reason, ReplyBody,
     apply::{
         Verdict, View, reject,
         secrets::{self, SecretRef, find_secret},
     },
     key,
-    record::SecretRecord,
+    record::{SecretRecord, UserActivity},
 };
 
 /// Rejects writing, copying or deleting an automatically rotated secret. A copy, including the one kept for undelete,
@@ -61,17 +61,26 @@ pub(crate) fn move_pointer(
         }
     }
 
-    confirm_served_users(view, at)?;
+    let mut group = check_served_users(view, at)?;
+    // Give the operator time to look into a rollback before the rotation is retried.
+    if group.record.requested.is_none() && view.supports(Feature::ReversibleRetirement)? {
+        group.delay_next_attempt(view);
+    }
+    group.save(view);
     Ok(reply)
 }
 
-/// Checks that a rotation group's current versions belong to one valid database user, and likewise its candidates.
-/// Resets those users' overlap period, which is the minimum time for which a replaced user is kept.
+/// Applies [`check_served_users`] if the secret is rotated automatically.
 pub(crate) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdict<()> {
-    if !view.has(key::Rotated { secret: at.secret }) {
-        return Ok(());
+    if view.has(key::Rotated { secret: at.secret }) {
+        check_served_users(view, at)?.save(view);
     }
+    Ok(())
+}
 
+/// Checks that a rotation group's current versions belong to one valid database user, and likewise its candidates.
+/// Returns the group with those users' retirement cancelled.
+fn check_served_users(view: &View<'_>, at: SecretRef) -> Verdict<Group> {
     let mut group = Group::load(view, at)?;
     let records: Vec<SecretRecord> = group
         .record
@@ -85,15 +94,22 @@ pub(crate) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdic
     ];
 
     for versions in served.iter().filter(|versions| !versions.is_empty()) {
-        match group.record.users.iter_mut().find(|user| user.versions == *versions) {
-            Some(user) if !user.is_missing && user.generation == view.state.generation() => {
-                user.old_since = None;
-                user.has_sessions = false;
-            }
-            _ => return reject(Reason::VersionHasNoUser),
+        let Some(user) = group.record.users.iter().find(|user| user.versions == *versions).cloned() else {
+            return reject(Reason::VersionHasNoUser);
+        };
+        if group.rules(&records[0]).is_locked(&user) {
+            return reject(Reason::UserLocked { user: user.name });
         }
-    }
+        if user.is_missing || user.generation != view.state.generation() {
+            return reject(Reason::VersionHasNoUser);
+        }
 
-    group.save(view);
-    Ok(())
+        if let Some(activity) = group.details.activity.get_mut(&user.name) {
+            *activity = UserActivity { quiet_ms: 0, unused_since: None, kept_at: None, ..*activity };
+        }
+        let user = group.find_user(&user.name, user.state)?;
+        user.old_since = None;
+        user.has_sessions = false;
+    }
+    Ok(group)
 }

@@ -1,6 +1,8 @@
 //! Randomised tests of automatic rotation. The model has a database, two rotators that crash and act on stale state,
 //! and an operator who sends random commands.
 
+mod retirement;
+
 use std::collections::BTreeMap;
 
 use state::{

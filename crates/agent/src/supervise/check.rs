@@ -1,0 +1,150 @@
+//! Runs the health check of `exec --check`, for a service that hangs or returns errors instead of exiting.
+//!
+//! After each start, the check runs until it first passes, which shows how long the service takes to become ready. If
+//! the service has rollout candidates, the check continues until their rollouts end. The candidates are reported as
+//! pending whenever it fails, so the soak time starts over.
+
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt, time::Duration};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::time::{Instant, sleep_until, timeout};
+use zeroize::Zeroizing;
+
+use super::{
+    handover::{self, Role},
+    tree::HelperExits,
+};
+use crate::{
+    candidate::{Candidate, CandidateStatus},
+    edge_reader::EdgeReader,
+    in_use::InUse,
+    launch::Launch,
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const RUN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the check may keep failing with a candidate. After a start, twice the last startup time applies if that is
+/// longer.
+const FAILING_MAX: Duration = Duration::from_secs(10);
+/// The startup time that is assumed until one has been measured.
+const STARTUP_ASSUMED: Duration = Duration::from_secs(30);
+
+pub(super) enum CheckEvent {
+    /// The check has passed for the first time, this long after the start.
+    Ready(Duration),
+    /// The check has failed for too long with candidates. They are to blame if it passes with the old values within
+    /// `startup_allowed`.
+    Failed { startup_allowed: Duration },
+}
+
+pub(super) struct HealthCheck<'a> {
+    script: Option<&'a str>,
+    exits: HelperExits,
+    /// How long the service last took to become ready.
+    startup: Duration,
+    /// `None` while nothing needs to be checked.
+    service: Option<CheckedService>,
+}
+
+struct CheckedService {
+    /// Names and values, alternating.
+    environment: Vec<Zeroizing<Vec<u8>>>,
+    candidates: Vec<Candidate>,
+    started: Instant,
+    last_pass: Option<Instant>,
+}
+
+impl<'a> HealthCheck<'a> {
+    pub(super) fn new(script: Option<&'a str>, exits: HelperExits) -> Self {
+        Self { script, exits, startup: STARTUP_ASSUMED, service: None }
+    }
+
+    /// Call this after `in_use` has been set for the same launch.
+    pub(super) fn record_start(&mut self, launch: &Launch, in_use: &InUse) {
+        if self.script.is_none() {
+            return;
+        }
+
+        let words = launch.environment().flat_map(<[_; 2]>::from);
+        let environment = words.map(|word| Zeroizing::new(word.as_bytes().to_vec())).collect();
+        let service = CheckedService {
+            environment,
+            candidates: launch.list_candidates(),
+            started: Instant::now(),
+            last_pass: None,
+        };
+        service.report(in_use, false);
+        self.service = Some(service);
+    }
+
+    /// Repeats the check until something must be done about its results. This is safe to cancel.
+    pub(super) async fn next_event(&mut self, edge: &EdgeReader, in_use: &InUse) -> CheckEvent {
+        while let (Some(script), Some(service)) = (self.script, &mut self.service) {
+            sleep_until(Instant::now() + INTERVAL).await;
+            service.forget_promoted(edge, in_use).await;
+            if service.candidates.is_empty() && service.last_pass.is_some() {
+                self.service = None;
+                break;
+            }
+
+            let has_passed = service.run_check(script, &self.exits).await;
+            service.report(in_use, has_passed);
+            if has_passed {
+                if service.last_pass.replace(Instant::now()).is_none() {
+                    self.startup = service.started.elapsed();
+                    return CheckEvent::Ready(self.startup);
+                }
+                continue;
+            }
+
+            let startup_allowed = FAILING_MAX.max(2 * self.startup);
+            let deadline = service.last_pass.map_or(service.started + startup_allowed, |at| at + FAILING_MAX);
+            if !service.candidates.is_empty() && Instant::now() >= deadline {
+                self.service = None;
+                return CheckEvent::Failed { startup_allowed };
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+impl CheckedService {
+    fn report(&self, in_use: &InUse, is_working: bool) {
+        let tags: Vec<_> = self.candidates.iter().map(|candidate| candidate.tag).collect();
+        in_use.mark(&tags, is_working);
+    }
+
+    async fn forget_promoted(&mut self, edge: &EdgeReader, in_use: &InUse) {
+        for candidate in self.candidates.clone() {
+            if candidate.fetch_status(edge).await.is_ok_and(|status| status == CandidateStatus::Promoted) {
+                in_use.mark(&[candidate.tag], true);
+                self.candidates.retain(|other| other.tag != candidate.tag);
+            }
+        }
+    }
+
+    async fn run_check(&self, script: &str, exits: &HelperExits) -> bool {
+        let command = ["/bin/sh", "-c", script].map(OsStr::new);
+        let environment: Vec<_> = self.environment.iter().map(|word| OsStr::from_bytes(word)).collect();
+        // Errors are expected while an ordinary start is in progress, so they are shown only for candidates.
+        let role = if self.candidates.is_empty() { Role::SilentCheck } else { Role::Check };
+        let Ok((child, _)) = handover::start(role, &[&command, &environment], Vec::new()) else { return false };
+
+        let mut group = KillGroupOnDrop(Some(child));
+        let Ok(Ok(status)) = timeout(RUN_TIMEOUT, exits.watch(child)).await else { return false };
+        // The process has been reaped, so its id may be reused.
+        group.0 = None;
+        status.exit_status() == Some(0)
+    }
+}
+
+struct KillGroupOnDrop(Option<Pid>);
+
+impl Drop for KillGroupOnDrop {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            // An error means that the check has just exited.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Recognises a service that something keeps restarting, such as systemd after a crash or a liveness probe. Each start
+//! gets the candidate again, and `exec` cannot report a failure that it does not outlive.
+//!
+//! A run is *long* if it lasts for the soak time, or for [`LONG_RUN_MAX`]. A candidate fails when a program whose last
+//! run with an old value was long has [`EARLY_EXITS_MAX`] short runs with the candidate, one after another. A job never
+//! has a long run, and replicas that are replaced together count once.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use types::{ConsumerRef, SecretId};
+
+use crate::access::holders::{Run, RunState};
+
+const EARLY_EXITS_MAX: u32 = 3;
+/// With a long soak time, ordinary deployments would otherwise look like early exits.
+const LONG_RUN_MAX: Duration = Duration::from_secs(600);
+
+/// Has an entry for each program whose last run with an old value was long.
+#[derive(Default)]
+pub(super) struct EarlyExits(BTreeMap<(ConsumerRef, u64, SecretId), Series>);
+
+#[derive(Default)]
+struct Series {
+    exits: u32,
+    last_start: Duration,
+    last_exit: Duration,
+}
+
+impl EarlyExits {
+    /// Returns the reason for a failure, if this run completes a series of early exits.
+    pub(super) fn add(&mut self, run: &Run, has_candidate: bool, soak: Duration) -> Option<String> {
+        let key = (run.consumer.clone(), run.program, run.secret);
+        let is_long = run.until.saturating_sub(run.started) >= soak.min(LONG_RUN_MAX);
+
+        if !has_candidate {
+            if is_long {
+                self.0.entry(key).or_default();
+            } else if run.state == RunState::Exited {
+                // The program also exits early with the old value, so the cause is elsewhere.
+                self.0.remove(&key);
+            }
+            return None;
+        }
+
+        let series = self.0.get_mut(&key)?;
+        if is_long {
+            *series = Series::default();
+        } else if run.state == RunState::Exited && series.is_followed_by(run) {
+            *series = Series { exits: series.exits + 1, last_start: run.started, last_exit: run.until };
+        }
+
+        let reason = || format!("the service exited early {EARLY_EXITS_MAX} times, but ran longer with the old value");
+        (series.exits >= EARLY_EXITS_MAX).then(reason)
+    }
+}
+
+impl Series {
+    /// An edge notices a start and an exit at the same moment if they are close together, so equal times are allowed.
+    fn is_followed_by(&self, run: &Run) -> bool {
+        self.exits == 0 || (run.started >= self.last_exit && run.started > self.last_start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{AccountId, ConsumerKind};
+
+    use super::{RunState::*, *};
+
+    const OLD: bool = false;
+    const NEW: bool = true;
+
+    /// Each run is (has the candidate, start, end, state), in seconds. The soak time is a minute.
+    fn fails(runs: &[(bool, u64, u64, RunState)]) -> bool {
+        let account = AccountId::from_bytes([1; 16]);
+        let consumer = ConsumerRef { account, kind: ConsumerKind::Worker, name: "web".parse().unwrap() };
+
+        let mut exits = EarlyExits::default();
+        runs.iter().any(|&(has_candidate, started, until, state)| {
+            let run = Run {
+                consumer: consumer.clone(),
+                program: 1,
+                secret: SecretId::from_bytes([2; 16]),
+                tag: 0,
+                started: Duration::from_secs(started),
+                until: Duration::from_secs(until),
+                state,
+            };
+            exits.add(&run, has_candidate, Duration::from_secs(60)).is_some()
+        })
+    }
+
+    #[test]
+    fn only_successive_early_exits_of_a_service_fail_the_candidate() {
+        let service = (OLD, 0, 100, Replaced);
+        let [first, second, third] = [100, 110, 120].map(|start| (NEW, start, start + 10, Exited));
+
+        assert!(fails(&[service, first, second, third]));
+        assert!(!fails(&[service, first, second]));
+        assert!(!fails(&[(OLD, 90, 100, Exited), first, second, third]), "a job");
+        assert!(!fails(&[service, first, (NEW, 101, 111, Exited), (NEW, 102, 112, Exited)]), "one deployment");
+        assert!(!fails(&[service, first, second, (NEW, 50, 120, Running), third]), "a replica works");
+        assert!(!fails(&[service, first, (OLD, 110, 110, Exited), second, third]), "the old value fails too");
+    }
+}

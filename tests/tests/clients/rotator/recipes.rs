@@ -1,0 +1,131 @@
+//! What the bundled recipes check before they publish a user, and keep true afterwards.
+
+use super::*;
+
+impl Fixture {
+    fn set_template(&self, template: &str) {
+        let mut config: toml::Table = self.read("rotator.toml").parse().unwrap();
+        let port = config["rotate"][0]["env"]["PGPORT"].as_str().unwrap().to_owned();
+        config["rotate"][0]["values"]["DATABASE_URL"] = template.replace("PORT", &port).into();
+        config.insert("recipe_timeout".into(), "6s".into());
+        self.write("rotator.toml", &config.to_string());
+    }
+
+    /// Rotates with each template, and expects this exit code and text.
+    async fn try_templates(&self, cases: &[(&str, i32, &str)]) {
+        for (template, code, message) in cases {
+            self.set_template(template);
+            let redirect = if *code == 0 { "2>&1" } else { "" };
+            let printed = self.expect(*code, &format!("{ROTATE} >/dev/null; {RUN} --once {redirect}")).await;
+            assert!(printed.contains(message), "{template}: {printed}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_postgres_tests_the_exact_value() {
+    let fixture = Fixture::start("postgres", 1, 1).await;
+    fixture
+        .try_templates(&[
+            ("postgres://{user}:{password}@127.0.0.1:PORT/shop?sslmode=require", 1, "does not support SSL"),
+            ("postgres://{user}:{password}@127.0.0.1:PORT/shop?options=-cno_such=1", 1, "no_such"),
+            ("jdbc:postgresql://127.0.0.1:PORT/shpo?user={user}&password={password}", 1, "shpo"),
+            ("host=127.0.0.1 port=PORT user={user} password={password}x dbname=shop", 1, "authentication failed"),
+            ("host=127.0.0.1 port=PORT user={user} password={password} dbname=shop TimeZone=UTC", 0, "TimeZone is not"),
+            ("postgresql+psycopg://{user}:{password}@127.0.0.1:PORT/shop?schema=public", 0, "schema is not tested"),
+            ("Host=db;Username={user};Password={password}", 0, "only the login is tested"),
+        ])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_postgres_that_forgets_the_role_is_not_rotated() {
+    let fixture = Fixture::start("postgres-16.4", 1, 1).await;
+    let url = "postgres://{user}:{password}@127.0.0.1:PORT/shop";
+    fixture.try_templates(&[(url, 1, "install PostgreSQL 14.15, 15.10, 16.6")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_postgres_users_follow_their_owner() {
+    let fixture = Fixture::start("postgres", 1, 1).await;
+    let as_service = "cinnabar -q secret create default/SYNC$RANDOM --wait <<<value >&2
+        psql \"$(cinnabar get shop DATABASE_URL --edge ../edge-1.sock --token-file token --raw -q)\" -qAt";
+    fixture.run(&format!("{ROTATE}; {RUN} --once")).await;
+
+    // Settings.
+    fixture.run(&format!("{as_service} -c \"ALTER ROLE current_user SET statement_timeout = 5000\"")).await;
+    fixture.run("admin psql -c 'ALTER ROLE shop IN DATABASE shop RESET search_path'").await;
+    let shown =
+        fixture.run(&format!("{RUN} --once >&2; {as_service} -c 'SHOW statement_timeout' -c 'SHOW search_path'")).await;
+    assert_eq!(shown, "5s\n\"$user\", public\n");
+
+    let count_changes = "grep -c 'statement: ALTER ROLE' database.log";
+    assert_eq!(fixture.run(count_changes).await, fixture.run(&format!("{RUN} --once >&2; {count_changes}")).await);
+
+    // Ownership.
+    fixture.run(&format!("{as_service} -c 'SET ROLE NONE; CREATE TABLE orders ()'")).await;
+    let problem = fixture.expect(1, &format!("{ROTATE}; {RUN} --once")).await;
+    let repair = problem.trim().rsplit_once("in database shop, run ").unwrap().1;
+    fixture.run(&format!("admin psql shop -c '{repair}'; {ROTATE}; {RUN} --once")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_retired_postgres_owner_loses_only_its_password() {
+    let fixture = Fixture::start("postgres", 1, 1).await;
+    let log_in = "psql postgres://shop:initial@127.0.0.1:$PORT/shop -c ''";
+    let restore = "admin psql -c \"ALTER ROLE shop PASSWORD 'initial' VALID UNTIL 'infinity'\"";
+
+    let warning = fixture.run(&format!("{ROTATE}; {RUN} --once; {} 2>&1; {RUN} --once", guide_commands()[5])).await;
+    assert!(warning.contains("original-value is waiting for"), "{warning}");
+    fixture.expect(2, log_in).await;
+    assert_eq!(fixture.run("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = 'shop'\"").await, "t\n");
+
+    fixture.expect(2, &format!("{restore}; {RUN} --once; {log_in}")).await;
+    fixture.run(&format!("cinnabar rotator keep shop/DATABASE_URL shop; {restore}; {RUN} --once; {log_in}")).await;
+    fixture.wait_for_users("current kept", &[]).await;
+    assert!(!fixture.run("cinnabar doctor --all --format json || true").await.contains("old_user_waiting"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_redis_tests_the_database_and_needs_a_file() {
+    let mut fixture = Fixture::start("redis", 1, 1).await;
+    fixture.set_recipe(&[&format!("{RECIPES}/redis"), "~shop:* +@read +@write"]);
+    fixture
+        .try_templates(&[
+            ("redis://{user}:{password}@127.0.0.1:PORT/1", 1, "cannot select database 1"),
+            ("rediss://{user}:{password}@127.0.0.1:PORT/0", 1, "test"),
+            ("redis://{user}:{password}@127.0.0.1:PORT/0", 0, "published"),
+        ])
+        .await;
+
+    let port = fixture.ports.claim().unwrap().port();
+    let server = installed("databases").join("bin/redis-server");
+    let _server =
+        fixture.spawn("bare", &format!("{server:?} --bind 127.0.0.1 --port {port} --user rotator on '>admin' +@all"));
+    until("Redis", async || if fixture.read("bare.log").contains("Ready") { Ok(()) } else { Err(String::new()) }).await;
+
+    let reset = "cinnabar rotator disable shop/DATABASE_URL; cinnabar rotator enable shop/DATABASE_URL --every 30d";
+    let rotate = format!("{reset}; {ROTATE}; REDIS_NODES=127.0.0.1:{port} {RUN} --once");
+    assert!(fixture.expect(1, &rotate).await.contains("start it with a configuration file"));
+    fixture.wait_for_users("current", &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_mariadb_with_definers_stops_before_the_first_rotation() {
+    let fixture = Fixture::start("mariadb", 1, 1).await;
+    fixture.set_recipe(&[&format!("{RECIPES}/mysql"), "sh'o`p"]);
+    fixture.run("MYSQL_PWD=initial mysql --no-defaults -u shop shop -e 'CREATE VIEW totals AS SELECT 1'").await;
+
+    for change in ["", "sed -i '/^prefix/a original_user = \"shop\"' rotator.toml"] {
+        let problem = fixture.expect(1, &format!("{change}\n{ROTATE}; {RUN} --once")).await;
+        assert!(problem.contains("DEFINER=CURRENT_ROLE: totals"), "{problem}");
+    }
+
+    fixture.run("MYSQL_PWD=initial mysql --no-defaults -u shop shop -e 'DROP VIEW totals'").await;
+    fixture
+        .try_templates(&[
+            ("mysql://{user}:{password}@127.0.0.1:PORT/shop?ssl-mode=REQUIRED", 1, "requires TLS"),
+            ("mysql://{user}:{password}@127.0.0.1:PORT/shop?charset=utf8mb4", 0, "published"),
+        ])
+        .await;
+}

@@ -1,0 +1,87 @@
+//! Locks, and the ways to undo them.
+
+use super::*;
+
+const ENABLE: &str = "cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --quiet-period 3s";
+const FETCH: &str = "cinnabar -q secret create default/SYNC$RANDOM --wait <<<value >&2; cinnabar get shop DATABASE_URL \
+     --edge ../edge-1.sock --token-file token --raw -q";
+
+/// Rotates once with a running rotator, and retires the original login.
+async fn start_rotated() -> (Fixture, Process) {
+    let fixture = Fixture::start("postgres", 1, 1).await;
+    let rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ENABLE}; {ROTATE} --wait; {}", guide_commands()[5])).await;
+    fixture.assert_only_login().await;
+    (fixture, rotator)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_of_a_rare_job_is_locked_and_can_be_unlocked() {
+    let (fixture, _rotator) = start_rotated().await;
+    let job = r#"psql "$(<job.url)" -c ''"#;
+    fixture.run(&format!("{FETCH} >job.url; {ROTATE} --wait")).await;
+    let old = text(&fixture.wait_for_users("current locked", &["one more interval"]).await["users"][1], "name");
+    assert!(fixture.expect(2, job).await.contains("not permitted to log in"));
+    assert!(!fixture.run("cinnabar doctor --all --format json || true").await.contains("old_user_waiting"));
+
+    // Each command returns only when the user can log in.
+    fixture.run(&format!("cinnabar secret rollback shop/DATABASE_URL 2; {job}")).await;
+    let newer = text(&fixture.wait_for_users("locked current", &[]).await["users"][0], "name");
+    fixture.run(&format!("cinnabar rotator keep shop/DATABASE_URL {newer}")).await;
+    let can_log_in = format!("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = '{newer}'\"");
+    assert_eq!(fixture.run(&can_log_in).await, "t\n");
+
+    // A leak also drops the locked users.
+    fixture.run(&format!("{ROTATE} --wait; psql \"$({FETCH})\" -c 'SELECT pg_sleep(2)'")).await;
+    fixture.wait_for_users("current old locked", &[]).await;
+    fixture.run(&format!("{ROTATE} --leaked --wait")).await;
+    fixture.assert_only_login().await;
+    assert!(!fixture.run("admin psql -Atc 'SELECT rolname FROM pg_roles'").await.contains(&old));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_to_a_locked_user_waits_for_a_rotator() {
+    let (fixture, rotator) = start_rotated().await;
+    fixture.run(&format!("{ROTATE} --wait")).await;
+    fixture.wait_for_users("current locked", &[]).await;
+    drop(rotator);
+
+    let rollback = "cinnabar secret rollback shop/DATABASE_URL 2 --timeout 3s";
+    assert!(fixture.expect(5, rollback).await.contains("no rotator has unlocked it"));
+    fixture.run(&format!("{RUN} --once; {rollback}; psql \"$({FETCH})\" -c ''")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_is_kept_until_its_successor_is_in_use() {
+    let (fixture, _rotator) = start_rotated().await;
+    let connect = format!("psql \"$({FETCH})\" -c 'SELECT pg_sleep(2)'");
+    fixture.run(&format!("{connect}; {ROTATE} --wait")).await;
+    fixture.wait_for_users("current old", &[r#"["a session of the new user"]"#]).await;
+
+    fixture.run(&format!("cinnabar rotator pause shop/DATABASE_URL; {connect}")).await;
+    fixture.wait_for_users("current old", &[r#"["`rotator resume`"]"#]).await;
+    fixture.run("cinnabar rotator resume shop/DATABASE_URL").await;
+    fixture.wait_for_users("current locked", &[]).await;
+}
+
+/// The recipe has the four verbs of version 0.2, and takes any other for `revoke`.
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_recipe_without_lock_revokes_one_interval_later() {
+    let fixture = Fixture::start("none", 1, 1).await;
+    let recipe = "case $0 in create) touch keys/$1 ;; test) ;; list) ls keys ;; *) rm -f keys/$1 ;; esac";
+    fixture.set_recipe(&["sh", "-c", recipe]);
+    fixture.run(&format!("mkdir keys; {ENABLE}")).await;
+
+    let _rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ROTATE} --wait; {ROTATE} --wait")).await;
+    fixture.wait_for_users("current unused unused", &[]).await;
+    assert_eq!(fixture.run("ls keys | wc -l").await, "2\n");
+
+    fixture.run(&format!("cinnabar rotator enable shop/DATABASE_URL --overlap 1s {SHORT_INTERVAL}")).await;
+    until_within(STEP_TIMEOUT, "the old key to be revoked", async || {
+        let states = join_states(&fixture.fetch_group().await);
+        if states == "current" { Ok(()) } else { Err(states) }
+    })
+    .await;
+    assert_eq!(fixture.run("ls keys | wc -l").await, "1\n");
+}
