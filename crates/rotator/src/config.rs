@@ -62,6 +62,12 @@ impl RotateGroup {
         self.command.first().is_some_and(|program| names.iter().any(|name| program.ends_with(name)))
     }
 
+    /// Whether this file names the user as the login from before rotation.
+    pub(crate) fn is_original_user(&self, name: &str) -> bool {
+        let is_owner = self.uses_recipe(&["/postgres"]) && self.command.get(1).is_some_and(|owner| owner == name);
+        is_owner || self.original_user.as_deref() == Some(name)
+    }
+
     pub(crate) fn lacks_original_user(&self) -> bool {
         self.original_user.is_none() && self.uses_recipe(&["/mysql", "/redis"])
     }

@@ -2,6 +2,9 @@
 //! until nothing is due, and records the outcome in the cluster. Between rounds, the rotator *samples* the database's
 //! sessions while an old user could still have some.
 
+mod locks;
+mod sessions;
+
 use std::{
     cell::{Cell, RefCell},
     fmt::Display,
@@ -11,7 +14,6 @@ use std::{
 use cli_core::{Output, RotatorRunArgs};
 use client::Client;
 use tokio::time::Instant;
-use types::to_millis;
 use wire::v1::{self, RecipeEvidence, step_rotator_request::Step};
 
 use crate::{
@@ -21,14 +23,10 @@ use crate::{
     pause,
     recipe::{NewLogin, Recipe},
     template,
-    users::{
-        awaits_unlock, is_issued, is_ready, is_retired, is_served, is_watched, recorded_survey, select_names,
-        survey_users,
-    },
+    users::{awaits_unlock, is_issued, is_ready, is_retired, is_served, select_names},
     watch::Watch,
 };
 
-const SAMPLE_TIME_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of loop iterations in one round of rotation work, so that a busy database cannot prolong the
 /// round forever. A full rotation fits: report the database's users, rotate, report again, then lock one old user,
@@ -135,51 +133,6 @@ impl<'a> Rotator<'a> {
         }
     }
 
-    /// Returns the group's record, after sampling the database's sessions if any user's matter.
-    async fn fetch_and_sample(
-        &self,
-        is_check_due: bool,
-        check_interval: Duration,
-    ) -> Result<v1::Rotator, RotatorError> {
-        let record = self.fetch_record().await?;
-
-        // A served user needs only one session, to show that it is in use.
-        let awaits_first_session = record.users.iter().any(|user| is_served(user) && user.last_seen_ms == 0);
-        let is_needed = record.users.iter().any(is_watched) || (is_check_due && awaits_first_session);
-        if !is_needed || record.evidence() != RecipeEvidence::Sessions || record.urgent || self.has_news(&record) {
-            return Ok(record);
-        }
-
-        let started = Instant::now();
-        let length = SAMPLE_TIME_MAX.min(check_interval).min(self.recipe.time_limit / 2);
-        let sampled = tokio::select! {
-            biased;
-            sampled = self.recipe.sample(length) => sampled,
-            newer = self.wait_for_work() => return Ok(newer),
-        };
-
-        self.sample_error.set(sampled.as_ref().err().cloned());
-        if let Ok(Some(listing)) = sampled {
-            let mut watch = self.watch.borrow_mut();
-            watch.add_sessions(&record, &listing);
-            watch.add_time(started, length);
-        }
-        self.fetch_record().await
-    }
-
-    /// Waits for a request that must not be delayed by a sample.
-    async fn wait_for_work(&self) -> v1::Rotator {
-        loop {
-            pause(POLL_INTERVAL).await;
-            if let Ok(record) = self.fetch_record().await
-                && record.check_error.is_empty()
-                && (record.may_begin || record.users.iter().any(|user| is_retired(user) || awaits_unlock(user)))
-            {
-                return record;
-            }
-        }
-    }
-
     fn has_news(&self, record: &v1::Rotator) -> bool {
         let is_report_due = record.evidence() == RecipeEvidence::Sessions && self.watch.borrow().is_report_due(record);
         record.check_error.is_empty() && (is_report_due || self.has_work(record))
@@ -196,8 +149,12 @@ impl<'a> Rotator<'a> {
         let mut result = Ok(());
         for _ in 0..PASSES_MAX {
             result = self.run_pass(&record).await;
+            let retired_before = select_names(&record, is_retired);
             record = self.fetch_record().await?;
-            if result.is_err() || !self.has_work(&record) {
+
+            // No error may delay the first attempt to revoke a user, which may have leaked.
+            let has_newly_retired = select_names(&record, is_retired).iter().any(|name| !retired_before.contains(name));
+            if (result.is_err() && !has_newly_retired) || !self.has_work(&record) {
                 break;
             }
         }
@@ -241,7 +198,7 @@ impl<'a> Rotator<'a> {
             locks = self.update_locks(&recipe, record, listing).await;
         }
 
-        let survey = self.survey(record, listing.as_ref(), locks.is_ok());
+        let survey = self.survey(record, listing.as_ref());
         if let Err(error) = self.check_database(record, &survey) {
             // A node that was down during a leak lacks the new user, and still has the leaked one.
             self.change_users_unverified(&recipe, record).await;
@@ -260,122 +217,6 @@ impl<'a> Rotator<'a> {
             self.rotate().await?;
         }
         revoked.and(locks)
-    }
-
-    /// Locks the unused users and unlocks those that are needed again. Updates `listing`, and returns the first error.
-    async fn update_locks(
-        &self,
-        recipe: &Recipe<'_>,
-        record: &v1::Rotator,
-        listing: &mut Listing,
-    ) -> Result<(), RotatorError> {
-        // After a restore, the record may be wrong about any lock.
-        if record.restored {
-            return Ok(());
-        }
-
-        let mut result = Ok(());
-        for user in record.users.iter().filter(|user| is_issued(user) && user.may_be_locked) {
-            let listed = listing.users.get(&user.name);
-            let is_idle = !self.watch.borrow().seen.contains(&user.name);
-
-            if user.unused && listed.is_some() && is_idle && listing.can_lock {
-                result = result.and(self.lock(recipe, &user.name, listing).await);
-            } else if !user.unused && listed.is_none_or(|listed| listed.is_partial) {
-                result = result.and(self.unlock(recipe, &user.name, listing).await);
-            }
-        }
-        result
-    }
-
-    async fn lock(&self, recipe: &Recipe<'_>, user: &str, listing: &mut Listing) -> Result<(), RotatorError> {
-        recipe.change_user("lock", user).await?;
-        *listing = recipe.list().await?.unwrap_or_default();
-        if listing.contains(user) {
-            return Err(RotatorError::LockedUserListed { user: user.to_owned() });
-        }
-
-        self.out.say(&self.label(format!("locked {user}")));
-        Ok(())
-    }
-
-    async fn unlock(&self, recipe: &Recipe<'_>, user: &str, listing: &mut Listing) -> Result<(), RotatorError> {
-        if listing.can_lock {
-            recipe.change_user("unlock", user).await?;
-            *listing = recipe.list().await?.unwrap_or_default();
-        }
-        if listing.users.get(user).is_none_or(|listed| listed.is_partial) {
-            return Err(RotatorError::UnlockedUserMissing { user: user.to_owned() });
-        }
-
-        self.out.say(&self.label(format!("unlocked {user}")));
-        Ok(())
-    }
-
-    /// Describes how the database differs from the record, and what has been seen since the last report.
-    fn survey(&self, record: &v1::Rotator, listing: Option<&Listing>, are_locks_current: bool) -> v1::UserSurvey {
-        let watch = self.watch.borrow();
-        let mut survey = listing.map(|listing| survey_users(record, listing, &watch.seen)).unwrap_or_default();
-        if record.quiet_period_ms == 0 {
-            return survey;
-        }
-
-        // A user that could not be unlocked is replaced only at an operator's request.
-        let is_still_locked = |user: &v1::RotatedUser| user.may_be_locked && !are_locks_current && !self.may_repair;
-        let lockable = select_names(record, |user| user.unused || is_still_locked(user));
-        let locked = survey.missing.extract_if(.., |name| lockable.contains(name)).collect();
-
-        survey.watch = Some(v1::UserWatch {
-            evidence: self.classify_recipe(record, listing).into(),
-            watched_ms: to_millis(watch.watched),
-            seen: watch.seen.iter().cloned().collect(),
-            locked,
-        });
-        survey
-    }
-
-    fn classify_recipe(&self, record: &v1::Rotator, listing: Option<&Listing>) -> RecipeEvidence {
-        let Some(listing) = listing else { return RecipeEvidence::Unspecified };
-
-        // A single run cannot watch. If a timer has run the rotator since version 0.2, waiting for watched time would
-        // stop its retirements.
-        let was_watched = record.evidence() == RecipeEvidence::Sessions;
-        let has_quiet_period = record.schedule.as_ref().is_some_and(|schedule| schedule.quiet_period_ms.is_some());
-        let may_watch = !self.runs_once || was_watched || has_quiet_period;
-
-        if may_watch && listing.counts_sessions.unwrap_or(was_watched) {
-            RecipeEvidence::Sessions
-        } else {
-            RecipeEvidence::Users
-        }
-    }
-
-    /// Sends the survey, unless it would tell the cluster nothing new.
-    async fn report(&self, record: &v1::Rotator, survey: &v1::UserSurvey) -> Result<(), RotatorError> {
-        let recorded = recorded_survey(record);
-        let watch = survey.watch.clone().unwrap_or_default();
-
-        let absent: Vec<_> = survey.missing.iter().chain(&watch.locked).collect();
-        let has_same_users = absent.len() == recorded.missing.len()
-            && absent.iter().all(|name| recorded.missing.contains(name))
-            && survey.unknown == recorded.unknown;
-
-        // Sessions that come and go are reported with the watched time.
-        let is_watching = watch.evidence() == RecipeEvidence::Sessions && !self.runs_once;
-        let has_session_news = if is_watching {
-            self.watch.borrow().is_report_due(record)
-        } else {
-            survey.connected != recorded.connected
-        };
-
-        let is_news = record.needs_survey || !has_same_users || watch.evidence != record.evidence || has_session_news;
-        if is_news {
-            self.send(Step::Survey(survey.clone())).await?;
-        }
-        if is_news || !is_watching {
-            self.watch.borrow_mut().clear();
-        }
-        Ok(())
     }
 
     /// Revokes the retired users and unlocks the needed ones, when the result cannot be verified. Errors are ignored,
@@ -441,8 +282,10 @@ impl<'a> Rotator<'a> {
 
     async fn revoke(&self, user: &str, listing: Option<&Listing>) -> Result<(), RotatorError> {
         // Revoke only this group's users, so that the cluster cannot make the rotator revoke an arbitrary database
-        // user.
-        let belongs_to_group = self.recipe.is_own_name(user) || listing.is_some_and(|listing| listing.contains(user));
+        // user. The original user is no longer listed if an earlier attempt failed only to close its sessions.
+        let belongs_to_group = self.recipe.is_own_name(user)
+            || self.recipe.group.is_original_user(user)
+            || listing.is_some_and(|listing| listing.contains(user));
         if belongs_to_group {
             self.recipe.change_user("revoke", user).await?;
             if self.recipe.is_listed(user).await? {

@@ -11,8 +11,8 @@
 //! 3. The record is read before the database is listed, so a user that was just issued is never taken for missing.
 //! 4. If the cluster serves the credentials of a user that the database lacks, it may be the wrong database. The
 //!    rotator then proceeds only with `--repair`, or after a restore of the cluster.
-//! 5. Locks follow the record. A user is unlocked only if the record says that a rotator may have locked it, so a lock
-//!    that a database administrator has set stays.
+//! 5. Locks follow the record. A user is unlocked only while the record says that a rotator may have locked it, so a
+//!    lock that a database administrator has set stays.
 
 mod config;
 mod error;

@@ -57,8 +57,13 @@ pub(crate) fn is_ready(user: &v1::RotatedUser) -> bool {
     user.state() == UserState::Old && user.waiting_for.is_empty()
 }
 
+/// Whether an operator has yet to decide about this user, and should see if it is in use.
+pub(crate) fn awaits_operator(user: &v1::RotatedUser) -> bool {
+    user.state() == UserState::Unmanaged && !user.kept
+}
+
 pub(crate) fn awaits_unlock(user: &v1::RotatedUser) -> bool {
-    user.locked && !user.unused
+    user.may_be_locked && !user.unused
 }
 
 pub(crate) fn is_retired(user: &v1::RotatedUser) -> bool {

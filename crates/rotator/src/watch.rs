@@ -12,7 +12,7 @@ use wire::v1::{self, UserState};
 
 use crate::{
     listing::Listing,
-    users::{is_issued, is_watched},
+    users::{awaits_operator, is_issued, is_watched},
 };
 
 /// A report is a write to the Raft log, so watched time is reported in portions: a tenth of the quiet period, within
@@ -37,13 +37,12 @@ impl Watch {
         self.logins.retain(|name, _| listing.contains(name));
 
         for (name, listed) in &listing.users {
-            // The sessions of a pending user are those of its test. The original value could belong to any user that
-            // the cluster does not manage.
-            let owner = match record.users.iter().find(|user| user.name == *name) {
-                Some(user) if is_issued(user) => name.as_str(),
-                Some(user) if user.state() != UserState::Unmanaged || user.kept => continue,
-                _ => ORIGINAL_USER,
-            };
+            // The sessions of a pending user are those of its test.
+            let known = record.users.iter().find(|user| user.name == *name);
+            let is_managed = known.is_some_and(is_issued);
+            if !is_managed && known.is_some_and(|user| user.state() != UserState::Unmanaged || user.kept) {
+                continue;
+            }
 
             // A count restarts with its server, so any change but a reset shows a login.
             let mut has_logged_in = false;
@@ -51,8 +50,16 @@ impl Watch {
                 has_logged_in =
                     self.logins.insert(name.clone(), logins).is_some_and(|last| last != logins && logins > 0);
             }
-            if (listed.has_sessions || has_logged_in) && record.users.iter().any(|user| user.name == owner) {
-                self.seen.insert(owner.to_owned());
+            if !listed.has_sessions && !has_logged_in {
+                continue;
+            }
+
+            if known.is_some() {
+                self.seen.insert(name.clone());
+            }
+            // The original value could belong to any user that the cluster does not manage.
+            if !is_managed && record.users.iter().any(|user| user.name == ORIGINAL_USER) {
+                self.seen.insert(ORIGINAL_USER.to_owned());
             }
         }
     }
@@ -76,7 +83,7 @@ impl Watch {
         let mut seen = record.users.iter().filter(|user| self.seen.contains(&user.name));
         let has_news =
             seen.any(|user| user.last_seen_ms == 0 || (user.state() == UserState::Old && !user.has_sessions));
-        has_news || (has_enough_time && record.users.iter().any(is_watched))
+        has_news || (has_enough_time && record.users.iter().any(|user| is_watched(user) || awaits_operator(user)))
     }
 
     pub(crate) fn clear(&mut self) {

@@ -23,8 +23,6 @@ const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/rotators");
 const RUN: &str = "cinnabar rotator run --config rotator.toml";
 const ROTATE: &str = "cinnabar secret rotate shop/DATABASE_URL";
-/// The shortest interval, after which unused users are retired. The closed window prevents further rotations.
-const SHORT_INTERVAL: &str = r#"--every 1m --window "$(date -ud '+3 days' +%a) 00:00-01:00""#;
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// Repeatedly connects to the port in `$2` and alters a table. While the file `only` exists, it rejects every other
 /// URL.
@@ -603,6 +601,7 @@ async fn heavy_rotator_closes_sessions_only_after_a_leak() {
             fixture.run("(bash connect 0.01 2>&1 || true) | grep WRONGPASS").await;
 
             let _rotator = fixture.spawn("rotator", RUN);
+            fixture.wait_for_users("current", &[]).await;
             fixture.run("cinnabar -q secret create default/SYNC --wait <<<value").await;
             fixture
                 .run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls")

@@ -59,6 +59,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ("gateway/src/response/error_code.rs", "at most 16 KiB, parsed by the JSON library and compared with a word list"),
     ("consensus/src/integrity/marker.rs", "a word and a number, split only with standard string methods"),
     ("wire/src/kind.rs", "a number"),
+    ("rotator/src/listing.rs", "the output of the operator's own recipe, split only with standard string methods"),
     ("lookup_server/src/service/vault/response.rs", "a stored value, which the JSON library only validates"),
     ("control/src/cluster/issuers/provider.rs", "a response of bounded length, which the JSON library only reformats"),
     ("state/src/rejection/template.rs", "messages that `apply` wrote, split only with standard string methods"),

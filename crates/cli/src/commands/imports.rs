@@ -57,6 +57,7 @@ impl Action {
 }
 
 pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArgs) -> Result<(), Failure> {
+    super::rollouts::require_plan_support(client, &arguments.staging.plan).await?;
     if let Some(directory) = &arguments.from_vault {
         return vault::import_mount(session, client, &arguments, directory.trim_matches('/')).await;
     }

@@ -178,6 +178,7 @@ async fn retry(
     wait: bool,
 ) -> Result<(), Failure> {
     let found = fetch::secret(client, session.secret(secret)?).await?;
+    require_plan_support(client, plan).await?;
     let plan = (!plan.stages.is_empty()).then(|| build_plan(plan));
     let secret = session.secret_by_id(&found)?;
     if found.staged_version != 0 && exact.is_some() {
@@ -213,6 +214,7 @@ async fn set_default_plan(
     plan: &PlanArgs,
     none: bool,
 ) -> Result<(), Failure> {
+    require_plan_support(client, plan).await?;
     let request = v1::SetDefaultPlanRequest {
         store: Some(session.store(store)?),
         plan: Some(build_plan(plan)),
@@ -266,6 +268,17 @@ fn print_rollout(session: &Session, rollout: v1::Rollout) -> Result<(), Failure>
     }
 
     session.out.record(&row, &fields)
+}
+
+/// A control node of version 0.2 would ignore `--strict`. It is recognised by a call that it lacks.
+pub(super) async fn require_plan_support(client: &Client, plan: &PlanArgs) -> Result<(), Failure> {
+    if plan.strict
+        && let Err(error) = client.list_apps(v1::ListAppsRequest::default()).await
+        && error.kind() == ErrorKind::Unsupported
+    {
+        return Err(fetch::reject_old_node("apply `--strict`"));
+    }
+    Ok(())
 }
 
 fn build_plan(arguments: &PlanArgs) -> v1::RolloutPlan {

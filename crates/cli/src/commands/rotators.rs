@@ -136,13 +136,25 @@ async fn enable(session: &Session, names: &[String], schedule: v1::RotatorSchedu
 
 async fn set_paused(session: &Session, secret: &v1::SecretRef, is_paused: bool) -> Result<(), Failure> {
     let client = session.control()?;
+    require_level(&client, secret, "rotator pause").await?;
     change(&client, secret, Change::Paused(is_paused)).await?;
     print_groups(session, vec![fetch_group(&client, secret).await?.0])
+}
+
+/// A control node of version 0.2 would only report a missing field.
+async fn require_level(client: &Client, secret: &v1::SecretRef, command: &str) -> Result<(), Failure> {
+    let (group, _) = fetch_group(client, secret).await?;
+    if !group.secrets.is_empty() && group.quiet_period_ms == 0 {
+        let message = format!("`{command}` needs feature level 10: see `cinnabar cluster level`");
+        return Err(Failure::with_kind(ErrorKind::Level, message));
+    }
+    Ok(())
 }
 
 /// Returns only when the user can log in again.
 async fn keep(session: &Session, secret: &v1::SecretRef, name: &str) -> Result<(), Failure> {
     let client = session.control()?;
+    require_level(&client, secret, "rotator keep").await?;
     change(&client, secret, Change::Keep(name.to_owned())).await?;
 
     let mut waited = Duration::ZERO;
@@ -157,7 +169,7 @@ async fn keep(session: &Session, secret: &v1::SecretRef, name: &str) -> Result<(
                 "{name} cannot log in, and no rotator has locked it: check the database"
             )));
         }
-        if !user.locked {
+        if !user.may_be_locked {
             return print_groups(session, vec![group]);
         }
 
@@ -176,17 +188,20 @@ async fn retire(session: &Session, secret: &v1::SecretRef, name: String, yes: bo
     if let Some(user) =
         users.iter().find(|user| user.name == name && matches!(user.state(), UserState::Old | UserState::Unmanaged))
     {
-        let mut warning = format!("whoever still uses {name} loses access");
-        let tracked = if user.state() == UserState::Old {
-            Some(user)
-        } else {
-            users.iter().find(|user| user.name == ORIGINAL_USER)
-        };
+        let original = users.iter().find(|user| user.name == ORIGINAL_USER);
+        let tracked = if user.state() == UserState::Old { Some(user) } else { original };
+
+        let mut signs_of_use = Vec::new();
+        if user.last_seen_ms > 0 {
+            signs_of_use.push(format!(", and its last known session was at {}", format_time(user.last_seen_ms)));
+        }
         if let Some(tracked) = tracked.filter(|tracked| !tracked.unused && !tracked.waiting_for.is_empty()) {
-            warning = format!("{warning}, and {} is waiting for {}", tracked.name, tracked.waiting_for.join("; "));
-            if yes {
-                session.out.warn(&format!("warning: {warning}"));
-            }
+            signs_of_use.push(format!(", and {} is waiting for {}", tracked.name, tracked.waiting_for.join("; ")));
+        }
+
+        let warning = format!("whoever still uses {name} loses access{}", signs_of_use.concat());
+        if yes && !signs_of_use.is_empty() {
+            session.out.warn(&format!("warning: {warning}"));
         }
         session.prompt_to_continue(&warning, yes)?;
     }
@@ -309,13 +324,22 @@ async fn change(client: &Client, secret: &v1::SecretRef, change: Change) -> Resu
 }
 
 fn warn_of_other_users(session: &Session, group: &v1::Rotator) {
-    let others: Vec<_> = group
-        .users
-        .iter()
-        .filter(|user| matches!(user.state(), UserState::Old | UserState::Retired | UserState::Pending))
-        .map(|user| user.name.as_str())
-        .collect();
+    let is_other =
+        |user: &&v1::RotatedUser| matches!(user.state(), UserState::Old | UserState::Retired | UserState::Pending);
+    let name_others = |are_locked: bool| -> Vec<_> {
+        let others = group.users.iter().filter(is_other).filter(|user| user.locked == are_locked);
+        others.map(|user| user.name.as_str()).collect()
+    };
 
+    let locked = name_others(true);
+    if !locked.is_empty() {
+        session.out.warn(&format!(
+            "these users stay locked, so do not roll back to their values: {}. Drop them in the database",
+            locked.join(", ")
+        ));
+    }
+
+    let others = name_others(false);
     if !others.is_empty() {
         session.out.warn(&format!(
             "these old users may still log in: {}. Revoke them in the database once they are unused",

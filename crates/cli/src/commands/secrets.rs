@@ -79,6 +79,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
 
             let secret = Some(reference);
             let value = value.to_vec();
+            rollouts::require_plan_support(&client, &staging.plan).await?;
             let plan = rollouts::choose_plan(&staging);
             let stage = rollouts::choose_stage(plan.as_ref());
             let request = v1::SetValueRequest {

@@ -29,7 +29,7 @@ const ADVICE: &[(&[&str], &str)] = &[
         &["too_many_old_users", "no_rotated_user", "version_has_no_user"],
         "`cinnabar rotator list` shows the users, and what each is waiting for.",
     ),
-    (&["user_locked"], "With a rotator running, `cinnabar rotator keep STORE/NAME USER` unlocks it. Then try again."),
+    (&["user_locked"], "Check that a rotator is running, run `cinnabar rotator keep STORE/NAME USER`, and try again."),
     (
         &["secret_not_rotated"],
         "Turn that on with `cinnabar rotator enable`, or write a value with `cinnabar secret set`.",

@@ -13,7 +13,7 @@ use state::{
     Feature, RecordError, State,
     record::{
         LostHolders, RecipeEvidence, RotatedUser, RotatorDetails, RotatorRecord, RotatorRules, RotatorSchedule,
-        SecretRecord, UserState, UserWait,
+        SecretRecord, Urgency, UserState, UserWait,
     },
 };
 use types::{ORIGINAL_USER, SecretId, StoreId, UnixMillis, roughly, to_millis};
@@ -124,7 +124,9 @@ impl<'a> Rotation<'a> {
         let late = self.now.since(self.rules().compute_due_time());
         let is_idle = first.candidate.is_none() || record.is_urgent();
 
-        if !record.attempt_error.is_empty() {
+        if !record.attempt_error.is_empty() && record.requested == Some(Urgency::Leaked) {
+            Some(format!("the leaked password is still valid, because {}", record.attempt_error))
+        } else if !record.attempt_error.is_empty() {
             Some(record.attempt_error.clone())
         } else if !record.check_error.is_empty() {
             Some(record.check_error.clone())
@@ -166,7 +168,7 @@ impl<'a> Rotation<'a> {
             missing: user.is_missing,
             has_sessions: user.has_sessions,
             unused: activity.unused_since.is_some(),
-            locked: self.rules().is_locked(user),
+            locked: activity.may_be_locked && user.is_missing,
             may_be_locked: activity.may_be_locked,
             last_seen_ms: activity.last_seen.map_or(0, UnixMillis::get),
             kept: false,
@@ -177,13 +179,16 @@ impl<'a> Rotation<'a> {
         let mut user = v1::RotatedUser { name: name.to_owned(), ..Default::default() };
         user.set_state(v1::UserState::Unmanaged);
         user.kept = self.details.kept.contains(name);
+        user.last_seen_ms = self.details.activity_of(name).last_seen.map_or(0, UnixMillis::get);
 
         // The application is expected to use a user that the rotator does not manage until it has left the original
         // value behind.
         let is_expected =
             self.record.users.iter().any(|user| user.name == ORIGINAL_USER && !self.rules().is_unused(user));
         if !user.kept && !is_expected {
-            user.waiting_for = vec!["an operator to retire or keep it".to_owned()];
+            let last_seen = self.details.activity_of(name).last_seen;
+            let sessions = last_seen.map(|at| format!(" (last session {} ago)", roughly(self.now.since(at))));
+            user.waiting_for = vec![format!("an operator to retire or keep it{}", sessions.unwrap_or_default())];
             user.blocked = true;
         }
         user

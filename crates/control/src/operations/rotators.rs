@@ -256,7 +256,8 @@ fn plan_survey(
     };
     let seen = parse_users(&watch.seen)?;
     let locked = parse_users(&watch.locked)?;
-    Ok(RotatorStep::Watch(survey, UserWatch { evidence, watched_ms: watch.watched_ms, seen, locked, held }))
+    let unlocked = parse_users(&watch.unlocked)?;
+    Ok(RotatorStep::Watch(survey, UserWatch { evidence, watched_ms: watch.watched_ms, seen, locked, unlocked, held }))
 }
 
 /// Plans the next step in a user's retirement. Returns `None` if the user has not been superseded, or must still wait.

@@ -2,8 +2,8 @@
 //! gets the candidate again, and `exec` cannot report a failure that it does not outlive.
 //!
 //! A run is *long* if it lasts for the soak time, or for [`LONG_RUN_MAX`]. A candidate fails when a program whose last
-//! run with an old value was long has [`EARLY_EXITS_MAX`] short runs with the candidate, one after another. A job never
-//! has a long run, and replicas that are replaced together count once.
+//! run with an old value was long has [`EARLY_EXITS_MAX`] short runs with the candidate, one after another. A short job
+//! has no long run, and replicas that are replaced together count once.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -189,9 +189,11 @@ fn enable(
         group.record.schedule = schedule;
         group.record.retry_at = group.record.retry_at.min(view.time.plus(Duration::from_millis(schedule.every_ms)));
         if let Some(options) = options {
+            // A rotation that is due now waits for a new window to open, and is not overdue until then.
+            if options.window != group.details.window() {
+                group.record.retry_at = group.record.retry_at.max(view.time);
+            }
             group.details.options = Some(options);
-            // A rotation that is due now waits for the window to open, and is not overdue until then.
-            group.record.retry_at = group.record.retry_at.max(view.time);
         }
         group.save(view);
         return Ok(());
@@ -261,10 +263,9 @@ impl Group {
     pub(crate) fn save(mut self, view: &mut View<'_>) {
         view.put(key::Rotator { store: self.first.store, secret: self.first.secret }, &self.record);
 
-        let users = &self.record.users;
-        self.details
-            .activity
-            .retain(|name, _| users.iter().any(|user| user.name == *name && user.state == UserState::Issued));
+        let RotatorRecord { users, unmanaged, .. } = &self.record;
+        let is_issued = |name: &String| users.iter().any(|user| user.name == *name && user.state == UserState::Issued);
+        self.details.activity.retain(|name, _| is_issued(name) || unmanaged.contains(name));
 
         // Below feature level 10, the details keep their defaults and are never stored.
         let details = key::RotatorDetails { secret: self.first.secret };
@@ -410,6 +411,8 @@ impl Group {
     fn note_retirement(&mut self, view: &View<'_>) -> Verdict<()> {
         if view.supports(Feature::ReversibleRetirement)? {
             self.details.retired_at = Some(view.time);
+            // Rotators delay their work while an error is recorded.
+            self.record.check_error.clear();
         }
         Ok(())
     }
@@ -457,8 +460,8 @@ impl Group {
                 survey.missing.contains(&user.name) || locked.contains(&user.name)
             };
 
-            // What a backup says about a user's sessions and lock is out of date.
-            if user.generation != generation {
+            // What a backup says about a user's sessions is out of date, unless the user is still locked.
+            if user.generation != generation && !locked.contains(&user.name) {
                 self.details.activity.remove(&user.name);
             }
 

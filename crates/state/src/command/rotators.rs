@@ -89,6 +89,8 @@ pub struct UserWatch {
     pub seen: Vec<String>,
     /// The unused users that cannot log in.
     pub locked: Vec<String>,
+    /// The users that were to be unlocked, and can log in now.
+    pub unlocked: Vec<String>,
     /// The unused users that have a running holder. The proposer adds these.
     pub held: Vec<String>,
 }

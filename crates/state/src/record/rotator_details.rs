@@ -22,7 +22,7 @@ pub struct RotatorDetails {
     pub evidence: RecipeEvidence,
     /// When a rotator last reported that it was watching the database.
     pub watched_at: Option<UnixMillis>,
-    /// By user name. Only issued users have an entry.
+    /// By user name. Only issued and unmanaged users have an entry.
     pub activity: BTreeMap<String, UserActivity>,
     /// The unmanaged users that an operator has chosen to keep.
     pub kept: BTreeSet<String>,
@@ -67,7 +67,7 @@ pub struct UserActivity {
     pub quiet_ms: u64,
     /// When the old user was found to be unused. From then on, rotators keep it locked.
     pub unused_since: Option<UnixMillis>,
-    /// The user has been unused at some time. So if the database rejects it, a rotator may have locked it.
+    /// Set when the user becomes unused, and cleared only when a rotator has confirmed that it can log in again.
     pub may_be_locked: bool,
     /// When an operator last chose to keep the user.
     pub kept_at: Option<UnixMillis>,

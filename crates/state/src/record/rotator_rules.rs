@@ -106,9 +106,8 @@ impl RotatorRules<'_> {
         self.details.activity_of(&user.name).unused_since.is_some()
     }
 
-    /// Whether the database rejects this user because a rotator has locked it.
-    pub fn is_locked(self, user: &RotatedUser) -> bool {
-        user.is_missing && user.name != ORIGINAL_USER && self.details.activity_of(&user.name).may_be_locked
+    pub fn may_be_locked(self, user: &RotatedUser) -> bool {
+        self.details.activity_of(&user.name).may_be_locked
     }
 
     /// Whether this old user's next step is reversible, so that it is not retired yet.
@@ -141,11 +140,13 @@ impl RotatorRules<'_> {
                     waits.push(UserWait::Successor);
                 }
             }
+        }
 
-            let opens = self.next_open(now);
-            if waits.is_empty() && opens > now {
-                waits.push(UserWait::Window(opens.since(now)));
-            }
+        // The window applies to the step that ends the user's access: its lock, or else its revocation.
+        let opens = self.next_open(now);
+        let has_no_access = self.is_unused(user) && (user.is_missing || user.name == ORIGINAL_USER);
+        if waits.is_empty() && opens > now && !has_no_access {
+            waits.push(UserWait::Window(opens.since(now)));
         }
 
         if self.details.is_paused {

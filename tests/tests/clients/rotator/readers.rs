@@ -260,7 +260,8 @@ async fn rotate_three_times(kind: &str, rows: &[Row]) {
         assert_eq!(list_alerts(&fixture).await, "");
     }
 
-    let schedule = format!("{SHORT_INTERVAL} {SCHEDULE}");
+    // Let the shortest interval pass. The closed window prevents further rotations.
+    let schedule = format!(r#"--every 1m {SCHEDULE} --window "$(date -ud '+3 days' +%a) 00:00-01:00""#);
     run_for_each(&fixture, &names, &format!("cinnabar rotator enable $app/DATABASE_URL {schedule}")).await;
     wait_for_states(&fixture, "the old users to go", |app, group| app == stubborn || join_states(group) == "current")
         .await;

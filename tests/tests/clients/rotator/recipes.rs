@@ -70,6 +70,26 @@ async fn heavy_postgres_users_follow_their_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn heavy_postgres_problems_stop_rotation_but_not_a_leak_response() {
+    let fixture = Fixture::start("postgres", 1, 1).await;
+    let rotate = format!("{ROTATE}; {RUN} --once");
+    fixture.run("admin psql -c 'CREATE ROLE tables ROLE shop' -c 'ALTER ROLE shop SET role = tables'").await;
+    assert!(fixture.expect(1, &rotate).await.contains("shop acts as the role tables"));
+
+    fixture.run(&format!("admin psql -c 'ALTER ROLE shop RESET role'; {rotate}")).await;
+    let leaked = text(&fixture.fetch_group().await["users"][0], "name");
+    fixture.run("admin psql -c 'ALTER ROLE shop SET log_min_duration_statement = 1000'").await;
+    assert!(fixture.expect(1, &format!("{ROTATE} --leaked; {RUN} --once")).await.contains("GRANT SET"));
+    assert!(!fixture.run("admin psql -Atc 'SELECT rolname FROM pg_roles'").await.contains(&leaked));
+
+    // The original value is gone now, but its login's sessions are still shown.
+    let _session = fixture.spawn("session", "psql postgres://shop:initial@127.0.0.1:$PORT/shop");
+    let _rotator = fixture.spawn("rotator", RUN);
+    fixture.wait_for_users("current unmanaged", &["last session"]).await;
+    assert!(fixture.run(&format!("{} 2>&1", guide_commands()[5])).await.contains("last known session"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn heavy_retired_postgres_owner_loses_only_its_password() {
     let fixture = Fixture::start("postgres", 1, 1).await;
     let log_in = "psql postgres://shop:initial@127.0.0.1:$PORT/shop -c ''";

@@ -1,5 +1,7 @@
 //! Locks, and the ways to undo them.
 
+use wire::v1::{self, change_rotator_request::Change};
+
 use super::*;
 
 const ENABLE: &str = "cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --quiet-period 3s";
@@ -49,6 +51,24 @@ async fn rollback_to_a_locked_user_waits_for_a_rotator() {
     let rollback = "cinnabar secret rollback shop/DATABASE_URL 2 --timeout 3s";
     assert!(fixture.expect(5, rollback).await.contains("no rotator has unlocked it"));
     fixture.run(&format!("{RUN} --once; {rollback}; psql \"$({FETCH})\" -c ''")).await;
+
+    // From now on, a lock is an administrator's, and stays.
+    let current = text(&fixture.fetch_group().await["users"][1], "name");
+    let problem = fixture.expect(1, &format!("admin psql -c 'ALTER ROLE {current} NOLOGIN'; {RUN} --once")).await;
+    assert!(problem.contains("database lacks"), "{problem}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_unlock_does_not_delay_a_leak_response() {
+    let (fixture, rotator) = start_rotated().await;
+    fixture.run(&format!("{ROTATE} --wait")).await;
+    let users = fixture.wait_for_users("current locked", &[]).await["users"].take();
+    drop(rotator);
+
+    let locked = text(&users[1], "name");
+    fixture.expect(7, &format!("cinnabar rotator keep shop/DATABASE_URL {locked} --timeout 1s")).await;
+    fixture.run(&format!("admin psql -c 'DROP ROLE {locked}'; {ROTATE} --leaked; {RUN} --once")).await;
+    assert_ne!(fixture.assert_only_login().await, text(&users[0], "name"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,13 +95,35 @@ async fn heavy_recipe_without_lock_revokes_one_interval_later() {
     let _rotator = fixture.spawn("rotator", RUN);
     fixture.run(&format!("{ROTATE} --wait; {ROTATE} --wait")).await;
     fixture.wait_for_users("current unused unused", &[]).await;
-    assert_eq!(fixture.run("ls keys | wc -l").await, "2\n");
+    let old = text(&fixture.fetch_group().await["users"][1], "name");
+    fixture.run(&format!("test -e keys/{old}")).await;
 
-    fixture.run(&format!("cinnabar rotator enable shop/DATABASE_URL --overlap 1s {SHORT_INTERVAL}")).await;
+    fixture.run("cinnabar rotator enable shop/DATABASE_URL --overlap 1s --every 1m").await;
     until_within(STEP_TIMEOUT, "the old key to be revoked", async || {
-        let states = join_states(&fixture.fetch_group().await);
-        if states == "current" { Ok(()) } else { Err(states) }
+        if fixture.home_path("keys").join(&old).exists() { Err(fixture.read("rotator.log")) } else { Ok(()) }
     })
     .await;
-    assert_eq!(fixture.run("ls keys | wc -l").await, "1\n");
+}
+
+/// A client of version 0.2 sends no quiet period, so its schedule is like one from before an upgrade.
+#[tokio::test(flavor = "multi_thread")]
+async fn uncertain_holder_keeps_a_user_only_under_a_released_schedule() {
+    let fixture = Fixture::start("none", 1, 1).await;
+    let recipe = "case $0 in create) touch keys/$1 ;; list) ls keys | sed 's/$/ 0/' ;; esac";
+    fixture.set_recipe(&["sh", "-c", recipe]);
+    fixture.run("mkdir keys; cinnabar rotator disable shop/DATABASE_URL").await;
+
+    let secret = v1::SecretRef { account: "shop".into(), store: "shop".into(), secret: "DATABASE_URL".into() };
+    let schedule = v1::RotatorSchedule { every_ms: 3_600_000, overlap_ms: 1000, ..Default::default() };
+    let enable = Change::Enable(v1::EnableRotator { others: Vec::new(), schedule: Some(schedule) });
+    let request = v1::ChangeRotatorRequest { secret: Some(secret), change: Some(enable), ..Default::default() };
+    fixture.fleet.operator().client.change_rotator(request).await.unwrap();
+
+    let _rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ROTATE} --wait; cinnabar rotator retire shop/DATABASE_URL original-value --yes")).await;
+    fixture.run(&format!("{FETCH}; {ROTATE} --wait")).await;
+    fixture.wait_for_users("current old", &["the quiet period", "may still hold it"]).await;
+
+    fixture.run(ENABLE).await;
+    fixture.wait_for_users("current unused", &[]).await;
 }

@@ -75,7 +75,9 @@ fn describe_obstacle(
                     )
                 }
                 ReaderState::Holding => format!("{reader} has not reread {secret}: restart it to try the new value"),
-                ReaderState::Following => format!("{reader} is not running with the new value of {secret} yet"),
+                ReaderState::Following => {
+                    format!("{reader} is not running with the new value of {secret} yet, or its command or check fails")
+                }
                 ReaderState::Unconfirmed => {
                     format!("{reader} read the new value of {secret}, but has exited or shown no success")
                 }

@@ -76,6 +76,6 @@ fn find_locked_user(state: &State, secret: &ResolvedSecret, to: PointerMove) -> 
         .users
         .iter()
         .find(|user| record.secrets.iter().zip(&user.versions).any(|pair| pair == (&secret.id, &version)));
-    let locked = owner.filter(|user| rules.is_locked(user));
+    let locked = owner.filter(|user| rules.may_be_locked(user));
     Ok(locked.map(|user| LockedUser { name: user.name.clone(), is_requested: !rules.is_unused(user) }))
 }

@@ -97,7 +97,7 @@ fn check_served_users(view: &View<'_>, at: SecretRef) -> Verdict<Group> {
         let Some(user) = group.record.users.iter().find(|user| user.versions == *versions).cloned() else {
             return reject(Reason::VersionHasNoUser);
         };
-        if group.rules(&records[0]).is_locked(&user) {
+        if group.rules(&records[0]).may_be_locked(&user) {
             return reject(Reason::UserLocked { user: user.name });
         }
         if user.is_missing || user.generation != view.state.generation() {

@@ -2,7 +2,7 @@
 //! they have watched. An old user that meets the [rules](crate::record::RotatorRules) becomes *unused*: rotators lock
 //! it, but its versions stay. A session, a rollback or an operator brings it back.
 
-use types::{UnixMillis, to_millis};
+use types::{ORIGINAL_USER, UnixMillis, to_millis};
 
 use super::{Group, REVOKED_KEPT};
 use crate::{
@@ -21,6 +21,15 @@ impl Group {
         self.note_sessions(view.time, &watch.seen);
         for name in &watch.held {
             self.restart_quiet_period(name);
+        }
+
+        for name in &watch.unlocked {
+            let activity = self.activity_mut(name);
+            activity.may_be_locked = activity.unused_since.is_some();
+        }
+        // A slow rotator may have locked a user after another had confirmed its unlock.
+        for name in &watch.locked {
+            self.activity_mut(name).may_be_locked = true;
         }
         Ok(())
     }
@@ -64,7 +73,7 @@ impl Group {
 
         let activity = self.activity_mut(name);
         activity.unused_since = Some(view.time);
-        activity.may_be_locked = true;
+        activity.may_be_locked = name != ORIGINAL_USER;
         Ok(())
     }
 

@@ -125,6 +125,20 @@ fn promotion_requires_one_successful_reader_per_secret() {
 }
 
 #[test]
+fn untried_file_is_named_and_blocks_only_a_strict_plan() {
+    let mut test = RolloutFixture::start(&["KEY"], plan(&[canary()]));
+    test.set(&[2], "KEY", Untried);
+    let consumers = vec!["worker/web".to_owned()];
+    assert_eq!(test.evaluate().untried, [(secret("KEY"), consumers.iter().cloned().collect())].into());
+    test.step().unwrap();
+    assert_eq!(read_end(&test.fixture, test.id), RolloutEnd::Untried { consumers });
+
+    let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { is_strict: true, ..plan(&[canary()]) });
+    test.set(&[2], "KEY", Untried);
+    assert!(matches!(test.step(), Err(Obstacle::Reader(.., Untried))));
+}
+
+#[test]
 fn rollout_prefers_readers_that_reload_values() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10)]));
     test.set(&[2, 3, 4, 5], "KEY", Holding);

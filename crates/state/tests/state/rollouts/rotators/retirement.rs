@@ -155,11 +155,13 @@ fn rollback_needs_an_unlocked_user_and_is_retried_after_an_hour() {
     let mut model = Model::with_old_user();
     model.watch(QUIET_MS, &[]);
     assert!(model.try_lock(OLD));
-    model.report(UserWatch { locked: vec![OLD.into()], ..Default::default() });
 
+    // No rotator has reported the lock, but one may have set it.
     model.fixture.root(change(RotatorChange::Keep { user: OLD.into() })).result.unwrap();
-    assert!(model.roll_back().unwrap_err().contains("is locked"));
     model.watch(1, &[]);
+    assert!(model.roll_back().unwrap_err().contains("is locked"));
+
+    model.report(UserWatch { unlocked: vec![OLD.into()], ..Default::default() });
     model.roll_back().unwrap();
 
     assert!(!model.may_begin());
