@@ -174,7 +174,7 @@ with_tpm() {
     systemctl enable --quiet --now cinnabar-gateway
     check_services
     # Both nodes will need an address that comes late.
-    sed -i 's/0.0.0.0:7400/10.0.0.11:7400/; s/127.0.0.1:7501/10.0.0.11:7501/' /etc/cinnabar/{control,edge}.toml
+    sed -i 's/\[::\]:7400/10.0.0.11:7400/; s/127.0.0.1:7501/10.0.0.11:7501/' /etc/cinnabar/{control,edge}.toml
     sync
 }
 

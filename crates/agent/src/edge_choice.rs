@@ -87,6 +87,15 @@ pub(crate) fn choose_ca(session: &Session, arguments: &EdgeArgs) -> Result<ReadC
     Ok(Box::new(move || if path.is_file() { read(&path).map_err(io::Error::other) } else { Ok(first.clone()) }))
 }
 
+/// Chooses the HTTP proxy for remote edges. A context's proxy applies only to edges of that context's cluster.
+pub(crate) fn choose_proxy(session: &Session, ca: &str) -> Result<Option<client::Proxy>, Failure> {
+    // A reader with its own CA and token does not need a context, so ignore an unusable context file.
+    let context = find_context(session).unwrap_or_default();
+    let context = context.filter(|context| client::find_cluster(&context.ca) == client::find_cluster(ca));
+    let saved = context.and_then(|context| context.proxy);
+    cli_core::read_proxy(session.global.proxy.as_deref().or(saved.as_deref()))
+}
+
 /// Chooses the source of the reader's token. A context's credentials are used only for edges of that context's cluster.
 pub(crate) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &str) -> Result<Credential, Failure> {
     if let Some(path) = arguments.token_file.clone().or_else(|| variable(TOKEN_FILE_VARIABLE).map(Into::into)) {

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     credential::Credential,
-    edge_choice::{EdgeChoice, choose_addresses, choose_ca, choose_credential, choose_edge},
+    edge_choice::{EdgeChoice, choose_addresses, choose_ca, choose_credential, choose_edge, choose_proxy},
     github_log::GitHubLog,
 };
 
@@ -94,9 +94,13 @@ impl EdgeReader {
             }
             EdgeChoice::Remote(given) => {
                 let read_ca = choose_ca(session, source)?;
-                let credential = choose_credential(session, source, &read_ca().map_err(misused)?)?;
+                let ca = read_ca().map_err(misused)?;
+                let credential = choose_credential(session, source, &ca)?;
                 let addresses = choose_addresses(session, given, fetch(&credential).await?).await?;
-                (Config::edges(addresses, read_ca).map_err(misused)?, Some(credential))
+                (
+                    Config::edges(addresses, read_ca).map_err(misused)?.proxy(choose_proxy(session, &ca)?),
+                    Some(credential),
+                )
             }
         };
 
@@ -120,6 +124,11 @@ impl EdgeReader {
             reader.use_token(issued)?;
         }
         Ok(reader)
+    }
+
+    /// Returns `KIND/NAME`.
+    pub(crate) fn name_consumer(&self) -> String {
+        display::format_consumer(self.consumer.kind, &self.consumer.name)
     }
 
     /// Masks the values in a GitHub Actions log. Call this before a value leaves the process.

@@ -28,6 +28,8 @@ use crate::{
     variables::{self, Variable, VariableChoice},
 };
 
+const PROXY_VARIABLE: &str = "CINNABAR_PROXY";
+
 /// The environment variable that marks the supervisor's intermediate processes. The command must not inherit it.
 pub(crate) const HANDOVER: &str = "CINNABAR_EXEC_BELOW_SUPERVISOR";
 
@@ -366,12 +368,14 @@ pub(crate) fn become_command<'a>(
 ) -> Failure {
     let Some((program, rest)) = command.split_first() else { return Failure::usage("specify a command after `--`") };
 
-    let error = Command::new(program)
-        .args(rest)
-        .env_remove(HANDOVER)
-        .env_remove(crate::credential::TOKEN_VARIABLE)
-        .envs(environment)
-        .exec();
+    let mut command = Command::new(program);
+    command.args(rest).env_remove(HANDOVER).env_remove(crate::credential::TOKEN_VARIABLE);
+    // The proxy's URL may contain a password.
+    if runtime::text_variable(PROXY_VARIABLE).is_some_and(|url| url.contains('@')) {
+        command.env_remove(PROXY_VARIABLE);
+    }
+
+    let error = command.envs(environment).exec();
     explain_failed_start(program, &error)
 }
 

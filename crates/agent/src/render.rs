@@ -1,4 +1,5 @@
-//! Runs `render`, which writes secrets to files, either verbatim or through a template.
+//! Runs `render`, which writes secrets to files, either verbatim or through a template. It can write Kubernetes Secrets
+//! instead (`kubernetes`).
 //!
 //! Files that belong together, such as a certificate and its key, form a set. A pass renders all files from one
 //! consistent state of the edge (`contents`), writes them to temporary files, and only then renames them (`files`). A
@@ -13,20 +14,27 @@
 mod contents;
 mod files;
 mod filters;
+mod kubernetes;
 pub(crate) mod plan;
 mod reload;
+mod secret_target;
 mod sets;
 mod suspects;
 mod template;
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use cli_core::{EdgeArgs, Failure, RenderArgs, Session};
 use runtime::process::{Hangup, cancelled_by_signals, is_systemd_service, notify_ready, notify_waiting};
 use tokio::time::Instant;
 use types::Backoff;
 
-use self::{contents::Basis, plan::Plan, sets::Sets, suspects::Suspects};
+use self::{
+    contents::{Basis, Source, read_templates},
+    plan::{Plan, Target},
+    sets::Sets,
+    suspects::Suspects,
+};
 use crate::{
     edge_reader::EdgeReader,
     in_use::{self, InUse},
@@ -42,25 +50,27 @@ pub(crate) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), 
     // Signals take effect only at an await, so they never interrupt a series of renames.
     let stopped = cancelled_by_signals(Hangup::Ignored)
         .map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")))?;
-    match stopped.run_until_cancelled(Box::pin(render_files(session, &arguments))).await {
+    match stopped.run_until_cancelled(Box::pin(render(session, &arguments))).await {
         Some(result) => result,
         None if arguments.watch => Ok(()),
         None => Err(Failure::failed("stopped by a signal: run it again to finish")),
     }
 }
 
-async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), Failure> {
+async fn render(session: &Session, arguments: &RenderArgs) -> Result<(), Failure> {
     let plan: Plan =
         runtime::config::load(&arguments.file).map_err(|error| Failure::usage(types::with_causes(&error)))?;
     let plan = plan.resolve_paths(&arguments.file);
+    if plan.file.is_empty() && arguments.watch {
+        kubernetes::SyncedMarker::new(&plan).set(false);
+    }
+
     let mut consumer = session.consumer_at_edge(&plan.consumer)?;
     if let Some(account) = &plan.account {
         consumer.account.clone_from(account);
     }
 
     let instance = in_use::render_instance_name(&arguments.file);
-    let suspects = Suspects::default();
-    let in_use = InUse::default();
     let source = EdgeArgs { edge: plan.edge.clone(), ca: plan.ca_file.clone(), token_file: plan.token_file.clone() };
     let edge = EdgeReader::new(session, consumer, &source, wire::ReaderKind::Render, instance).await?;
 
@@ -75,8 +85,25 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
         }
     };
 
-    let templates = read_templates(&plan);
-    let (contents, basis) = contents::render_all(&edge, &plan, listed, &suspects).await?;
+    if plan.file.is_empty() {
+        Box::pin(kubernetes::render_secrets(session, &plan, &edge, listed, arguments.watch)).await
+    } else {
+        Box::pin(render_files(session, &plan, &edge, listed, arguments.watch)).await
+    }
+}
+
+async fn render_files(
+    session: &Session,
+    plan: &Plan,
+    edge: &EdgeReader,
+    listed: wire::v1::ListBoundReply,
+    is_watching: bool,
+) -> Result<(), Failure> {
+    let suspects = Suspects::default();
+    let in_use = InUse::default();
+    let sources: Vec<_> = plan.file.iter().map(Target::to_source).collect();
+    let templates = read_templates(&sources);
+    let (contents, basis) = contents::render_all(edge, &sources, listed, |wanted| suspects.avoid(wanted)).await?;
 
     // At startup, exit on a configuration error before writing anything. Otherwise the error would only appear in the
     // log of a service that seems healthy.
@@ -85,9 +112,9 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
         files::find_owners(target)?;
     }
 
-    let mut sets = Sets::new(&plan, &edge, &suspects, &in_use, session.out, arguments.watch);
+    let mut sets = Sets::new(plan, edge, &suspects, &in_use, session.out, is_watching);
     sets.write(contents, &basis.files);
-    if !arguments.watch || sets.are_all_blocked() {
+    if !is_watching || sets.are_all_blocked() {
         return sets.finish().await;
     }
 
@@ -101,14 +128,14 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
 
     tokio::select! {
         biased;
-        result = follow_changes(session, &plan, &edge, sets, basis, templates) => result,
-        never = in_use.keep_reporting(&edge, session.out) => match never {},
+        result = follow_changes(session, &sources, edge, sets, basis, templates) => result,
+        never = in_use.keep_reporting(edge, session.out) => match never {},
     }
 }
 
 async fn follow_changes(
     session: &Session,
-    plan: &Plan,
+    sources: &[Source],
     edge: &EdgeReader,
     mut sets: Sets<'_>,
     mut basis: Basis,
@@ -120,7 +147,7 @@ async fn follow_changes(
     loop {
         // Read the templates before sleeping for the poll interval, so that an editor has time to finish saving before
         // they are rendered.
-        let before = std::mem::replace(&mut templates, read_templates(plan));
+        let before = std::mem::replace(&mut templates, read_templates(sources));
         let mut is_needed = before != templates || sets.need_writing();
 
         let poll = following.next(async || {
@@ -128,7 +155,10 @@ async fn follow_changes(
             suspects.report(edge).await?;
             is_needed |= suspects.have_changed.take();
             let is_due = is_needed || basis.is_outdated_by(&listed) || basis.has_rollout_finished(edge).await?;
-            if is_due { contents::render_all(edge, plan, listed, suspects).await.map(Some) } else { Ok(None) }
+            if !is_due {
+                return Ok(None);
+            }
+            contents::render_all(edge, sources, listed, |wanted| suspects.avoid(wanted)).await.map(Some)
         });
 
         if let Some((contents, newer)) = sets.run_commands_during(Box::pin(poll)).await {
@@ -136,9 +166,4 @@ async fn follow_changes(
             basis = newer;
         }
     }
-}
-
-/// Reads the templates for change detection only.
-fn read_templates(plan: &Plan) -> Vec<Option<Vec<u8>>> {
-    plan.file.iter().filter_map(|target| target.template.as_ref()).map(|path| fs::read(path).ok()).collect()
 }

@@ -39,7 +39,8 @@ impl Variable {
     }
 }
 
-/// The options that select variables.
+/// The options that select variables. The default selects all.
+#[derive(Default)]
 pub(crate) struct Selection<'a> {
     only: &'a [String],
     map: &'a [String],
@@ -118,6 +119,15 @@ fn check_requested_are_readable(listed: &v1::ListBoundReply, selection: &Selecti
         Some(missing) => Err(Failure::with_kind(ErrorKind::Absent, format!("{}: {}", missing.binding, missing.reason))),
         None => Ok(()),
     }
+}
+
+/// Lists the names that several secrets compete for.
+pub(crate) fn list_conflicts(listed: &v1::ListBoundReply) -> Vec<String> {
+    resolve(listed)
+        .into_iter()
+        .filter(|(_, variable)| variable.status == Status::Conflict)
+        .map(|(name, _)| name)
+        .collect()
 }
 
 /// Decides the consumer's variables. An older edge reports no app, so all its stores count as shared.

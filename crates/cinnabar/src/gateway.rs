@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cli_core::{Failure, failed, misused};
+use cli_core::{Failure, Global, failed, misused, read_proxy};
 use gateway::GatewayConfig;
 use runtime::{
     config::{self, Checks},
@@ -12,7 +12,7 @@ use runtime::{
 use crate::servers::start_telemetry;
 
 /// Runs the gateway until it receives a shutdown signal.
-pub(crate) async fn run(file: &Path, edge: Option<PathBuf>) -> Result<(), Failure> {
+pub(crate) async fn run(global: &Global, file: &Path, edge: Option<PathBuf>) -> Result<(), Failure> {
     let mut hangups = Hangups::listen().map_err(failed)?;
     let loaded: GatewayConfig = config::load(file).map_err(misused)?;
     let metrics = start_telemetry(&loaded.log)?;
@@ -28,7 +28,7 @@ pub(crate) async fn run(file: &Path, edge: Option<PathBuf>) -> Result<(), Failur
     };
     let config = GatewayConfig { edge: edge.unwrap_or_else(|| loaded.edge.clone()), ..loaded.clone() };
 
-    let running = gateway::run(config, metrics).await.map_err(failed)?;
+    let running = gateway::run(config, read_proxy(global.proxy.as_deref())?, metrics).await.map_err(failed)?;
     process::notify_ready(&format!("serving at http://{}", running.http));
     tracing::info!(http = %running.http, health = %running.health, "the gateway is serving requests");
 

@@ -101,7 +101,7 @@ async fn run_command(global: &Global, command: Command, passed: PassedSockets) -
         }
         Command::Worker(WorkerCommand::Run(arguments)) => workers::run(arguments).await,
         Command::Worker(WorkerCommand::Config { consumer, edge }) => workers::config(global, &consumer, &edge).await,
-        Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(&config, edge).await,
+        Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(global, &config, edge).await,
         Command::Rotator(RotatorCommand::Run(arguments)) => rotator::run(global, arguments).await,
         Command::Exec(arguments) => agent::exec(global, arguments).await,
         Command::App(AppCommand::Export(arguments)) => agent::export(global, arguments).await,

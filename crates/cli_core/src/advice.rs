@@ -118,6 +118,10 @@ fn choose_advice(error: &ClientError) -> &'static str {
             "Save a new token with `cinnabar login` (add --oidc for SSO). `cinnabar context list` shows the \
              current context."
         }
+        ErrorKind::Unavailable if public.reason == reason::CONNECTION_FAILED && may_need_proxy(error) => {
+            "Is the server running? HTTPS_PROXY does not apply to it: if it is behind that proxy, set CINNABAR_PROXY \
+             or pass `--proxy`."
+        }
         ErrorKind::Unavailable if is_lookup => "Try again, or choose another edge with `--edge`.",
         ErrorKind::Unavailable if public.reason == reason::NO_MAJORITY => {
             "`cinnabar cluster status` shows whether there is a leader."
@@ -187,6 +191,14 @@ fn name_argument(path: &str) -> Option<&'static str> {
         ["token_id"] => "the token's id",
         _ => return None,
     })
+}
+
+fn may_need_proxy(error: &ClientError) -> bool {
+    let is_socket = error.server.contains('/');
+    let is_loopback = error.server.starts_with("localhost:")
+        || error.server.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+    let has_proxy = ["HTTPS_PROXY", "https_proxy"].into_iter().any(|name| runtime::variable(name).is_some());
+    has_proxy && !is_socket && !is_loopback
 }
 
 #[cfg(test)]

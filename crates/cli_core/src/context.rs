@@ -86,6 +86,9 @@ pub struct Context {
     /// The token came from `login --oidc`, so readers can use its member's grants.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub oidc: bool,
+    /// The HTTP proxy for this cluster's control nodes and remote edges. It may contain a password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
 }
 
 impl Context {

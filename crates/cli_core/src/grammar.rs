@@ -100,6 +100,9 @@ pub struct Global {
     /// How long to retry requests or wait for stdin, such as 500ms, 30s or 2m
     #[arg(long, global = true, default_value = "30s", value_name = "D", value_parser = parse_duration)]
     pub timeout: Duration,
+    /// Reach the cluster through this HTTP proxy instead of the context's; `none` connects directly. Nodes never use it
+    #[arg(long, global = true, env = "CINNABAR_PROXY", hide_env_values = true, value_name = "URL")]
+    pub proxy: Option<String>,
 }
 
 /// The format of results on stdout.

@@ -47,4 +47,4 @@ pub use keyboard::Keyboard;
 pub use new_token::deliver_new_token;
 pub use output::Output;
 pub use saved_backup::{LogEnd, SavedBackup, choose_backup_destination};
-pub use session::{Session, make_quick_client};
+pub use session::{Session, make_quick_client, read_proxy};

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, Config, ConfigError, Retries, Tls, Token};
+use client::{Client, Config, ConfigError, Proxy, Retries, Tls, Token};
 use futures::future::LocalBoxFuture;
 use runtime::{
     config::{LogConfig, LogFormat},
@@ -28,15 +28,21 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Creates a client with a short timeout.
 pub fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
     let token = if context.token.is_empty() { None } else { Some(read_token(context)?) };
-    Client::new(configure(context, addresses, token).timeout(RESPONSE_TIMEOUT)).map_err(explain_bad_context)
+    Client::new(configure(context, addresses, token)?.timeout(RESPONSE_TIMEOUT)).map_err(explain_bad_context)
 }
 
-fn configure(context: &Context, addresses: Vec<String>, token: Option<Token>) -> Config {
+fn configure(context: &Context, addresses: Vec<String>, token: Option<Token>) -> Result<Config, Failure> {
     let config = Config::tls(addresses, Tls { ca_pem: context.ca.clone(), ..Tls::default() });
-    match token {
+    let config = config.proxy(read_proxy(context.proxy.as_deref())?);
+    Ok(match token {
         Some(token) => config.token(token),
         None => config,
-    }
+    })
+}
+
+/// Reads the URL from `--proxy` or a context. The word `none` means no proxy.
+pub fn read_proxy(url: Option<&str>) -> Result<Option<Proxy>, Failure> {
+    url.filter(|url| !["", "none"].contains(url)).map(Proxy::new).transpose().map_err(Failure::usage)
 }
 
 fn read_token(context: &Context) -> Result<Token, Failure> {
@@ -89,9 +95,10 @@ impl Session {
         Ok(Contexts::load(&Contexts::path()?)?)
     }
 
-    /// Returns the context that `--context` names, or the current one.
+    /// Returns the context that `--context` names, or the current one. `--proxy` overrides its proxy.
     pub fn context(&self) -> Result<Context, Failure> {
-        Ok(self.contexts()?.choose(self.global.context.as_deref())?.1.clone())
+        let context = self.contexts()?.choose(self.global.context.as_deref())?.1.clone();
+        Ok(Context { proxy: self.global.proxy.clone().or(context.proxy), ..context })
     }
 
     pub fn context_name(&self) -> Result<String, Failure> {
@@ -133,6 +140,15 @@ impl Session {
         self.control_as(Some(read_token(&self.context()?)?))
     }
 
+    /// Fetches the cluster's CAs. This also works if the context has no token.
+    pub async fn fetch_authorities(&self) -> Result<v1::ShowAuthorityReply, Failure> {
+        if self.context()?.token.is_empty() {
+            Ok(Box::pin(self.control_as(None)?.show_trust(v1::ShowTrustRequest {})).await?)
+        } else {
+            Ok(Box::pin(self.control()?.show_authority(v1::ShowAuthorityRequest {})).await?)
+        }
+    }
+
     /// Returns the address of a control node that responds, for programs that accept only one address. Falls back to
     /// the context's primary address.
     pub async fn find_live_address(&self) -> Result<String, Failure> {
@@ -156,10 +172,10 @@ impl Session {
 
     /// Creates a client for the context's control nodes with a different token, or none.
     pub fn control_as(&self, token: Option<Token>) -> Result<Client, Failure> {
-        let contexts = self.contexts()?;
-        let (name, context) = contexts.choose(self.global.context.as_deref())?;
+        let name = self.context_name()?;
+        let context = self.context()?;
 
-        let config = configure(context, context.addresses(), token).trust_seen(self.trust.clone()).control_only();
+        let config = configure(&context, context.addresses(), token)?.trust_seen(self.trust.clone()).control_only();
         let config = self
             .with_retries_until_timeout(config, format!("the control node of context {name}"))
             .changes_seen(self.changed.clone());
@@ -174,7 +190,7 @@ impl Session {
 
         let mut clients = Vec::new();
         for address in context.addresses() {
-            let config = configure(&context, vec![address.clone()], Some(read_token(&context)?));
+            let config = configure(&context, vec![address.clone()], Some(read_token(&context)?))?;
             let config = config
                 .trust_seen(self.trust.clone())
                 .control_only()

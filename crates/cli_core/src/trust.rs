@@ -21,6 +21,7 @@ pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> R
     }
 
     let pem = trust_pem(reply.version, reply.authorities.iter().map(|authority| &authority.certificate[..]));
+    let pem = pem + &select_foreign_authorities(&context.ca);
     if pem == context.ca {
         return Ok(());
     }
@@ -36,6 +37,15 @@ pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> R
     session.change_context(|context| context.ca = pem)
 }
 
+/// Returns the certificates that no Cinnabar cluster created, such as the CA of a proxy that terminates TLS.
+fn select_foreign_authorities(pem: &str) -> String {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+
+    let blocks = pem.split(BEGIN).skip(1).filter_map(|rest| Some(format!("{BEGIN}{}{END}\n", rest.split_once(END)?.0)));
+    blocks.filter(|block| client::find_cluster(block).is_none()).collect()
+}
+
 /// Updates the context's list of trusted CAs if a server reported a different version of the list during the command. A
 /// failure is only printed, because the command itself has succeeded.
 pub async fn refresh(session: &Session) {
@@ -47,7 +57,7 @@ pub async fn refresh(session: &Session) {
     }
 
     let refreshed = async {
-        let reply = session.control()?.show_authority(v1::ShowAuthorityRequest {}).await?;
+        let reply = session.fetch_authorities().await?;
         store_authorities(session, &reply)
     };
     if let Err(error) = refreshed.await {

@@ -15,7 +15,7 @@ use types::Position;
 use wire::ReaderKind;
 use zeroize::Zeroizing;
 
-use crate::{ClientError, ConfigError, Retries};
+use crate::{ClientError, ConfigError, Proxy, Retries};
 
 /// The default timeout of a call, including retries.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,6 +139,7 @@ pub struct Config {
     pub(crate) control_only: bool,
     pub(crate) reader: Option<ReaderLabel>,
     pub(crate) remote: Option<Arc<Remote>>,
+    pub(crate) proxy: Option<Proxy>,
 }
 
 impl Config {
@@ -170,6 +171,7 @@ impl Config {
             control_only: false,
             reader: None,
             remote: None,
+            proxy: None,
         }
     }
 
@@ -177,6 +179,13 @@ impl Config {
     #[must_use]
     pub fn token(mut self, token: Token) -> Self {
         self.token = Some(token);
+        self
+    }
+
+    /// Connects to TLS servers through this HTTP proxy, if there is one. The client never reads `HTTPS_PROXY`.
+    #[must_use]
+    pub fn proxy(mut self, proxy: Option<Proxy>) -> Self {
+        self.proxy = proxy;
         self
     }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustls::{
     ClientConfig, RootCertStore,
     client::Resumption,
-    crypto::aws_lc_rs,
+    crypto::aws_lc_rs::{self, kx_group},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 use tokio::net::{TcpStream, UnixStream};
@@ -25,7 +25,7 @@ use tonic::{
 use x509_parser::parse_x509_certificate;
 
 use crate::{
-    ConfigError, Tls,
+    ConfigError, Proxy, Tls,
     config::{Config, Remote, Target},
     server,
 };
@@ -104,13 +104,7 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
             for _ in 0..config.connections {
                 for address in addresses {
                     let make = |keep_alive| {
-                        make_tcp_channel(
-                            address,
-                            tls.server_name.as_deref(),
-                            connector.clone(),
-                            config.remote.clone(),
-                            keep_alive,
-                        )
+                        make_tcp_channel(address, tls.server_name.as_deref(), connector.clone(), config, keep_alive)
                     };
                     let channel = make(KEEP_ALIVE_TIMEOUT)?;
                     let uploads = make(UPLOAD_KEEP_ALIVE_TIMEOUT)?;
@@ -161,7 +155,7 @@ fn make_tcp_channel(
     address: &str,
     server_name: Option<&str>,
     tls: TlsConnector,
-    remote: Option<Arc<Remote>>,
+    config: &Config,
     keep_alive: Duration,
 ) -> Result<Channel, ConfigError> {
     let invalid_address = || ConfigError::Address { address: address.to_owned() };
@@ -173,15 +167,16 @@ fn make_tcp_channel(
     }
     let name = ServerName::try_from(server_name.unwrap_or(&host).to_owned()).map_err(|_| invalid_address())?;
 
+    let dialler = Arc::new(Dialler { authority, host, port, name, proxy: config.proxy.clone() });
+    let remote = config.remote.clone();
     let last_edge = Arc::default();
     let connector = tower::service_fn(move |_: Uri| {
-        let host = host.clone();
-        let name = name.clone();
+        let dialler = Arc::clone(&dialler);
         let tls = tls.clone();
         let remote = remote.clone();
         let last_edge = Arc::clone(&last_edge);
         connect_with_timeout(CONNECT_TIMEOUT, async move {
-            let dial = |tls| dial_tls(&host, port, name.clone(), tls);
+            let dial = |tls| dialler.dial(tls);
             match remote {
                 Some(remote) => remote.connect(&last_edge, dial).await,
                 None => dial(tls).await,
@@ -224,15 +219,25 @@ pub(crate) fn read_subject(certificate: &[u8]) -> Option<String> {
     Some(parse_x509_certificate(certificate).ok()?.1.subject().to_string())
 }
 
-async fn dial_tls(
-    host: &str,
+/// Opens TLS connections to one server.
+struct Dialler {
+    authority: Authority,
+    /// Without the brackets of an IPv6 address.
+    host: String,
     port: u16,
     name: ServerName<'static>,
-    tls: TlsConnector,
-) -> io::Result<TlsStream<TcpStream>> {
-    let stream = TcpStream::connect((host, port)).await?;
-    stream.set_nodelay(true)?;
-    tls.connect(name, stream).await
+    proxy: Option<Proxy>,
+}
+
+impl Dialler {
+    async fn dial(&self, tls: TlsConnector) -> io::Result<TlsStream<TcpStream>> {
+        let stream = match &self.proxy {
+            Some(proxy) => proxy.open_tunnel(self.authority.as_str()).await?,
+            None => TcpStream::connect((self.host.as_str(), self.port)).await?,
+        };
+        stream.set_nodelay(true)?;
+        tls.connect(self.name.clone(), stream).await
+    }
 }
 
 /// Creates a tonic endpoint. Its URI only sets the `:authority` header, because our connector dials the server. The
@@ -249,11 +254,14 @@ fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }
 
-/// Creates the TLS settings: TLS 1.3 with aws-lc-rs, no resumed sessions, and only the cluster's CA. The only key
-/// exchange is the hybrid one, so that a future quantum computer cannot decrypt traffic that someone records today.
+/// Creates the TLS settings: TLS 1.3 with aws-lc-rs, no resumed sessions, and only the configured CAs.
+///
+/// Our servers choose the hybrid key exchange, so that a future quantum computer cannot decrypt traffic that someone
+/// records today. The others are for a proxy that terminates TLS. An attacker cannot force them, because the server
+/// signs the client's offer.
 fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError> {
     let mut provider = aws_lc_rs::default_provider();
-    provider.kx_groups = vec![aws_lc_rs::kx_group::X25519MLKEM768];
+    provider.kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
 
     let mut roots = RootCertStore::empty();
     for certificate in parse_certificates("CA certificate", &tls.ca_pem)? {

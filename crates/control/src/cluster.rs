@@ -23,4 +23,5 @@ pub(crate) mod subscribers;
 pub(crate) mod unregistered;
 pub(crate) mod usage;
 pub(crate) mod usage_reports;
+pub(crate) mod vanished;
 pub(crate) mod watermarks;

@@ -116,6 +116,9 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::ReloadFailed =>
             "Do not restart the node. Find the error there with `journalctl -u 'cinnabar-*' -g reload`, fix the file, \
              and reload again.",
+        FindingKind::IssuerUrlChanged =>
+            "Accept both URLs, which keeps the rules: `cinnabar issuer edit NAME --url NEW --url OLD`. After an hour, \
+             repeat it without the old one.",
         FindingKind::IssuerFails =>
             "The issuer must publish an RS256 or ES256 key and be reachable from NODE. To change --ca or --keys, run \
              `cinnabar issuer create` with --replace. The node retries every minute.",

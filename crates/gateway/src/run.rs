@@ -68,7 +68,12 @@ pub struct Running {
 }
 
 /// Starts the gateway without waiting for the edge. Until the edge responds, `/readyz` fails and requests get 503.
-pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, RunError> {
+/// `edge_proxy` applies only to remote edges.
+pub async fn run(
+    config: GatewayConfig,
+    edge_proxy: Option<client::Proxy>,
+    metrics: Metrics,
+) -> Result<Running, RunError> {
     let upstreams = Upstreams::new(&config).map_err(|(key, message)| RunError::Config { key, message })?;
 
     let (http, http_address) = bind_tcp("listen", config.listen).await?;
@@ -82,8 +87,8 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
     let callers = Arc::new(Callers::new(&config.limits));
 
     // Each serving thread gets its own `Gateway`.
-    let remote =
-        RemoteLink::new(&config, http_address.port()).map_err(|message| RunError::Config { key: "edge", message })?;
+    let remote = RemoteLink::new(&config, edge_proxy, http_address.port())
+        .map_err(|message| RunError::Config { key: "edge", message })?;
     let make_edge = || Edge::new(&config, remote.clone());
     let make_gateway = || {
         let edge = make_edge();

@@ -17,7 +17,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use oidc::{Purpose, SignedToken, TokenError, ValidToken};
+use oidc::{ClusterNames, Purpose, SignedToken, TokenError, ValidToken};
 use parking_lot::{Mutex, RwLock};
 use state::{
     Propagated,
@@ -170,9 +170,9 @@ fn check_token(
 ) -> Result<(ValidToken, Vec<RuleName>, Vec<ConsumerRef>), LookupError> {
     // Verify the signature, the audience and the validity period.
     let reject = |error: TokenError| reject_token(error, token, seen, state, now);
-    let signed = SignedToken::verify(&token.text, &state.issuers()?).map_err(reject)?;
-    let cluster = state.settings()?.ok_or(LookupError::NotSynced)?.cluster;
-    let token = signed.accept_for(Purpose::Lookup, cluster, now).map_err(reject)?;
+    let signed = SignedToken::verify(&token.text, &state.trusted_issuers()?).map_err(reject)?;
+    let cluster = ClusterNames::read(state.settings()?.ok_or(LookupError::NotSynced)?.cluster, state)?;
+    let token = signed.accept_for(Purpose::Lookup, &cluster, now).map_err(reject)?;
 
     // Map the claims to consumers.
     let rules = token.select_rules(state.lookup_rules(&token.issuer)?);

@@ -63,6 +63,7 @@ pub async fn run(
 fn connect_without_context(global: &Global, control: String, ca_file: &Path) -> Result<Client, Failure> {
     let ca_pem = value::read_text("CA certificate", ca_file, global.timeout)?.to_string();
     let config = Config::tls([control], Tls { ca_pem, ..Tls::default() }).timeout(global.timeout).control_only();
+    let config = config.proxy(cli_core::read_proxy(global.proxy.as_deref())?);
     Client::new(config)
         .map_err(|error| Failure::usage(format!("--control or --ca cannot be used: {}", types::with_causes(&error))))
 }

@@ -24,4 +24,4 @@ mod token;
 pub use keys::{Discovery, DocumentError, check_url, list_published_keys, read_keys, read_tokens};
 pub use local::{LocalIssuer, SigningError};
 pub use rules::Mismatch;
-pub use token::{Machine, Purpose, SignedToken, TokenError, ValidToken};
+pub use token::{ClusterNames, Machine, Purpose, SignedToken, TokenError, ValidToken};

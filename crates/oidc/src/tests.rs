@@ -7,18 +7,18 @@ use state::{
     MemberRef,
     record::{IssuerKeys, IssuerRecord, IssuerSettings, LoginTerms, Preset, RuleRecord, RuleResult},
 };
-use types::{ClusterId, IssuerName, LogIndex, UnixMillis};
+use types::{ClusterId, LogIndex, UnixMillis};
 
 use crate::{
     Discovery, DocumentError, LocalIssuer, Mismatch, Purpose, SignedToken, TokenError, ValidToken, check_url, read_keys,
 };
 
-const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+const CLUSTER: &crate::ClusterNames = &crate::ClusterNames { id: ClusterId::from_bytes([1; 16]), name: None };
 const URL: &str = "https://issuer.example";
 const SECONDS: u64 = 1_800_000_000;
 const NOW: UnixMillis = UnixMillis::new(SECONDS * 1000);
 
-fn register(name: &str, signer: &LocalIssuer, client_id: Option<&str>) -> (IssuerName, IssuerRecord) {
+fn register(name: &str, signer: &LocalIssuer, client_id: Option<&str>) -> state::TrustedIssuer {
     let client_id = client_id.map(str::to_owned);
     let settings = IssuerSettings {
         url: URL.into(),
@@ -29,7 +29,8 @@ fn register(name: &str, signer: &LocalIssuer, client_id: Option<&str>) -> (Issue
         scopes: vec![],
     };
     let published = IssuerKeys { keys: read_keys(signer.keys_json().as_bytes()).unwrap(), endpoints: None };
-    (name.parse().unwrap(), IssuerRecord { settings, published, modified: NOW })
+    let record = IssuerRecord { settings, published, modified: NOW };
+    state::TrustedIssuer { name: name.parse().unwrap(), record, other_urls: Vec::new() }
 }
 
 /// Builds the claims of a valid login token, with some changes. `null` removes a claim.
@@ -37,7 +38,7 @@ fn claims_with(changes: &Value) -> Value {
     let mut claims = json!({
         "iss": URL,
         "sub": "job",
-        "aud": Purpose::Login.audience(CLUSTER),
+        "aud": Purpose::Login.audience(CLUSTER.id),
         "iat": SECONDS,
         "exp": SECONDS + 300
     });
@@ -64,7 +65,7 @@ fn compare(token: &Value, rule: &[(&str, &str)]) -> Option<Mismatch> {
 
 #[test]
 fn wrong_or_additional_audience_is_rejected() {
-    let [login, lookup, _] = Purpose::ALL.map(|purpose| purpose.audience(CLUSTER));
+    let [login, lookup, _] = Purpose::ALL.map(|purpose| purpose.audience(CLUSTER.id));
     assert!(accept(Purpose::Login, &json!({"aud": [login]})).is_ok());
 
     let elsewhere = Purpose::Login.audience(ClusterId::from_bytes([2; 16]));
@@ -99,7 +100,7 @@ fn validity_period_and_pod_lifetime_limit_are_enforced() {
     assert_eq!(accept(Purpose::Login, &json!({"nbf": SECONDS + 61})).err(), Some(TokenError::NotYetValid));
 
     let for_pod = |mut changes: Value| {
-        changes["aud"] = json!(Purpose::Lookup.audience(CLUSTER));
+        changes["aud"] = json!(Purpose::Lookup.audience(CLUSTER.id));
         accept(Purpose::Lookup, &changes).map(|token| token.expires)
     };
     assert_eq!(for_pod(json!({"exp": SECONDS + 3600})), Ok(UnixMillis::new((SECONDS + 3600) * 1000)));
@@ -220,4 +221,22 @@ fn insecure_urls_and_weak_keys_are_rejected() {
     let short = URL_SAFE_NO_PAD.encode([0xff; 128]);
     let weak = json!({"keys": [{"kty": "RSA", "n": short, "e": "AQAB"}, {"kty": "oct", "k": short}]});
     assert_eq!(read_keys(weak.to_string().as_bytes()), Err(DocumentError::KeyCount { count: 0 }));
+}
+
+#[test]
+fn cluster_name_stands_in_for_the_id_for_one_purpose() {
+    let named = crate::ClusterNames { name: Some("prod".parse().unwrap()), ..CLUSTER.clone() };
+    let signer = LocalIssuer::es256("one").unwrap();
+    let find_purpose = |cluster, audience: &str| {
+        let text = signer.sign(&claims_with(&json!({"aud": audience}))).unwrap();
+        SignedToken::verify(&text, &[register("ci", &signer, None)]).unwrap().purpose(cluster)
+    };
+
+    for purpose in Purpose::ALL {
+        assert_eq!(find_purpose(&named, &purpose.audience("prod")), Some(purpose));
+        assert_eq!(find_purpose(&named, &purpose.audience(CLUSTER.id)), Some(purpose));
+        assert_eq!(find_purpose(&named, &purpose.audience("staging")), None);
+        assert_eq!(find_purpose(CLUSTER, &purpose.audience("prod")), None);
+    }
+    assert!(CLUSTER.id.to_string().parse::<types::ClusterName>().is_err(), "a name is never a cluster's id");
 }

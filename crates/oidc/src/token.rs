@@ -1,11 +1,14 @@
 //! The checks of a token that do not depend on a rule.
 
-use std::{ops::Deref, time::Duration};
+use std::{fmt::Display, ops::Deref, time::Duration};
 
 use jsonwebtoken::{Algorithm, DecodingKey, TokenData, crypto, dangerous};
 use serde_json::Value;
-use state::record::{Claims, IssuerKey, IssuerRecord, PublicKey, claim_display_name};
-use types::{ClusterId, IssuerName, PrincipalName, UnixMillis, escape_invisible};
+use state::{
+    Propagated, RecordError, TrustedIssuer,
+    record::{Claims, IssuerKey, NODE_NAME_CLAIM, PublicKey, claim_display_name},
+};
+use types::{ClusterId, ClusterName, IssuerName, PrincipalName, UnixMillis, escape_invisible};
 
 /// How far ahead an issuer's clock may be. Expiry times get no such leeway.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
@@ -15,7 +18,6 @@ const POD_TOKEN_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 /// Messages and the audit log show this many bytes of a claim.
 const SHOWN_BYTES_MAX: usize = 255;
 
-const NODE_NAME: &str = "/kubernetes.io/node/name";
 const NODE_UID: &str = "/kubernetes.io/node/uid";
 /// The audit log keeps these claims, if a token has them.
 const AUDITED_CLAIMS: [&str; 16] = [
@@ -33,7 +35,7 @@ const AUDITED_CLAIMS: [&str; 16] = [
     "/actor",
     "/user_login",
     "/kubernetes.io/pod/name",
-    NODE_NAME,
+    NODE_NAME_CLAIM,
     NODE_UID,
 ];
 const WORKLOAD_CLAIMS: [&str; 6] =
@@ -57,8 +59,27 @@ impl Purpose {
         }
     }
 
-    pub fn audience(self, cluster: ClusterId) -> String {
+    /// `cluster` is the cluster's id or its name.
+    pub fn audience(self, cluster: impl Display) -> String {
         format!("{}{cluster}:{}", types::prefixes::AUDIENCE, self.name())
+    }
+}
+
+/// What an audience may call this cluster. A name is shorter than an id, so it is never another cluster's id.
+#[derive(Clone, Debug)]
+pub struct ClusterNames {
+    pub id: ClusterId,
+    pub name: Option<ClusterName>,
+}
+
+impl ClusterNames {
+    pub fn read(id: ClusterId, state: &Propagated) -> Result<Self, RecordError> {
+        Ok(Self { id, name: state.cluster_name()?.map(|record| record.name) })
+    }
+
+    fn list_audiences(&self, purpose: Purpose) -> Vec<String> {
+        let named = self.name.as_ref().map(|name| purpose.audience(name));
+        [purpose.audience(self.id)].into_iter().chain(named).collect()
     }
 }
 
@@ -114,7 +135,7 @@ pub struct Machine<'a> {
 }
 
 impl SignedToken {
-    pub fn verify(text: &str, issuers: &[(IssuerName, IssuerRecord)]) -> Result<Self, TokenError> {
+    pub fn verify(text: &str, issuers: &[TrustedIssuer]) -> Result<Self, TokenError> {
         // The decoded data is not trusted yet. It only selects the keys to try.
         let TokenData { header, claims } =
             dangerous::insecure_decode::<Value>(text).map_err(|_| TokenError::Malformed)?;
@@ -125,14 +146,14 @@ impl SignedToken {
         let url = read_text(&claims, "/iss")?;
         // Normalise Google's issuer URL, which its tokens may carry with or without `https://`.
         let url = if url == "accounts.google.com" { "https://accounts.google.com" } else { url };
-        let mut candidates: Vec<_> = issuers.iter().filter(|(_, record)| record.settings.url == url).collect();
+        let mut candidates: Vec<_> = issuers.iter().filter(|issuer| issuer.has_url(url)).collect();
         if candidates.is_empty() {
             return Err(TokenError::UnknownIssuer { url: sanitize(url) });
         }
 
         // One URL may be registered twice, for pipelines and for SSO. Prefer the SSO issuer if the token is for its
         // client id.
-        candidates.sort_by_key(|(_, record)| match record.settings.client_id.as_deref() {
+        candidates.sort_by_key(|issuer| match issuer.record.settings.client_id.as_deref() {
             Some(client) if is_for_client(&claims, client) => 0,
             None => 1,
             Some(_) => 2,
@@ -140,10 +161,10 @@ impl SignedToken {
 
         let claimed_expiry = read_time(&claims, "exp").unwrap_or_default();
         let mut error = TokenError::UnknownKey {
-            issuers: candidates.iter().map(|(name, _)| name.clone()).collect(),
+            issuers: candidates.iter().map(|issuer| issuer.name.clone()).collect(),
             claimed_expiry,
         };
-        for (issuer, record) in candidates {
+        for TrustedIssuer { name: issuer, record, .. } in candidates {
             let keys = &record.published.keys;
             for key in keys.iter().filter(|key| header.kid.as_ref().map_or(keys.len() == 1, |id| *id == key.id)) {
                 if is_signed_by(key, header.alg, text) {
@@ -156,16 +177,21 @@ impl SignedToken {
     }
 
     /// Returns what the token can be used for, such as login or lookups, according to its audience claim.
-    pub fn purpose(&self, cluster: ClusterId) -> Option<Purpose> {
+    pub fn purpose(&self, cluster: &ClusterNames) -> Option<Purpose> {
         if let Some(client) = &self.client_id {
             return is_for_client(&self.claims, client).then_some(Purpose::Login);
         }
         let audience = read_audience(&self.claims)?;
-        Purpose::ALL.into_iter().find(|purpose| purpose.audience(cluster) == audience)
+        Purpose::ALL.into_iter().find(|purpose| cluster.list_audiences(*purpose).iter().any(|own| own == audience))
     }
 
     /// Accepts a token presented by a caller.
-    pub fn accept_for(self, purpose: Purpose, cluster: ClusterId, now: UnixMillis) -> Result<ValidToken, TokenError> {
+    pub fn accept_for(
+        self,
+        purpose: Purpose,
+        cluster: &ClusterNames,
+        now: UnixMillis,
+    ) -> Result<ValidToken, TokenError> {
         if self.client_id.is_some() {
             return Err(TokenError::OnlyForSignIn);
         }
@@ -173,7 +199,12 @@ impl SignedToken {
     }
 
     /// Accepts the token that a provider returned for a sign-in's authorization code.
-    pub fn accept_sign_in(self, nonce: &str, cluster: ClusterId, now: UnixMillis) -> Result<ValidToken, TokenError> {
+    pub fn accept_sign_in(
+        self,
+        nonce: &str,
+        cluster: &ClusterNames,
+        now: UnixMillis,
+    ) -> Result<ValidToken, TokenError> {
         if read_text(&self.claims, "/nonce")? != nonce {
             return Err(TokenError::Nonce);
         }
@@ -181,11 +212,11 @@ impl SignedToken {
     }
 
     /// Checks the claims that every token needs for this purpose, and returns when it expires.
-    pub fn check(&self, purpose: Purpose, cluster: ClusterId, now: UnixMillis) -> Result<UnixMillis, TokenError> {
+    pub fn check(&self, purpose: Purpose, cluster: &ClusterNames, now: UnixMillis) -> Result<UnixMillis, TokenError> {
         read_text(&self.claims, "/sub")?;
         let audience = self.claims.get("aud").ok_or(TokenError::Claim { name: "aud" })?;
         if self.purpose(cluster) != Some(purpose) {
-            let wanted = self.client_id.clone().unwrap_or_else(|| purpose.audience(cluster));
+            let wanted = self.client_id.clone().unwrap_or_else(|| cluster.list_audiences(purpose).join(" or "));
             return Err(TokenError::Audience { got: sanitize(&audience.to_string()), wanted });
         }
 
@@ -212,7 +243,7 @@ impl SignedToken {
 
     pub fn machine(&self) -> Result<Machine<'_>, TokenError> {
         let read = |pointer| read_text(&self.claims, pointer);
-        Ok(Machine { name: read(NODE_NAME)?, uid: read(NODE_UID)?, token_id: read("/jti")? })
+        Ok(Machine { name: read(NODE_NAME_CLAIM)?, uid: read(NODE_UID)?, token_id: read("/jti")? })
     }
 
     /// Returns `pod/NAMESPACE/NAME` for the token of a Kubernetes pod.

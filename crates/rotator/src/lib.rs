@@ -25,7 +25,7 @@ mod watch;
 
 use std::{path::Path, time::Duration};
 
-use cli_core::{Failure, Global, Output, RotatorRunArgs, Session, failed, misused};
+use cli_core::{Failure, Global, RotatorRunArgs, Session, failed, misused};
 use client::{Client, Config, Tls, Token};
 use futures::future::{LocalBoxFuture, join_all};
 use runtime::process;
@@ -35,12 +35,13 @@ use self::group::Rotator;
 
 /// Rotates all configured groups concurrently, until a signal arrives. With `--once`, runs one round for each.
 pub fn run(global: &Global, arguments: RotatorRunArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
-    Session::run(global, async move |session| run_groups(session.out, arguments).await)
+    Session::run(global, async move |session| run_groups(session, arguments).await)
 }
 
-async fn run_groups(out: Output, arguments: RotatorRunArgs) -> Result<(), Failure> {
+async fn run_groups(session: &Session, arguments: RotatorRunArgs) -> Result<(), Failure> {
+    let out = session.out;
     let config: RotatorConfig = runtime::config::load(&arguments.config).map_err(misused)?;
-    let client = connect(&config, &arguments)?;
+    let client = connect(&session.global, &config, &arguments)?;
     let rotators: Vec<_> =
         config.rotate.iter().map(|group| Rotator::new(out, &client, &config, group, &arguments)).collect();
 
@@ -76,7 +77,7 @@ async fn run_each_once(rotators: &[Rotator<'_>]) -> Result<(), Failure> {
     if errors.is_empty() { Ok(()) } else { Err(Failure::failed(errors.join("\n"))) }
 }
 
-fn connect(config: &RotatorConfig, arguments: &RotatorRunArgs) -> Result<Client, Failure> {
+fn connect(global: &Global, config: &RotatorConfig, arguments: &RotatorRunArgs) -> Result<Client, Failure> {
     let config_dir = arguments.config.parent().unwrap_or(Path::new(""));
     let ca_file = config_dir.join(&config.ca_file);
     let token_file = config_dir.join(&config.token_file);
@@ -96,6 +97,7 @@ fn connect(config: &RotatorConfig, arguments: &RotatorRunArgs) -> Result<Client,
     let client_config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() })
         .token(token)
         .control_only()
+        .proxy(cli_core::read_proxy(global.proxy.as_deref())?)
         .timeout(Duration::from_secs(30))
         .patience(|_| true);
     Client::new(client_config).map_err(misused)

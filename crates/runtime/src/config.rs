@@ -38,8 +38,8 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use access_log::AccessLogConfig;
 pub use audit::AuditConfig;
 pub use control::{
-    ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, KeySource, NewCluster, Registered,
-    RegisteredRole, Voters,
+    Audiences, ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, KeySource, NewCluster,
+    Registered, RegisteredRole, Voters,
 };
 pub use dashboard::DashboardConfig;
 pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits, EdgeListen, VaultMounts};

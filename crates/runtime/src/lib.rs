@@ -25,6 +25,7 @@ pub mod follow;
 pub mod health;
 pub mod http;
 pub mod jobs;
+pub mod kubernetes;
 mod level;
 pub mod listen;
 mod lock;

@@ -47,7 +47,7 @@ pub use passed::PassedSockets;
 pub use relay::{Tunnels, accept_at_relay};
 pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix, bind_unix_for_group};
 
-pub use self::bind::{BindError, bind_tcp};
+pub use self::bind::{BindError, bind_tcp, is_dual_stack};
 pub use self::slots::{ListenerHealth, network};
 use self::{
     connection::Transport,
@@ -232,6 +232,12 @@ async fn next_tcp(
 ) -> Option<(TcpStream, SocketAddr, Slot)> {
     loop {
         let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
+        // A listener on `[::]` reports an IPv4 client as `::ffff:ADDRESS`.
+        let address = match address.ip().to_canonical() {
+            ip @ std::net::IpAddr::V4(_) => SocketAddr::new(ip, address.port()),
+            std::net::IpAddr::V6(_) => address,
+        };
+
         // `admit` waits for about a second at most, so there is no need to cancel it at shutdown.
         match slots.admit(SlotOwner::from_address(address)).await {
             Some(slot) => return Some((stream, address, slot)),

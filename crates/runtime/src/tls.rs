@@ -9,7 +9,7 @@
 //! **Invariants**
 //! 1. Only TLS 1.3 is used, with one provider (aws-lc-rs, see [`provider`]). No session is ever resumed, so every
 //!    connection proves its key.
-//! 2. Our clients offer only the hybrid key exchange X25519MLKEM768, so a future quantum computer cannot decrypt
+//! 2. Our nodes offer only the hybrid key exchange X25519MLKEM768, so a future quantum computer cannot decrypt
 //!    traffic recorded today. Servers also accept X25519, for services that support nothing better.
 //! 3. A certificate with no identity, or more than one, fails the handshake.
 //! 4. A client that expects control nodes runs its [`ServerCheck`] on each server, regardless of the host name. A

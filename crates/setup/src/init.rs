@@ -437,11 +437,14 @@ impl<'a> Init<'a> {
 /// Returns an address of the control node that works without DNS or NAT. Its certificate covers loopback.
 fn find_local_address(control: &ControlConfig) -> String {
     match control.listen.grpc {
-        SocketAddr::V4(any) if any.ip().is_unspecified() => {
-            SocketAddr::from((Ipv4Addr::LOCALHOST, any.port())).to_string()
-        }
-        SocketAddr::V6(any) if any.ip().is_unspecified() => {
-            SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string()
+        // Prefer IPv4, because many machines and containers have no `::1`.
+        any if any.ip().is_unspecified() => {
+            let accepts_ipv4 = any.is_ipv4() || runtime::listen::is_dual_stack();
+            if accepts_ipv4 || std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
+                SocketAddr::from((Ipv4Addr::LOCALHOST, any.port())).to_string()
+            } else {
+                SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string()
+            }
         }
         specific => specific.to_string(),
     }

@@ -31,7 +31,7 @@ struct Join<'a> {
     arguments: &'a JoinArgs,
     token: JoinToken,
     role: &'static str,
-    /// The relays in the options, or else the control nodes in the token.
+    /// The relays or control nodes in the options, or else the control nodes in the token.
     upstreams: Vec<HostPort>,
 }
 
@@ -71,11 +71,8 @@ impl<'a> Join<'a> {
         // The token ends with hints: `@ROLE@ADDRESS@ADDRESS…`.
         let mut hints = text.split('@').skip(1);
         let role = hints.next().and_then(|hint| ["control", "edge", "relay"].into_iter().find(|role| *role == hint));
-        let addresses: Vec<_> = if arguments.relay.is_empty() {
-            hints.collect()
-        } else {
-            arguments.relay.iter().map(String::as_str).collect()
-        };
+        let chosen: Vec<_> = arguments.relay.iter().chain(&arguments.control).map(String::as_str).collect();
+        let addresses = if chosen.is_empty() { hints.collect() } else { chosen };
         let role = match role {
             Some(role) if !addresses.is_empty() => role,
             _ => {
@@ -165,6 +162,8 @@ impl<'a> Join<'a> {
         draft.set("control", if has_relays { "relays" } else { "endpoints" }, configured);
         if has_relays {
             draft.chosen.push(("control", "relays"));
+        } else if !self.arguments.control.is_empty() {
+            draft.chosen.push(("control", "endpoints"));
         }
         let exposed = match &machine.arguments.advertise {
             Some(text) => Some(settings::expose_edge(machine, &mut draft, text)?),

@@ -149,9 +149,14 @@ fn choose_listen_address(advertise: &HostPort) -> Result<IpAddr, Failure> {
 
     let own = resolved.filter(|address| UdpSocket::bind(address).is_ok()).map(|address| address.ip()).min();
     let own = own.ok_or_else(|| {
-        Failure::usage(format!("--advertise: {host} is not this machine. If it is behind NAT, add `--listen 0.0.0.0`"))
+        Failure::usage(format!("--advertise: {host} is not this machine. If it is behind NAT, add `--listen ::`"))
     })?;
-    Ok(if host == "localhost" || host.parse::<IpAddr>().is_ok() { own } else { to_wildcard(own) })
+    Ok(if host == "localhost" || host.parse::<IpAddr>().is_ok() { own } else { choose_wildcard(own) })
+}
+
+/// Returns the address that listens on all interfaces: for both IP versions if possible, or else for that of `address`.
+fn choose_wildcard(address: IpAddr) -> IpAddr {
+    if runtime::listen::is_dual_stack() { Ipv6Addr::UNSPECIFIED.into() } else { to_wildcard(address) }
 }
 
 fn to_wildcard(address: IpAddr) -> IpAddr {
@@ -185,7 +190,8 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
 
     draft.set("dashboard", "listen", format!("127.0.0.1:{port}"));
     if arguments.dashboard_cert.is_some() {
-        draft.set("dashboard", "listen", SocketAddr::new(to_wildcard(listen), port).to_string());
+        let everywhere = if arguments.listen.is_some() { to_wildcard(listen) } else { choose_wildcard(listen) };
+        draft.set("dashboard", "listen", SocketAddr::new(everywhere, port).to_string());
         draft.set("dashboard", "cert", machine.locate("dashboard.pem"));
         draft.set("dashboard", "key", machine.locate("dashboard.key"));
         draft.chosen.push(("dashboard", "cert"));
@@ -216,7 +222,7 @@ pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) 
     draft.set("listen", "grpc", format_loopback(machine, 3, first_port));
     draft.set("listen", "health", format_loopback(machine, 4, first_port + 1));
     if role == "relay" {
-        let listen = machine.arguments.listen.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let listen = machine.arguments.listen.unwrap_or_else(|| choose_wildcard(Ipv4Addr::UNSPECIFIED.into()));
         draft.set("relay", "listen", SocketAddr::new(listen, choose_port(machine, 0, 7600)).to_string());
         draft.set("relay", "only", true);
         draft.set("listen", "unix", socket("/run/cinnabar-relay/relay.sock".to_owned(), "0660"));
@@ -255,7 +261,9 @@ fn require_free(addresses: impl Iterator<Item = SocketAddr>) -> Result<(), Failu
         let explain = |error| {
             Failure::failed(format!("cannot listen on {address}: {error}. See the options --port and --listen"))
         };
-        TcpListener::bind(address).map(drop).map_err(explain)?;
+        let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((address.ip(), 0)).is_err();
+        let ip = if lacks_ipv6 { Ipv4Addr::UNSPECIFIED.into() } else { address.ip() };
+        TcpListener::bind((ip, address.port())).map(drop).map_err(explain)?;
     }
     Ok(())
 }

@@ -371,6 +371,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             copies::copy_across(view, identity, *account, *from, *store, items, new_dek.as_ref())
         }
         CommandBody::EditIssuer { issuer, edits } => {
+            issuers::change_urls(view, issuer, edits)?;
             let reply = issuer_options::edit(view, issuer, edits)?;
             logouts::revoke_joined(view, issuer)?;
             Ok(reply)
@@ -490,6 +491,8 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::DeleteRule { rule } => issuers::delete_rule(view, rule),
         CommandBody::LogIn(login) => logins::create(view, login),
         CommandBody::AdmitEdge { admission, enrol } => admissions::admit(view, admission, enrol),
+        CommandBody::NoteKubernetesNodes { issuer, edges } => admissions::note_kubernetes_nodes(view, issuer, edges),
+        CommandBody::NameCluster { name } => Ok(issuers::name_cluster(view, name.clone())),
         CommandBody::NoteCredentialUses { credentials } => ownership::record_uses(view, credentials),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {

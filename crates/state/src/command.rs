@@ -33,7 +33,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
-pub use access::{Admission, IssuerEdit, NewLogin, RuleMatch, TokenHolder};
+pub use access::{Admission, IssuerEdit, NewLogin, NewUrls, RuleMatch, TokenHolder};
 pub use account_edit::{AccountEdit, LimitsEdit, WorkerLimitsEdit};
 pub use apps::{AppEdit, NewApp};
 pub use body::CommandBody;

@@ -163,6 +163,10 @@ features! {
     ReversibleRetirement: level 10;
     /// A file that no program is known to have loaded is no evidence for a rollout.
     UntriedFiles: level 10;
+    /// An issuer can change its URL, and accept several.
+    IssuerUrls: level 10;
+    /// Edges are removed when their Kubernetes Node is deleted, or after an absence that their join token sets.
+    AutomaticRemoval: level 10;
 }
 
 impl Feature {

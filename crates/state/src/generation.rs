@@ -350,6 +350,14 @@ fn collect_records(
     }
     records.extend(restored.keys(&Prefix::keyspace(Keyspace::ReadToken)).map(|key| (key.encode(), None)));
 
+    // The cluster may be restored in another Kubernetes cluster, which cannot confirm that a Node was deleted. The
+    // leader records the Nodes again as it finds them.
+    for (node, removal) in restored.list_auto_removals()? {
+        if matches!(removal, crate::record::AutoRemoval::NodeDeleted { .. }) {
+            records.insert(TypedKey::AutoRemoval { node }.encode(), None);
+        }
+    }
+
     let mut totals = restored.totals()?;
     totals.nodes = totals.nodes.saturating_add(u32::try_from(plan.nodes.len()).unwrap_or(u32::MAX));
     records.insert(TypedKey::Totals.encode(), Some(totals.encode()));

@@ -66,10 +66,10 @@ pub use command::{
     AccountEdit, Admission, AppEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
     CommandKind, CopiedSecret, EnrolNode, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit, LimitsEdit,
     MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin,
-    NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit,
-    ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction, RolloutDecision,
-    RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage, TokenHolder, UserSurvey,
-    UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    NewNode, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder,
+    ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
+    RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage,
+    TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
@@ -91,8 +91,8 @@ pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, R
 pub use reply::{Reply, ReplyBody};
 pub use state::{
     Applied, BoundSecret, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle,
-    Operator, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused,
-    Write, read_all_pages,
+    Operator, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State,
+    TrustedIssuer, Unused, Write, read_all_pages,
 };
 pub use statement::{
     AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError,

@@ -33,9 +33,9 @@ pub use control::{
 pub use deleted::{DeletedRecord, DeletedStoreRecord, ReminderRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
 pub use issuers::{
-    Claims, ClientSecret, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord, IssuerSettings, IssuersEdition,
-    JoinedRules, LoginRecord, LoginTerms, Preset, PublicKey, RuleLoginsRecord, RuleRecord, RuleResult, SignInEndpoints,
-    claim_display_name,
+    AutoRemoval, Claims, ClientSecret, ClusterNameRecord, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord,
+    IssuerSettings, IssuersEdition, JoinedRules, LoginRecord, LoginTerms, NODE_NAME_CLAIM, OtherUrlsRecord, Preset,
+    PublicKey, RuleLoginsRecord, RuleRecord, RuleResult, SignInEndpoints, claim_display_name,
 };
 pub use kek_rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use keys::{

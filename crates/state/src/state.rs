@@ -33,6 +33,7 @@ use types::{
 pub use apps::BoundSecret;
 pub use deleted::DeletedStore;
 pub use evidence::{EdgeEvidence, Evidence, Obstacle, ReaderState, RolloutEvaluation};
+pub use issuers::TrustedIssuer;
 pub use kek_rotation::{KeptSecret, Unused};
 pub use lists::{Page, read_all_pages};
 pub use load::LoadError;

@@ -36,9 +36,9 @@ pub use ids::{
     TokenId, ValueId, WorkerVersionId, uuid_of,
 };
 pub use names::{
-    AccountName, BindingName, CONTROL_SERVER_NAME, Comment, ConsumerName, EnvironmentName, IssuerName, KeyDomain,
-    NameError, NodeName, ORIGINAL_USER, PrincipalName, ProjectName, RuleName, SecretName, StoreName, WorkerName,
-    is_visible, name_store_binding,
+    AccountName, BindingName, CONTROL_SERVER_NAME, ClusterName, Comment, ConsumerName, EnvironmentName, IssuerName,
+    KeyDomain, NameError, NodeName, ORIGINAL_USER, PrincipalName, ProjectName, RuleName, SecretName, StoreName,
+    WorkerName, is_visible, name_store_binding,
 };
 pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version,

@@ -162,6 +162,9 @@ name!(
     /// The name of an OIDC issuer, such as `github`.
     IssuerName, "an issuer name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 name!(
+    /// A name that stands in for the cluster's id in the audiences of JWTs.
+    ClusterName, "a cluster name", 31, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
+name!(
     /// The name of a rule, unique among the rules of its issuer.
     RuleName, "a rule name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 

@@ -55,5 +55,6 @@ impl v1::EditIssuerRequest {
             || self.all_rules.or(self.userinfo).is_some()
             || self.redirect_uri.is_some()
             || self.identifying_claims.is_some()
+            || !self.urls.is_empty()
     }
 }

@@ -33,7 +33,7 @@ secret, value as Length, expect_version, stage, request_id, comment, scopes, pla
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt, warning } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag, fallback_version, rollout } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
-redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms, warning } }
+redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms, warning, remove_after_ms } }
 redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warning, details } }
 redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
 redacted_debug! { v1::StartSessionRequest { code as Length } }
@@ -50,7 +50,7 @@ redacted_debug! { v1::LoginReply {
 redacted_debug! { v1::Variable { id, name, value as Length, version } }
 redacted_debug! { v1::EditIssuerRequest {
     name, create, client_secret as Length, remove_client_secret, all_rules, userinfo, redirect_uri, identifying_claims,
-    request_id
+    request_id, urls
 } }
 redacted_debug! { v1::WorkerValue { value as Length } }
 redacted_debug! { internal::DescribeJoinRequest { token as Length } }

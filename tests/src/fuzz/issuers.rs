@@ -41,7 +41,8 @@ fn read(bytes: &[u8]) -> Outcome {
         scopes: Vec::new(),
     };
     let published = IssuerKeys { keys: oidc::read_keys(KEYS.as_bytes()).expect("a set of keys"), endpoints: None };
-    let issuer = ("a".parse().expect("a name"), IssuerRecord { settings, published, modified: UnixMillis::new(0) });
+    let record = IssuerRecord { settings, published, modified: UnixMillis::new(0) };
+    let issuer = state::TrustedIssuer { name: "a".parse().expect("a name"), record, other_urls: Vec::new() };
 
     match SignedToken::verify(&String::from_utf8_lossy(bytes), &[issuer]).err().expect("no token has a valid signature")
     {

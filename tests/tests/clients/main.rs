@@ -20,6 +20,7 @@ mod mixed_fleet;
 mod openapi;
 mod people;
 mod power;
+mod proxies;
 mod recipes;
 mod released;
 mod remote;

@@ -104,7 +104,9 @@ struct Types {
 impl Types {
     fn parse() -> Self {
         let mut types = Self::default();
-        let sources = crate::sources().into_iter().filter(|(_, text)| text.contains("deny_unknown_fields"));
+        let has_types =
+            |text: &str| text.contains("deny_unknown_fields") || text.contains("rename_all = \"lowercase\"");
+        let sources = crate::sources().into_iter().filter(|(_, text)| has_types(text));
         for item in sources.flat_map(|(_, text)| syn::parse_file(&text).unwrap().items) {
             match item {
                 Item::Struct(item) if has_serde_option(&item.attrs, "deny_unknown_fields") => {
@@ -179,7 +181,7 @@ impl Types {
         let mut subsections = Vec::new();
 
         for field in item.fields.iter().filter(|field| !has_serde_option(&field.attrs, "skip")) {
-            let name = field.ident.as_ref().unwrap().to_string();
+            let name = syn::ext::IdentExt::unraw(field.ident.as_ref().unwrap()).to_string();
             let doc = read_doc(&field.attrs);
             let path = section.qualify(&name);
 

@@ -58,6 +58,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ("dashboard/src/pages/import.rs", "a file that it hands to `import_file`, which has a target"),
     ("gateway/src/response/error_code.rs", "at most 16 KiB, parsed by the JSON library and compared with a word list"),
     ("consensus/src/integrity/marker.rs", "a word and a number, split only with standard string methods"),
+    ("runtime/src/kubernetes.rs", "a bounded response from the operator's API server, into serde-derived types"),
     ("wire/src/kind.rs", "a number"),
     ("rotator/src/listing.rs", "the output of the operator's own recipe, split only with standard string methods"),
     ("lookup_server/src/service/vault/response.rs", "a stored value, which the JSON library only validates"),

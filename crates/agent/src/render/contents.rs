@@ -6,17 +6,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    path::PathBuf,
     sync::Arc,
 };
 
 use cli_core::Failure;
+use serde::{Deserialize, Serialize};
 use wire::{ErrorKind, PublicError, v1};
 use zeroize::Zeroizing;
 
 use super::{
     filters::decode_base64,
-    plan::{Encoding, Plan, Target},
-    suspects::Suspects,
     template::{self, ContentError, TemplateSecret, Values},
 };
 use crate::{
@@ -24,6 +24,21 @@ use crate::{
     edge_reader::EdgeReader,
     variables::parse_path,
 };
+
+/// Where the content of a file, or of a key in a Kubernetes Secret, comes from.
+pub(super) struct Source {
+    /// Names the file or key in errors.
+    pub(super) label: String,
+    pub(super) secret: Option<String>,
+    pub(super) template: Option<PathBuf>,
+    pub(super) decode: Option<Encoding>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Encoding {
+    Base64,
+}
 
 /// The bytes of a file, or the reason why it cannot be rendered.
 pub(super) type Content = Result<Zeroizing<Vec<u8>>, ContentError>;
@@ -66,13 +81,13 @@ impl Basis {
     }
 }
 
-/// Returns the content of each file, in plan order. `listed` must have just been read. Fails only if the call to the
-/// edge fails.
+/// Returns the content of each source. `listed` must have just been read. `redirect` can select another version of a
+/// secret. Fails only if the call to the edge fails.
 pub(super) async fn render_all(
     edge: &EdgeReader,
-    plan: &Plan,
+    sources: &[Source],
     listed: v1::ListBoundReply,
-    suspects: &Suspects,
+    redirect: impl Fn(v1::Wanted) -> v1::Wanted,
 ) -> Result<(Vec<Content>, Basis), Failure> {
     let mut wanted = BTreeSet::<TemplateSecret>::new();
     let mut values = Arc::new(Values::new());
@@ -80,12 +95,11 @@ pub(super) async fn render_all(
     let mut versions = BTreeMap::<TemplateSecret, (u64, Option<Candidate>)>::new();
 
     loop {
-        let mut requested = vec![BTreeSet::new(); plan.file.len()];
-        let contents: Vec<_> = plan
-            .file
+        let mut requested = vec![BTreeSet::new(); sources.len()];
+        let contents: Vec<_> = sources
             .iter()
             .zip(&mut requested)
-            .map(|(target, requested)| render_file(target, &values, requested))
+            .map(|(source, requested)| render_source(source, &values, requested))
             .collect();
         wanted.extend(requested.iter().flatten().cloned());
 
@@ -99,8 +113,7 @@ pub(super) async fn render_all(
             return Ok((contents, basis));
         }
 
-        let outcomes =
-            edge.get_many(wanted.iter().map(|secret| suspects.avoid(build_wanted(secret))).collect()).await?;
+        let outcomes = edge.get_many(wanted.iter().map(|secret| redirect(build_wanted(secret))).collect()).await?;
         basis.follows_position = wanted.iter().any(|secret| secret.previous)
             || outcomes.iter().flatten().any(|found| found.position != basis.listed.position);
 
@@ -125,6 +138,11 @@ pub(super) async fn render_all(
     }
 }
 
+/// Reads the templates for change detection only.
+pub(super) fn read_templates(sources: &[Source]) -> Vec<Option<Vec<u8>>> {
+    sources.iter().filter_map(|source| source.template.as_ref()).map(|path| fs::read(path).ok()).collect()
+}
+
 /// Fails if a template has an error that does not depend on the values.
 pub(super) fn check_templates(contents: &[Content]) -> Result<(), Failure> {
     contents.iter().try_for_each(|content| match content {
@@ -140,24 +158,23 @@ fn build_wanted(secret: &TemplateSecret) -> v1::Wanted {
 
 /// Renders one file, and adds the secrets that it uses to `wanted`. If any of those secrets is missing from `values`,
 /// the caller must read it and render again.
-fn render_file(target: &Target, values: &Arc<Values>, wanted: &mut BTreeSet<TemplateSecret>) -> Content {
-    let content = match &target.template {
+fn render_source(source: &Source, values: &Arc<Values>, wanted: &mut BTreeSet<TemplateSecret>) -> Content {
+    let content = match &source.template {
         Some(path) => {
             let unreadable =
                 |error| ContentError::Template(Failure::usage(format!("cannot read {}: {error}", path.display())));
             template::fill(path, &fs::read_to_string(path).map_err(unreadable)?, values, wanted)?
         }
         None => {
-            let secret = TemplateSecret { name: target.secret.clone().unwrap_or_default(), previous: false };
+            let secret = TemplateSecret { name: source.secret.clone().unwrap_or_default(), previous: false };
             let value = values.get(&secret).cloned();
             wanted.insert(secret);
             value.transpose().map_err(ContentError::Value)?.unwrap_or_default()
         }
     };
 
-    let undecodable =
-        || ContentError::Value(Failure::usage(format!("the content of {} is not base64", target.path.display())));
-    match target.decode {
+    let undecodable = || ContentError::Value(Failure::usage(format!("the content of {} is not base64", source.label)));
+    match source.decode {
         Some(Encoding::Base64) => decode_base64(&content).ok_or_else(undecodable),
         None => Ok(content),
     }

@@ -8,11 +8,16 @@ use std::{
 use runtime::config::{Checks, DurationOrNever, FileMode, InvalidSetting};
 use serde::{Deserialize, Serialize};
 
+use super::{
+    contents::{Encoding, Source},
+    secret_target::SecretTarget,
+};
+
 /// The output directory if neither the configuration nor systemd's `RuntimeDirectory=` sets one. `/run` is in memory.
 const DEFAULT_DIR: &str = "/run/cinnabar-render";
 const DEFAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The configuration of `cinnabar render`, which writes secrets into files.
+/// The configuration of `cinnabar render`, which writes secrets into files or Kubernetes Secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Plan {
@@ -34,6 +39,10 @@ pub struct Plan {
     /// `/run/cinnabar-render`. Both are in memory.
     folder: Option<PathBuf>,
     pub(super) file: Vec<Target>,
+    /// The directory with the `token`, `ca.crt` and `namespace` of the pod's service account, for writing Kubernetes
+    /// Secrets. Defaults to `/var/run/secrets/kubernetes.io/serviceaccount`.
+    pub(super) service_account_dir: Option<PathBuf>,
+    pub(super) kubernetes_secret: Vec<SecretTarget>,
 }
 
 /// A file to write. It needs either `file.secret` or `file.template`.
@@ -71,13 +80,12 @@ pub(super) struct Target {
     set: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Encoding {
-    Base64,
-}
-
 impl Target {
+    pub(super) fn to_source(&self) -> Source {
+        let label = self.path.display().to_string();
+        Source { label, secret: self.secret.clone(), template: self.template.clone(), decode: self.decode }
+    }
+
     /// Returns the timeout of the `on_change` command that `files` share. If their timeouts differ, the longest
     /// applies.
     pub(super) fn command_timeout(files: &[&Self]) -> Duration {
@@ -106,6 +114,9 @@ impl Plan {
             target.path = dir.join(&target.path);
             target.template = target.template.take().map(|template| config_dir.join(template));
         }
+        for key in self.kubernetes_secret.iter_mut().flat_map(|secret| &mut secret.key) {
+            key.template = key.template.take().map(|template| config_dir.join(template));
+        }
         self.folder = Some(dir);
         self
     }
@@ -133,9 +144,13 @@ impl Checks for Plan {
         if self.consumer.is_empty() {
             return Err(("consumer", "is missing; specify a consumer, such as \"worker/shop\"".into()));
         }
-        if self.file.is_empty() {
+        if self.file.is_empty() && self.kubernetes_secret.is_empty() {
             return Err(("file", "is missing; add a [[file]] section for each output file".into()));
         }
+        if !self.file.is_empty() && !self.kubernetes_secret.is_empty() {
+            return Err(("kubernetes_secret", "cannot be combined with [[file]]; run a second `render`".into()));
+        }
+        SecretTarget::check_all(&self.kubernetes_secret)?;
 
         for target in &self.file {
             if target.secret.is_some() == target.template.is_some() {

@@ -46,19 +46,18 @@ impl From<v1::Authority> for AuthorityRow {
 }
 
 pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Failure> {
-    let client = session.control()?;
-
     match command {
-        CaCommand::Show => print_authorities(session, client.show_authority(v1::ShowAuthorityRequest {}).await?),
+        CaCommand::Show => print_authorities(session, session.fetch_authorities().await?),
         CaCommand::Export { file, force } => {
             let destination = Destination::choose(file.as_deref().unwrap_or(Path::new("-")), Some(force))?;
-            let reply = client.show_authority(v1::ShowAuthorityRequest {}).await?;
+            let reply = session.fetch_authorities().await?;
 
             let mut file = destination.open()?;
             file.write(client::trust_pem(&reply).as_bytes())?;
             file.finish()
         }
         CaCommand::Rotate { keep, yes } => {
+            let client = session.control()?;
             session.confirm("rotating the CA invalidates unused join tokens and", yes)?;
 
             let keep_ms = keep.map(to_millis);
@@ -78,6 +77,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
             print_authorities(session, reply)
         }
         CaCommand::Finish { force, yes } => {
+            let client = session.control()?;
             session.confirm("removing trust in the old CAs", yes)?;
             let reply = client.finish_authority(v1::FinishAuthorityRequest { force, ..Default::default() }).await?;
 
@@ -126,7 +126,7 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
     })?;
 
     let has_former_ca = report.authorities.len() > 1;
-    if has_former_ca && report.behind.is_empty() {
+    if has_former_ca && report.behind.is_empty() && report.nodes > 0 {
         session.out.say(&format!("all nodes ({}) have certificates from the current CA", report.nodes));
     } else if !report.behind.is_empty() {
         let count = report.behind.len();

@@ -49,8 +49,18 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             let mut addresses = control.into_iter();
             let control = addresses.next().unwrap_or_default();
             let members = addresses.collect();
-            let context =
-                Context { control, ca, token, account, members, edge_urls, consumer_token_file, ..Context::default() };
+            let proxy = session.global.proxy.clone();
+            let context = Context {
+                control,
+                ca,
+                token,
+                account,
+                members,
+                edge_urls,
+                consumer_token_file,
+                proxy,
+                ..Context::default()
+            };
             add(session, &path, name, context, no_token).await
         }
         ContextCommand::Ca { name, ca } => {

@@ -54,8 +54,10 @@ pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<()
 /// Prints the variables as commands for a shell, or as a JSON object.
 pub(super) async fn print(session: &Session) -> Result<(), Failure> {
     let hide_token = io::stdout().is_terminal();
+    let is_secret =
+        |name: &str, value: &str| name == TOKEN_VARIABLE || HTTPS_PROXY.contains(&name) && value.contains('@');
     let shown =
-        build_variables(session).await?.into_iter().filter(|(name, _)| !(hide_token && *name == TOKEN_VARIABLE));
+        build_variables(session).await?.into_iter().filter(|(name, value)| !(hide_token && is_secret(name, value)));
 
     if session.out.is_json() {
         let object: Map<String, Value> = shown.map(|(name, value)| (name.to_owned(), value.into())).collect();
@@ -110,9 +112,15 @@ async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)
     ];
     variables.extend(CA_VARIABLES.map(|variable| (variable, for_all.display().to_string())));
 
-    let direct =
-        exempt_from_proxy(&control, &NO_PROXY.into_iter().filter_map(runtime::text_variable).collect::<Vec<_>>());
-    variables.extend(NO_PROXY.map(|variable| (variable, direct.clone())));
+    // Let the programs reach the cluster in the same way as this one.
+    let proxy = session.context()?.proxy.unwrap_or_default();
+    if cli_core::read_proxy(Some(&proxy))?.is_some() {
+        variables.extend(HTTPS_PROXY.map(|variable| (variable, proxy.clone())));
+    } else {
+        let exempt: Vec<_> = NO_PROXY.into_iter().filter_map(runtime::text_variable).collect();
+        let direct = exempt_from_proxy(&control, &exempt);
+        variables.extend(NO_PROXY.map(|variable| (variable, direct.clone())));
+    }
 
     variables.push((TOKEN_VARIABLE, context.token.clone()));
     Ok(variables)
@@ -123,6 +131,7 @@ const API_PATH: &str = "/client/v4";
 /// The variables that select the CA bundle: for OpenSSL, Go and Terraform; for Python's `requests`; and for curl.
 const CA_VARIABLES: [&str; 3] = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
 const NODE_CA_VARIABLE: &str = "NODE_EXTRA_CA_CERTS";
+const HTTPS_PROXY: [&str; 2] = ["https_proxy", "HTTPS_PROXY"];
 /// These variables name the hosts that are called without a proxy. Programs read one or the other.
 const NO_PROXY: [&str; 2] = ["no_proxy", "NO_PROXY"];
 /// Where Linux distributions keep their CA bundle.

@@ -19,6 +19,7 @@ use super::{fetch, roles};
 struct IssuerRow {
     name: String,
     url: String,
+    other_urls: Vec<String>,
     preset: String,
     client_id: Option<String>,
     scopes: Vec<String>,
@@ -41,6 +42,7 @@ impl From<v1::Issuer> for IssuerRow {
             keys: describe_keys(&issuer),
             name: issuer.name,
             url: issuer.url,
+            other_urls: issuer.other_urls,
             preset: issuer.preset,
             client_id: non_empty(issuer.client_id),
             scopes: issuer.scopes,
@@ -84,6 +86,8 @@ struct Audiences {
     lookup: String,
     admission: String,
     pin: String,
+    /// May stand in for the cluster id in each audience.
+    name: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -107,15 +111,23 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
 
     match command {
         IssuerCommand::Create(arguments) => create_issuer(session, &client, arguments).await,
-        IssuerCommand::Edit { name, options, no_client_secret } => {
+        IssuerCommand::Edit { name, urls, options, no_client_secret } => {
             let request = v1::EditIssuerRequest {
+                urls: urls.clone(),
                 remove_client_secret: no_client_secret,
                 ..read_options(session, name, options)?
             };
             if !request.has_options() {
                 return Err(Failure::usage("specify an option to change: see `cinnabar issuer edit --help`"));
             }
-            print_issuer(session, client.edit_issuer(request).await?.issuer.unwrap_or_default())
+
+            let issuer = client.edit_issuer(request).await?.issuer.unwrap_or_default();
+            // An older control node ignores the URLs.
+            if !urls.iter().all(|url| *url == issuer.url || issuer.other_urls.contains(url)) {
+                let message = "the URL was not changed: upgrade the control nodes, and raise the feature level to 10";
+                return Err(Failure::with_kind(ErrorKind::Unsupported, message));
+            }
+            print_issuer(session, issuer)
         }
         IssuerCommand::Show { name } => {
             let issuers = client.list_issuers(v1::ListIssuersRequest {}).await?.issuers;
@@ -148,11 +160,21 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
                 lookup: reply.lookup_audience,
                 admission: reply.admission_audience,
                 pin: reply.join_pin,
+                name: non_empty(reply.cluster_name),
             };
 
             let fields =
                 [("login", &all.login), ("lookup", &all.lookup), ("admission", &all.admission), ("pin", &all.pin)];
-            session.out.record(&all, &fields.map(|(name, text)| (name, text.clone())))
+            let mut fields = fields.map(|(name, text)| (name, text.clone())).to_vec();
+            if let Some(name) = &all.name {
+                fields.push((
+                    "also accepted",
+                    ["login", "lookup", "admission"]
+                        .map(|purpose| format!("{}{name}:{purpose}", types::prefixes::AUDIENCE))
+                        .join(" "),
+                ));
+            }
+            session.out.record(&all, &fields)
         }
         IssuerCommand::Test { file } => test_token(session, &client, file.as_deref()).await,
     }
@@ -232,6 +254,9 @@ fn print_issuer(session: &Session, issuer: v1::Issuer) -> Result<(), Failure> {
     let fields = [("name", &row.name), ("url", &row.url), ("preset", &row.preset), ("keys", &row.keys)];
     let mut fields = fields.map(|(name, text)| (name, text.clone())).to_vec();
 
+    if let Some(urls) = non_empty(row.other_urls.join(" ")) {
+        fields.insert(2, ("also accepts", urls));
+    }
     if let Some(client_id) = row.client_id.clone() {
         fields.extend([
             ("client id", client_id),

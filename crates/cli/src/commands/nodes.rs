@@ -60,6 +60,7 @@ struct TokenRow {
     created_by: String,
     last_used: Option<String>,
     expires: String,
+    remove_after: Option<String>,
     domains: Vec<String>,
 }
 
@@ -155,7 +156,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
     let client = session.control()?;
 
     match command {
-        JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, out } => {
+        JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, remove_after, out } => {
             let labels = parse_labels("--label", &label)?;
             if !domains::are_global(&domains) {
                 // This call only checks that the control node supports key domains. An older node would ignore the
@@ -174,6 +175,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 labels,
                 uses,
                 expires_in_ms: to_millis(expires_in),
+                remove_after_ms: remove_after.map_or(0, to_millis),
                 request_id: String::new(),
                 domains,
             };
@@ -200,7 +202,14 @@ async fn create_token(
     // Open the file first, to avoid creating a token that cannot be saved.
     let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
     let file = destination.as_ref().map(Destination::open).transpose()?;
+    let remove_after_ms = request.remove_after_ms;
     let reply = client.create_join_token(request).await?;
+    // An older control node ignores the field.
+    if reply.remove_after_ms != remove_after_ms {
+        client.revoke_join_token(v1::RevokeJoinTokenRequest { token_id: reply.token_id, ..Default::default() }).await?;
+        let message = "--remove-after needs feature level 10: upgrade the control nodes first";
+        return Err(Failure::with_kind(wire::ErrorKind::Unsupported, message));
+    }
     session.out.relay_warning(&reply.warning);
 
     // The join token lists the control nodes. Save their addresses in the context, so that the CLI can fail over to
@@ -284,6 +293,7 @@ impl From<v1::JoinToken> for TokenRow {
             name: token.name,
             labels: format_labels(token.labels),
             uses_left: token.uses_left,
+            remove_after: (token.remove_after_ms != 0).then(|| format_duration(token.remove_after_ms)),
             node_ids: token.node_ids,
             created_by: token.created_by,
             last_used: display::access::day_or_none(token.last_used_ms),

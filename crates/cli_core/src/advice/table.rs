@@ -66,6 +66,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     ),
     (&["no_issuer"], "`cinnabar issuer list` shows the issuers."),
     (&["issuer_exists"], "Add --replace to update its keys and settings. Its rules are kept."),
+    (&["issuer_differs"], "To change its URL and keep its rules, use `cinnabar issuer edit {issuer} --url URL`."),
     (&["issuer_has_twin"], "Check that these are the keys you meant. If so, add the rules to {issuer}."),
     (&["no_rule", "rule_exists"], "`cinnabar issuer rule list` shows the rules."),
     (

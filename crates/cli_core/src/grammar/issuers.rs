@@ -39,10 +39,13 @@ pub struct LoginArgs {
 pub enum IssuerCommand {
     /// Add a trusted OIDC issuer. Its tokens grant no access until a rule matches them
     Create(IssuerCreate),
-    /// Change an issuer's client secret or options
+    /// Change an issuer's URL, client secret or options. Its rules stay
     Edit {
         /// The name of the issuer
         name: String,
+        /// Replace the issuer URL (the `iss` claim). Repeat it to accept several; keys are fetched from the first
+        #[arg(long = "url", value_name = "URL")]
+        urls: Vec<String>,
         #[command(flatten)]
         options: IssuerOptions,
         /// Remove the client secret

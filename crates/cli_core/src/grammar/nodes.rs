@@ -112,6 +112,10 @@ pub enum JoinTokenCommand {
         /// The token's lifetime, up to 30 days
         #[arg(long, default_value = "1h", value_name = "D", value_parser = parse_lifetime)]
         expires_in: Duration,
+        /// Remove each edge that joins with the token once it has been unreachable for this long, at least 1m. An edge
+        /// that is only cut off is removed too
+        #[arg(long, value_name = "D", value_parser = parse_lifetime)]
+        remove_after: Option<Duration>,
         /// Write the token to this new file (mode 0600) instead of showing it; `-` is stdout
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,

@@ -24,6 +24,10 @@ pub struct JoinArgs {
     /// Connect an edge or relay only through this relay. Repeat the option in order of preference
     #[arg(long, value_name = "HOST:PORT")]
     pub relay: Vec<String>,
+    /// Reach the control nodes at this address instead of those in the token, as behind a load balancer. May be
+    /// repeated
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "relay")]
+    pub control: Vec<String>,
 }
 
 #[derive(Debug, Args)]

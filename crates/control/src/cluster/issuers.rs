@@ -10,20 +10,25 @@
 //! 3. Unauthenticated clients cause at most one fetch per issuer in ten seconds. Each rejected token counts against its
 //!    address.
 
+pub(crate) mod kubernetes;
 pub(crate) mod provider;
 
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::join_all};
-use oidc::{SignedToken, TokenError, ValidToken};
-use runtime::jobs::{Job, step};
+use oidc::{ClusterNames, SignedToken, TokenError, ValidToken};
+use runtime::{
+    config::ControlConfig,
+    jobs::{Job, step},
+};
 use state::{
     CommandBody, RuleMatch, RuleRef, State,
     record::{IssuerRecord, RuleRecord},
 };
-use types::{IssuerName, PrincipalName};
+use types::{ClusterName, IssuerName, PrincipalName};
 use wire::{ErrorKind, parse, parse::FieldError};
 
+use self::kubernetes::KubernetesCluster;
 use crate::{
     api::{call::Call, operation::run_detached},
     cluster::doctor::memory::{FetchFailure, FetchFailures},
@@ -32,6 +37,8 @@ use crate::{
 };
 
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);
+const URL_INTERVAL: Duration = Duration::from_secs(15);
+const NAME_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A valid token and its matching rules, ordered by name. There is at least one rule.
@@ -51,14 +58,15 @@ pub(crate) async fn identify_holder(
     core: &Arc<Core>,
     call: &Call,
     text: &str,
-    accept: impl Fn(SignedToken) -> Result<ValidToken, TokenError> + Send + Sync,
+    accept: impl Fn(SignedToken, &ClusterNames) -> Result<ValidToken, TokenError> + Send + Sync,
 ) -> Result<Identified, ApiError> {
     let select_rules = |state: &State, token: ValidToken| {
         Ok::<_, ApiError>(Identified { rules: token.select_rules(state.rules_of(&token.issuer)?), token })
     };
 
     let local = core.consensus.local_state();
-    if let Ok(token) = verify_on(&local, text)?.and_then(&accept) {
+    let cluster = ClusterNames::read(core.cluster, &local)?;
+    if let Ok(token) = verify_on(&local, text)?.and_then(|token| accept(token, &cluster)) {
         let identified = select_rules(&local, token)?;
         if !identified.rules.is_empty() {
             return Ok(identified);
@@ -75,7 +83,8 @@ pub(crate) async fn identify_holder(
     let _permit = core.limits.try_acquire_catch_up_permit().ok_or_else(busy)?;
 
     let (verified, state) = verify_with_newest_keys(core, text).await?;
-    let message = match verified.and_then(&accept) {
+    let cluster = ClusterNames::read(core.cluster, &state)?;
+    let message = match verified.and_then(|token| accept(token, &cluster)) {
         Ok(token) => match select_rules(&state, token)? {
             identified if !identified.rules.is_empty() => return Ok(identified),
             Identified { token, .. } => report_unmatched_token(core, call, &token)?,
@@ -126,7 +135,7 @@ pub(crate) fn name_login(member: &str, token: &SignedToken) -> Result<PrincipalN
 }
 
 fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError>, ApiError> {
-    Ok(SignedToken::verify(text, &state.issuers()?))
+    Ok(SignedToken::verify(text, &state.trusted_issuers()?))
 }
 
 /// Verifies a token against the newest state, which is also returned. An unknown key triggers a fetch first.
@@ -221,8 +230,9 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     result
 }
 
-/// Starts the periodic refresh, which delivers new keys to edges and revokes withdrawn ones.
-pub(crate) fn start_job(core: &Arc<Core>) {
+/// Starts the periodic refresh, which delivers new keys to edges and revokes withdrawn ones. Also starts the jobs that
+/// watch Kubernetes' issuer URL and apply the configured cluster name.
+pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     // Fetch immediately at startup, because the stored keys may be old after a restore or long downtime.
     let has_issuers = core.consensus.local_state().issuers().is_ok_and(|issuers| !issuers.is_empty());
     let job = Job {
@@ -230,6 +240,40 @@ pub(crate) fn start_job(core: &Arc<Core>) {
         ..Job::new("fetch_issuer_keys", FETCH_INTERVAL)
     };
     core.jobs.start(job, core.clone(), |core| step(refresh_all(core)));
+
+    if !core.key_sources.is_empty() {
+        let job = Job::new("read_issuer_urls", URL_INTERVAL);
+        core.jobs.start(job, core.clone(), |core| step(read_kubernetes_urls(core)));
+    }
+    if let Some(name) = &config.audiences.name {
+        // The configuration has been checked, so only the empty name does not parse.
+        let wanted = (core.clone(), name.parse().ok());
+        core.leader_jobs().start(Job::new("name_cluster", NAME_INTERVAL), wanted, |(core, name)| {
+            step(name_cluster(core, name.clone()))
+        });
+    }
+}
+
+async fn name_cluster(core: &Core, name: Option<ClusterName>) -> Result<(), ApiError> {
+    let current = core.consensus.local_state().cluster_name()?.map(|record| record.name);
+    if current != name {
+        core.propose_own(CommandBody::NameCluster { name }).await?;
+    }
+    Ok(())
+}
+
+/// Tells the doctor which `iss` claim each Kubernetes cluster gives to new tokens.
+async fn read_kubernetes_urls(core: &Core) -> Result<(), ApiError> {
+    let issuers = core.consensus.local_state().issuers()?;
+    for (issuer, _) in issuers {
+        // Ignore errors, because fetching the keys from the same server reports them.
+        if let Ok(Some(cluster)) = KubernetesCluster::find(core, &issuer)
+            && let Ok(url) = cluster.read_issuer_url().await
+        {
+            core.doctor.record_issuer_url(issuer, url);
+        }
+    }
+    Ok(())
 }
 
 /// Refreshes the keys of all issuers. A failed fetch is recorded for the doctor instead of failing the job, so the

@@ -200,7 +200,8 @@ fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     epochs::start_jobs(core, unlocked);
     keys::jobs::start(core);
     housekeeping::start_jobs(core);
-    issuers::start_job(core);
+    issuers::start_jobs(core, config);
+    crate::cluster::vanished::start_jobs(core);
     rollouts::start_jobs(core);
     former::start_jobs(core);
     integrity::start_jobs(core, config);

@@ -16,7 +16,7 @@ use state::{CommandKind, GrantScope, MemberChange, Right, State, record::NodeRol
 use types::{LogIndex, NodeId, to_millis};
 use wire::{ErrorKind, reason, v1};
 
-pub(crate) use self::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHORITY};
+pub(crate) use self::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHORITY, SHOW_TRUST};
 use self::notes::note_change;
 pub(crate) use self::time::RESET_TIME;
 use crate::{

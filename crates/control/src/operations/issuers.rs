@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use oidc::Purpose;
 use state::{
-    CommandBody, CommandKind, IssuerEdit, Modifier, Right, State,
+    CommandBody, CommandKind, IssuerEdit, Modifier, NewUrls, Right, State,
     record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset, claim_display_name},
 };
 use types::IssuerName;
@@ -30,6 +30,7 @@ use crate::{
 const CA_BYTES_MAX: usize = 16 << 10;
 const WORD_BYTES_MAX: usize = 255;
 const SCOPES_MAX: usize = 16;
+const URLS_MAX: usize = 4;
 
 fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result<v1::Issuer, ApiError> {
     let IssuerRecord { settings, published, modified } = record;
@@ -46,6 +47,7 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
             .map(|pointer| claim_display_name(pointer).to_owned())
             .collect(),
         url: settings.url,
+        other_urls: state.other_urls(name)?.unwrap_or_default().urls,
         preset: settings.preset.name().to_owned(),
         client_id: settings.client_id.unwrap_or_default(),
         scopes: settings.scopes,
@@ -56,17 +58,17 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
     })
 }
 
+fn find_public_service(url: &str) -> Option<Preset> {
+    Preset::ALL.into_iter().find(|preset| {
+        let rest = preset.public_url().and_then(|public| url.strip_prefix(public));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}
+
 /// Chooses the issuer's preset. The URL of a public service, such as GitHub Actions, always implies that service's
 /// preset, because `generic` would let rules match on names instead of ids.
 fn parse_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> {
-    let matches_url = |preset: &Preset| {
-        preset
-            .public_url()
-            .and_then(|url| message.url.strip_prefix(url))
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    let implied =
-        if message.client_id.is_empty() { Preset::ALL.into_iter().find(matches_url) } else { Some(Preset::Generic) };
+    let implied = if message.client_id.is_empty() { find_public_service(&message.url) } else { Some(Preset::Generic) };
 
     if message.preset.is_empty() {
         return Ok(implied.unwrap_or(Preset::Generic));
@@ -178,7 +180,17 @@ pub(crate) static EDIT: Operation<v1::EditIssuerRequest, v1::IssuerReply> =
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditIssuerRequest) -> Result<v1::IssuerReply, ApiError> {
     let issuer: IssuerName = parse::name("name", message.name.clone())?;
-    let edits = parse_edits(&core, &core.require_everywhere(&call).await?.1, &issuer, &message)?;
+    let mut edits = parse_edits(&core, &core.require_everywhere(&call).await?.1, &issuer, &message)?;
+
+    if !message.urls.is_empty() {
+        if message.create.is_some() {
+            return Err(FieldError::new("urls", "cannot be combined with `create`").into());
+        }
+        if let Some(reply) = core.first_response(&call).await? {
+            return show_created(&core, &issuer, &reply);
+        }
+        edits.push(IssuerEdit::Urls(prepare_urls(&core, &issuer, &message.urls).await?));
+    }
 
     if let Some(new) = message.create {
         return create(
@@ -191,6 +203,38 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditIssuerRequest) -> Re
 
     let body = CommandBody::EditIssuer { issuer: issuer.clone(), edits };
     show_created(&core, &issuer, &write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?.1)
+}
+
+/// Checks an issuer's new URLs. If the first one changes, fetches the keys from there.
+async fn prepare_urls(core: &Core, issuer: &IssuerName, urls: &[String]) -> Result<NewUrls, ApiError> {
+    let (url, others) = urls.split_first().ok_or_else(|| FieldError::missing("urls"))?;
+    if urls.len() > URLS_MAX {
+        return Err(FieldError::new("urls", format_args!("must be at most {URLS_MAX}")).into());
+    }
+
+    let mut new = NewUrls { url: url.clone(), others: others.to_vec(), published: None };
+    new.others.retain(|other| other != url);
+
+    // `apply` rejects the edit of an issuer that does not exist.
+    let Some(old) = core.consensus.local_state().issuer(issuer)? else { return Ok(new) };
+    for url in urls {
+        oidc::check_url("each", url).map_err(|error| FieldError::malformed("urls", error))?;
+
+        // Anyone can get a token from a public service, and its ids are not those that the rules were written for.
+        let is_other_service =
+            find_public_service(url).is_some_and(|service| find_public_service(&old.settings.url) != Some(service));
+        if is_other_service {
+            return Err(
+                FieldError::new("urls", "cannot move the rules to a public service: create a new issuer").into()
+            );
+        }
+    }
+
+    if old.settings.fetches_keys && old.settings.url != *url {
+        let settings = IssuerSettings { url: url.clone(), ..old.settings };
+        new.published = Some(provider::fetch_keys(core, issuer, &settings).await.map_err(|failed| failed.error)?.0);
+    }
+    Ok(new)
 }
 
 fn parse_edits(
@@ -246,6 +290,7 @@ async fn list(core: Arc<Core>, call: Call, _: v1::ListIssuersRequest) -> Result<
         lookup_audience: Purpose::Lookup.audience(core.cluster),
         admission_audience: Purpose::Admission.audience(core.cluster),
         join_pin: format!("{}.{authority}.{signers}", core.cluster),
+        cluster_name: state.cluster_name()?.map(|record| record.name.to_string()).unwrap_or_default(),
     })
 }
 

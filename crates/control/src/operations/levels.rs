@@ -71,7 +71,7 @@ fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) 
             _ => "edge",
         };
         blockers.push(format!(
-            "{role} {} supports feature levels up to {}, not {to}: upgrade it first",
+            "{role} {} supports feature levels up to {}, not {to}: upgrade it first, or remove it if its machine is gone",
             node.node_name, node.feature_level
         ));
     }

@@ -8,12 +8,13 @@ use std::{
     time::Duration,
 };
 
-use oidc::{Purpose, SignedToken, TokenError, ValidToken};
+use oidc::{ClusterNames, Purpose, SignedToken, TokenError, ValidToken};
 use seal::OperatorToken;
 use state::{CommandBody, CommandKind, Modifier, NewLogin, Principal, ReplyBody, State, record::RuleResult};
 use types::{IssuerName, PrincipalName, RuleName, TokenId};
 use wire::{ErrorKind, parse, parse::FieldError, v1};
 
+pub(crate) use super::cluster::SHOW_TRUST;
 use super::consumers::list_lookup_addresses;
 use crate::{
     api::{
@@ -65,7 +66,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
         ("", false) => identify_person(&core, &call, &message).await?,
         ("", true) | (_, false) => return Err(FieldError::new("token", "or `code` is required, but not both").into()),
         (text, true) => {
-            let accept = |token: SignedToken| token.accept_for(Purpose::Login, core.cluster, core.now());
+            let accept =
+                |token: SignedToken, cluster: &ClusterNames| token.accept_for(Purpose::Login, cluster, core.now());
             (identify_holder(&core, &call, text, accept).await?, None)
         }
     };
@@ -168,11 +170,11 @@ async fn identify_person(
 
     // Verify the ID token, and remember why any claims may be missing.
     let missing = OnceLock::new();
-    let accept = |token: SignedToken| {
+    let accept = |token: SignedToken, cluster: &ClusterNames| {
         if token.issuer != issuer {
             return Err(TokenError::Nonce);
         }
-        let mut token = token.accept_sign_in(&sign_in.nonce, core.cluster, core.now())?;
+        let mut token = token.accept_sign_in(&sign_in.nonce, cluster, core.now())?;
         if let Err(cause) = complete_claims(&mut token, &redeemed)
             && missing.set(cause.to_owned()).is_ok()
         {

@@ -15,7 +15,7 @@ use std::{
 
 use seal::JoinToken;
 use state::{
-    AccessItem, CommandBody, CommandKind, GrantScope, NewJoinToken, ReplyBody, Right, State,
+    AccessItem, CommandBody, CommandKind, GrantScope, Modifier, NewJoinToken, ReplyBody, Right, State,
     limits::PAGE_MAX,
     record::{DomainSet, JoinTokenRecord, NodeRecord, NodeRole},
 };
@@ -40,7 +40,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    cluster::enrol::replace,
+    cluster::{enrol::replace, vanished::ABSENCE_MIN},
     core::Core,
     error::{ApiError, unexpected},
     keys::{self, exposure},
@@ -89,6 +89,7 @@ fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node
 fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<v1::JoinToken, ApiError> {
     let domains = show::domains(state.domains_of_join_token(&token)?);
     let last_used_ms = show_ownership(&state.ownership(&AccessItem::JoinToken(token.token_id))?).last_used_ms;
+    let remove_after_ms = state.join_token_removal(token.token_id)?.unwrap_or(0);
     let state = if token.revoked.is_some() {
         v1::JoinTokenState::Revoked
     } else if token.uses_left == 0 {
@@ -109,6 +110,7 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
         expires_ms: token.expires.get(),
         uses_left: token.uses_left,
         last_used_ms,
+        remove_after_ms,
         state: state.into(),
         node_ids: token.enrolled.into_iter().map(NodeId::get).collect(),
         domains,
@@ -195,6 +197,8 @@ async fn create_join_token(
     let is_default = domains.is_empty() || role == NodeRole::Edge && domains.iter().all(KeyDomain::is_global);
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME_MS } else { message.expires_in_ms };
+    let remove_after_ms = message.remove_after_ms;
+    let call = add_removal(call, role, remove_after_ms)?;
 
     core.require_everywhere(&call).await?;
     let id = TokenId::from_bytes(core.entropy.id());
@@ -218,7 +222,13 @@ async fn create_join_token(
     let warning = warn_if_outlives_caller(&core, &call, Some(expires));
     if stored_id == id {
         let token = [token.text().expose(), &hints].concat();
-        return Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token, expires_ms: expires.get(), warning });
+        return Ok(v1::JoinTokenReply {
+            token_id: stored_id.to_string(),
+            token,
+            expires_ms: expires.get(),
+            warning,
+            remove_after_ms,
+        });
     }
 
     // This is a retry. The token was returned only in the first response and is not stored, so it cannot be shown
@@ -226,7 +236,26 @@ async fn create_join_token(
     let state = core.consensus.local_state();
     let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>()?;
     let expires_ms = tokens.iter().find(|token| token.token_id == stored_id).map_or(0, |token| token.expires.get());
-    Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token: String::new(), expires_ms, warning })
+    Ok(v1::JoinTokenReply {
+        token_id: stored_id.to_string(),
+        token: String::new(),
+        expires_ms,
+        warning,
+        remove_after_ms,
+    })
+}
+
+fn add_removal(call: Call, role: NodeRole, after_ms: u64) -> Result<Call, FieldError> {
+    if after_ms == 0 {
+        return Ok(call);
+    }
+    if role != NodeRole::Edge {
+        return Err(FieldError::new("remove_after_ms", "applies only to edges"));
+    }
+    if Duration::from_millis(after_ms) < ABSENCE_MIN {
+        return Err(FieldError::new("remove_after_ms", "must be at least a minute"));
+    }
+    Ok(call.with_modifier(Modifier::RemoveEdgesAfter(after_ms)))
 }
 
 pub(crate) static LIST_JOIN_TOKENS: Operation<v1::ListJoinTokensRequest, v1::ListJoinTokensReply> =

@@ -560,3 +560,34 @@ async fn labels_do_not_block_replacing_a_kubernetes_edge() {
     assert_eq!(join(&node, request).await.unwrap().name, "edge-2");
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_edges_whose_join_token_opted_in_expire() {
+    const STEP: Duration = Duration::from_secs(61);
+    let cluster = Cluster::new(1).await;
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let operator = Operator(&node);
+
+    let edge = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
+    let too_soon = v1::CreateJoinTokenRequest { remove_after_ms: 59_000, ..edge.clone() };
+    rejected(node.operator().create_join_token(too_soon).await, ErrorKind::InvalidArgument);
+    for (name, remove_after_ms) in [("lasting", 0), ("patient", 24 * 3_600_000), ("spot", 60_000)] {
+        let (_, token) = operator.token(v1::CreateJoinTokenRequest { remove_after_ms, ..edge.clone() }).await;
+        JoiningNode::new().join(&node, &token, name).await.unwrap();
+    }
+
+    let elapsed = std::cell::Cell::new(Duration::ZERO);
+    let left = until("an edge expires", async || {
+        if elapsed.get() < STEP * 600 {
+            elapsed.set(elapsed.get() + STEP);
+            cluster.set_clock(1, elapsed.get().as_millis() as i64);
+            cluster.advance_time(1, STEP);
+        }
+        let left: Vec<_> = operator.nodes().await.into_iter().filter(|node| node.left).map(|node| node.name).collect();
+        (!left.is_empty()).then_some(left)
+    })
+    .await;
+    assert_eq!(left, ["spot"]);
+    node.stop().await;
+}

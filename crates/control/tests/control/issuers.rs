@@ -364,3 +364,32 @@ async fn withdrawn_issuer_key_is_always_revoked() {
     rejected(log_in(&node.client("nobody"), provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn issuer_keeps_its_rules_at_a_new_url() {
+    let fixture = Fixture::new();
+    let old = Provider::start().await;
+    let new = Provider::start().await;
+    let node = fixture.start().await;
+    let signer = old.change_key("same");
+    let operator = node.operator();
+    let anonymous = node.client("nobody");
+    old.register(&operator, like_github(), "repository_id").await;
+    let set_urls = async |urls: &[&str]| {
+        let urls = urls.iter().map(|url| (*url).to_owned()).collect();
+        operator.edit_issuer(v1::EditIssuerRequest { name: "idp".into(), urls, ..Default::default() }).await
+    };
+
+    *new.keys.lock() = Keys::Failing;
+    rejected(set_urls(&[&new.url]).await, ErrorKind::Precondition);
+    rejected(set_urls(&[&old.url, "https://token.actions.githubusercontent.com"]).await, ErrorKind::InvalidArgument);
+
+    *new.keys.lock() = Keys::Served(signer.keys_json());
+    set_urls(&[&new.url, &old.url]).await.unwrap();
+    log_in(&anonymous, old.sign_job(&signer, "42")).await.unwrap();
+    log_in(&anonymous, new.sign_job(&signer, "42")).await.unwrap();
+
+    set_urls(&[&new.url]).await.unwrap();
+    rejected(log_in(&anonymous, old.sign_job(&signer, "42")).await, ErrorKind::Unauthenticated);
+    node.stop().await;
+}

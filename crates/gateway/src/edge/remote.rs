@@ -21,7 +21,11 @@ pub(crate) struct RemoteLink {
 
 impl RemoteLink {
     /// Creates the client for remote edges. Returns `None` if the configured edge is a local socket.
-    pub(crate) fn new(config: &GatewayConfig, port: u16) -> Result<Option<Arc<Self>>, String> {
+    pub(crate) fn new(
+        config: &GatewayConfig,
+        proxy: Option<client::Proxy>,
+        port: u16,
+    ) -> Result<Option<Arc<Self>>, String> {
         let Some(urls) = config.edge_urls() else { return Ok(None) };
 
         let find = |file: &Option<PathBuf>, key: &str, variable: &str| {
@@ -36,6 +40,7 @@ impl RemoteLink {
         let instance = format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy());
         let edges = edges
             .map_err(|error| format!("cannot read the CA certificate: {error}"))?
+            .proxy(proxy)
             .reader(ReaderKind::Requests, instance);
 
         let client = Client::new(edges.timeout(RESPONSE_TIMEOUT)).map_err(|error| types::with_causes(&error))?;

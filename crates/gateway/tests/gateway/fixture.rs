@@ -60,7 +60,7 @@ impl Fixture {
         tokio::spawn(run_mock_edge(UnixListener::bind(&config.edge).unwrap(), secrets.clone()));
 
         let prefix = format!("/v1/{}/main", config.account);
-        let gateway = gateway::run(config, runtime::telemetry::init_metrics().unwrap()).await.unwrap();
+        let gateway = gateway::run(config, None, runtime::telemetry::init_metrics().unwrap()).await.unwrap();
         Self { gateway, upstream, dir, secrets, prefix }
     }
 

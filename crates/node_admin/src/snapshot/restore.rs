@@ -461,7 +461,8 @@ fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdraw
     // Remove all join tokens. They refer to former signers or a former CA, and a token that was used up or revoked
     // after the backup must not work again.
     let is_join_token = |key: &Key| {
-        matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId | Keyspace::JoinTokenDomains))
+        use Keyspace::{JoinToken, JoinTokenDomains, JoinTokenId, JoinTokenRemoval};
+        matches!(key.keyspace(), Some(JoinToken | JoinTokenId | JoinTokenDomains | JoinTokenRemoval))
     };
     writes.extend(state.records().filter(|(key, _)| is_join_token(key)).map(|(key, _)| Write { key, value: None }));
     for token in state::read_all_pages(|after| state.join_tokens(after, state::limits::PAGE_MAX)) {

@@ -35,6 +35,7 @@ pub struct ControlConfig {
     pub keeper: Vec<KeeperConfig>,
     pub certificates: ControlCertificates,
     pub cluster: NewCluster,
+    pub audiences: Audiences,
     pub voters: Voters,
     pub connections: ConnectionLimits,
     pub limits: ControlLimits,
@@ -56,8 +57,20 @@ pub struct ControlConfig {
     pub key_source: Vec<KeySource>,
 }
 
-/// Fetches an issuer's keys from a URL that requires a bearer token, such as the Kubernetes API server, instead of
-/// through OIDC discovery.
+/// Use the same setting on all control nodes, because the leader's applies. It needs feature level 10.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Audiences {
+    /// A name that JWT audiences may have instead of the cluster's id, as in `cinnabar:prod:lookup`. Clusters must not
+    /// share a name. An empty one removes the name. Without this key, the cluster keeps the name that it has.
+    ///
+    /// Example: `"prod"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// Fetches an issuer's keys from a URL that requires a bearer token, instead of through OIDC discovery. If the URL ends
+/// in `/openid/v1/jwks`, it is a Kubernetes API server, and the edges of its deleted Nodes are removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeySource {
@@ -303,6 +316,7 @@ impl Default for ControlConfig {
             keeper: Vec::new(),
             certificates: ControlCertificates::default(),
             cluster: NewCluster::default(),
+            audiences: Audiences::default(),
             voters: Voters::default(),
             connections: ConnectionLimits::default(),
             limits: ControlLimits::default(),
@@ -323,7 +337,7 @@ impl Default for ControlConfig {
 }
 
 impl ControlConfig {
-    pub const SHARED_SECTIONS: [&str; 5] = ["snapshots", "dashboard", "voters", "certificates", "audit"];
+    pub const SHARED_SECTIONS: [&str; 6] = ["snapshots", "dashboard", "voters", "certificates", "audit", "audiences"];
 
     /// The advertised address of this node's gRPC listener.
     pub fn advertise(&self) -> HostPort {
@@ -488,6 +502,10 @@ impl Checks for ControlConfig {
                  use to reach this node"
                     .into(),
             ));
+        }
+
+        if let Some(name) = self.audiences.name.as_ref().filter(|name| !name.is_empty()) {
+            name.parse::<types::ClusterName>().map_err(|error| ("audiences.name", format!("is invalid: {error}")))?;
         }
 
         check_range_ms("certificates.lifetime", self.certificates.lifetime, 1000, 365 * 86_400_000)?;

@@ -17,7 +17,7 @@ pub struct DashboardConfig {
     /// Dashboard listen address. Without `cert`, it serves plain HTTP and must be a loopback address, for use behind a
     /// proxy or `ssh -L`.
     ///
-    /// Example: `"0.0.0.0:7443"`
+    /// Example: `"[::]:7443"`
     pub listen: SocketAddr,
     /// External URL of the dashboard, without a path. Requests for any other origin are rejected. Use the same URL on
     /// all control nodes so that sessions survive a failover. Use a dedicated host name, because browsers send the

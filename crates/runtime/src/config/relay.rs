@@ -13,7 +13,7 @@ pub struct RelayConfig {
     /// Listener for downstream edges, which list it in `control.relays`. Unless `nodes_only` is set, it also exposes
     /// the control plane API.
     ///
-    /// Example: `"0.0.0.0:7600"`
+    /// Example: `"[::]:7600"`
     pub listen: SocketAddr,
     /// Run as a dedicated relay, which joins with a token for the role `relay`, receives no decryption keys and serves
     /// no lookups. This cannot be changed after the node has joined.

@@ -1,8 +1,11 @@
 //! Binds a configured TCP address.
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+};
 
-use rustix::net::sockopt;
+use rustix::{io::Errno, net::sockopt};
 use tokio::net::{TcpListener, TcpSocket};
 
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +18,8 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// Binds the address configured under `key`. Returns the listener and its actual address.
+/// Binds the address configured under `key`. Returns the listener and its actual address. `[::]` means all
+/// addresses of the machine, so it also works on a kernel without IPv6.
 pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {
     let failed = |source| BindError { key, address: address.to_string(), source };
     let listener = match TcpListener::bind(address).await {
@@ -27,12 +31,23 @@ pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpList
             );
             bind_unassigned(address)
         }
+        Err(error)
+            if address.ip() == Ipv6Addr::UNSPECIFIED && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) =>
+        {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
         bound => bound,
     };
 
     let listener = listener.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     Ok((listener, bound))
+}
+
+/// Whether a listener on `[::]` accepts both IPv4 and IPv6. It does unless `net.ipv6.bindv6only` is set, or the kernel
+/// has no IPv6.
+pub fn is_dual_stack() -> bool {
+    TcpSocket::new_v6().is_ok_and(|socket| sockopt::ipv6_v6only(&socket) == Ok(false))
 }
 
 /// Binds an IP address that is not yet assigned to this machine. This lets the server start before the network
@@ -44,4 +59,18 @@ fn bind_unassigned(address: SocketAddr) -> io::Result<TcpListener> {
     sockopt::set_ip_freebind(&socket, true)?;
     socket.bind(address)?;
     socket.listen(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn ipv6_wildcard_accepts_ipv4_clients() {
+        let (_listener, bound) = bind_tcp("listen", (Ipv6Addr::UNSPECIFIED, 0).into()).await.unwrap();
+        let connected = TcpStream::connect((Ipv4Addr::LOCALHOST, bound.port())).await;
+        assert_eq!(connected.is_ok(), is_dual_stack() || bound.is_ipv4());
+    }
 }

@@ -21,7 +21,7 @@ use super::Peer;
 /// calls such as the standard health service.
 const API_PREFIXES: [&str; 2] = ["/cinnabar.", "/v1/"];
 /// Exceptions to `API_PREFIXES`: these calls succeed without authentication.
-const PUBLIC_PREFIXES: [&str; 2] = ["/cinnabar.v1.Logins/Describe", "/v1/sys/"];
+const PUBLIC_PREFIXES: [&str; 3] = ["/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/ShowTrust", "/v1/sys/"];
 /// The header that carries the caller's token. A caller without a token is identified by its certificate.
 const TOKEN: http::HeaderName = http::header::AUTHORIZATION;
 /// The response header that marks a failed gRPC call. A successful call sends its status in a trailer instead.
@@ -78,8 +78,8 @@ where
         let is_old = || peer.is_some_and(|peer| peer.age() >= self.http1_age_max);
         let should_close = request.version() < Version::HTTP_2 && (is_old() || self.stop.is_cancelled());
 
-        let has_prefix = |prefixes: [&str; 2]| prefixes.iter().any(|prefix| request.uri().path().starts_with(prefix));
-        let needs_auth = || has_prefix(API_PREFIXES) && !has_prefix(PUBLIC_PREFIXES);
+        let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| request.uri().path().starts_with(prefix));
+        let needs_auth = || has_prefix(&API_PREFIXES) && !has_prefix(&PUBLIC_PREFIXES);
         let unauthenticated = peer.filter(|peer| !peer.keeps_slot() && needs_auth()).cloned();
         if unauthenticated.is_none() && !should_close {
             return Either::Left(self.inner.call(request));

@@ -94,6 +94,7 @@ fn is_housekeeping(body: &CommandBody) -> bool {
         CommandBody::Tick
             | CommandBody::NoteReads { .. }
             | CommandBody::NoteCredentialUses { .. }
+            | CommandBody::NoteKubernetesNodes { .. }
             | CommandBody::RecordRolloutHealth { .. }
             | CommandBody::NoteBackup { .. }
             | CommandBody::StepRotator {
@@ -552,6 +553,8 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::UnlistNodes { .. }
         | CommandBody::NoteReads { .. }
         | CommandBody::NoteCredentialUses { .. }
+        | CommandBody::NoteKubernetesNodes { .. }
+        | CommandBody::NameCluster { .. }
         | CommandBody::NoteBackup { .. }
         | CommandBody::CreateSignInCode { .. }
         | CommandBody::StartSession { .. }

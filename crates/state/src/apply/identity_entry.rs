@@ -41,6 +41,7 @@ pub(crate) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
 pub(crate) fn describe_modifier(modifier: &Modifier) -> Vec<(String, String)> {
     match modifier {
         Modifier::EditIssuer(edits) => edits.iter().map(describe_edit).collect(),
+        Modifier::RemoveEdgesAfter(after_ms) => vec![("remove_after_ms".to_owned(), after_ms.to_string())],
         Modifier::JoinRules(rules) => {
             rules.iter().map(|joined| ("also_rule".to_owned(), joined.rule.name.to_string())).collect()
         }
@@ -55,6 +56,7 @@ fn describe_edit(edit: &IssuerEdit) -> (String, String) {
         IssuerEdit::Userinfo(userinfo) => ("userinfo", userinfo.to_string()),
         IssuerEdit::RedirectUri(uri) => ("redirect_uri", uri.clone()),
         IssuerEdit::IdentifyingClaims(claims) => ("identifying_claims", claims.join(",")),
+        IssuerEdit::Urls(new) => ("iss", [std::slice::from_ref(&new.url), &new.others].concat().join(" ")),
     };
     (name.to_owned(), value)
 }

@@ -5,7 +5,7 @@ use types::{LogIndex, PrincipalName, TokenId, UnixMillis};
 
 use crate::{
     Grant, MemberRef, RuleRef,
-    record::{Claims, ClientSecret},
+    record::{Claims, ClientSecret, IssuerKeys},
 };
 
 /// States that a JWT matched an issuer's rule. The node that proposes the command has verified the JWT.
@@ -45,6 +45,23 @@ pub enum IssuerEdit {
     Userinfo(bool),
     RedirectUri(String),
     IdentifyingClaims(Vec<String>),
+    /// Since feature level 10.
+    Urls(NewUrls),
+}
+
+impl IssuerEdit {
+    pub const fn changes_urls(&self) -> bool {
+        matches!(self, Self::Urls(_))
+    }
+}
+
+/// The `iss` claims that an issuer accepts from now on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewUrls {
+    pub url: String,
+    pub others: Vec<String>,
+    /// What the issuer publishes at `url`. `None` keeps the keys.
+    pub published: Option<IssuerKeys>,
 }
 
 /// The source of an operator token's roles.

@@ -425,6 +425,10 @@ pub enum CommandBody {
     DeleteApp { consumer: ConsumerRef },
     /// Undeletes an app with its bindings. Its store must have been undeleted first, unless it was empty.
     UndeleteApp { consumer: ConsumerRef },
+    /// Sets or removes the name that stands in for the cluster's id in audiences.
+    NameCluster { name: Option<types::ClusterName> },
+    /// Records the Kubernetes Node of each edge that was admitted without one being recorded. Not audited.
+    NoteKubernetesNodes { issuer: IssuerName, edges: BTreeMap<NodeId, String> },
 }
 
 impl CommandBody {
@@ -442,6 +446,7 @@ impl CommandBody {
             | Self::StepRotator { step: RotatorStep::Watch(..) | RotatorStep::Lock { .. }, .. } => {
                 Feature::ReversibleRetirement
             }
+            Self::EditIssuer { edits, .. } if edits.iter().any(IssuerEdit::changes_urls) => Feature::IssuerUrls,
             Self::DecideRollout { decision: RolloutDecision::PromoteUntried(_), .. } => Feature::UntriedFiles,
             Self::SetValuesByPlan { plan, .. }
             | Self::SetDefaultPlan { plan, .. }

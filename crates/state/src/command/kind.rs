@@ -187,6 +187,8 @@ kinds! {
     ChangeApp = 151, "change-app", level 10, needs Bind;
     DeleteApp = 152, "delete-app", level 10, needs ManageConsumers;
     UndeleteApp = 153, "undelete-app", level 10, needs ManageConsumers;
+    NameCluster = 154, "name-cluster", level 10, needs Housekeep;
+    NoteKubernetesNodes = 155, "note-kubernetes-nodes", level 10, needs Housekeep;
 }
 
 impl CommandKind {

@@ -30,12 +30,16 @@ pub enum Modifier {
     UseReadGrants,
     /// A new, empty secret must not hide a shared value from an app that owns its store.
     ProtectSharedValues,
+    /// Edges that join with the new token are removed once they have been unreachable for this many milliseconds.
+    RemoveEdgesAfter(u64),
 }
 
 impl Modifier {
     /// The lowest feature level at which every node can decode the modifier.
-    pub const fn level(&self) -> FeatureLevel {
+    pub fn level(&self) -> FeatureLevel {
         match self {
+            Self::EditIssuer(edits) if edits.iter().any(IssuerEdit::changes_urls) => Feature::IssuerUrls.level(),
+            Self::RemoveEdgesAfter(_) => Feature::AutomaticRemoval.level(),
             Self::NameToken(_) => Feature::CredentialOwners.level(),
             Self::UseReadGrants => Feature::TokenReadGrants.level(),
             Self::ProtectSharedValues => Feature::Apps.level(),

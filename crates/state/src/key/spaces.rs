@@ -179,6 +179,10 @@ keyspaces! {
     0x2f => ReadToken { hash: [u8; 32] }: record::ReadTokenRecord,
     /// Apps. See [`Propagated::app`](crate::Propagated::app) for those without a record.
     0x30 => App { consumer: ConsumerRef }: record::AppRecord,
+    /// The URLs that an issuer accepts besides its own.
+    0x31 => OtherUrls { issuer: IssuerName }: record::OtherUrlsRecord,
+    /// The name that stands in for the cluster's id in audiences.
+    0x32 => ClusterName: record::ClusterNameRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operator tokens by hash.
@@ -266,6 +270,10 @@ keyspaces! {
     0xa9 => CurrentDeks { account: AccountId, domain: KeyDomain }: record::CurrentDeksRecord,
     /// The key domains that a join token gives to its edges, if it names some.
     0xaa => JoinTokenDomains { token: TokenId }: record::DomainSet,
+    /// The milliseconds for which the edges of a join token may be unreachable before they are removed.
+    0xab => JoinTokenRemoval { token: TokenId }: u64,
+    /// The edges that the leader removes by itself.
+    0xac => AutoRemoval { node: NodeId }: record::AutoRemoval,
     /// The settings of key rotation, one record.
     0xb0 => KeySettings: record::KeySettingsRecord,
     /// The rotation of KEKs that is in progress, one record.

@@ -11,11 +11,11 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     record::{
-        AccountRecord, AppRecord, BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, DekRecord,
-        DomainSet, DroppedRecord, GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState, NodeRecord,
-        RecoveryRecord, RootRotationRecord, SecretRecord, SelectionRecord, SettingsRecord, SignerSetRecord,
-        StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord,
-        WorkerVersionRecord,
+        AccountRecord, AppRecord, BindingRecord, BindingTarget, ClusterNameRecord, ConsumerRecord, ConsumerTokenRecord,
+        DekRecord, DomainSet, DroppedRecord, GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState,
+        NodeRecord, OtherUrlsRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SelectionRecord, SettingsRecord,
+        SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord,
+        WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -107,6 +107,8 @@ impl Propagated {
         /// The public halves of the offline recovery key; `None` if the cluster has no such key.
         recovery() -> RecoveryRecord = key::Recovery;
         issuer(issuer: &IssuerName) -> IssuerRecord = key::Issuer { issuer: issuer.clone() };
+        other_urls(issuer: &IssuerName) -> OtherUrlsRecord = key::OtherUrls { issuer: issuer.clone() };
+        cluster_name() -> ClusterNameRecord = key::ClusterName;
         /// The last change of issuers or of rules for lookups; `None` if there never was an issuer.
         issuers_edition() -> IssuersEdition = key::IssuersEdition;
         /// The last rotation of the root; `None` if there was none.

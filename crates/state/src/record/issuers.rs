@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::{ConsumerRef, DekId, LogIndex, SealedValue, UnixMillis};
+use types::{ClusterName, ConsumerRef, DekId, IssuerName, LogIndex, SealedValue, UnixMillis};
 
 use super::DomainSet;
 use crate::{MemberRef, RuleRef, format::stored};
 
 /// Maps JSON pointers, such as `/ref`, to the values of claims.
 pub type Claims = BTreeMap<String, String>;
+
+/// The claim of a pod's token that names its Kubernetes Node.
+pub const NODE_NAME_CLAIM: &str = "/kubernetes.io/node/name";
 
 /// Returns a claim's display name: `ref` for the pointer `/ref`, and the pointer itself for a nested claim.
 pub fn claim_display_name(pointer: &str) -> &str {
@@ -110,6 +113,34 @@ pub struct IssuerRecord {
     pub modified: UnixMillis,
 }
 stored!(IssuerRecord, "an issuer record");
+
+/// The `iss` claims that an issuer accepts besides [`IssuerSettings::url`], while its URL changes. Since feature level
+/// 10. Propagated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherUrlsRecord {
+    pub urls: Vec<String>,
+}
+stored!(OtherUrlsRecord, "a record of an issuer's other URLs");
+
+/// The name that audiences may have instead of the cluster's id. Since feature level 10. Propagated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterNameRecord {
+    pub name: ClusterName,
+}
+stored!(ClusterNameRecord, "a record of the cluster's name");
+
+/// The condition on which the leader removes an edge. An edge without this record is never removed automatically,
+/// because one that is only cut off looks like one that is gone. Since feature level 10. Control only.
+///
+/// Variants are encoded by index, so add new ones at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AutoRemoval {
+    /// The edge has been unreachable for this long. Its join token asked for that.
+    Unseen { after_ms: u64 },
+    /// The Kubernetes cluster of `issuer` no longer has a Node with this name.
+    NodeDeleted { issuer: IssuerName, name: String },
+}
+stored!(AutoRemoval, "a record of an edge's automatic removal");
 
 /// Identifies the last change to an issuer or lookup rule. An edge's cached token verifications stay valid while this
 /// record is unchanged. It includes the time, because an index can repeat after a restore. Propagated.

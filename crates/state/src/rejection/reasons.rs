@@ -340,7 +340,7 @@ reasons! {
     550 NoIssuer { issuer: IssuerName }: NotFound, "no issuer {issuer}";
     551 IssuerExists { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} already exists";
     552 IssuerDiffers { issuer: IssuerName }: Precondition,
-        "the issuer {issuer} cannot get another URL, lose its preset, or gain or lose a client id";
+        "replacing the issuer {issuer} cannot change its URL, remove its preset, or add or remove a client id";
     553 IssuerChanged { issuer: IssuerName }: Precondition,
         "the issuer {issuer} was changed while its keys were being fetched";
     554 TooManyIssuers { max: usize }: QuotaExceeded,
@@ -373,6 +373,8 @@ reasons! {
         "the pod's token has expired or has already admitted an edge; retry after the token is refreshed";
     568 LoginCannotBeRolled: Precondition, "a login token cannot be rolled; revoke it, or let it expire";
     569 IssuerHasTwin { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} has the same URL and keys";
+    597 NewUrlNeedsClientSecret { issuer: IssuerName }: Precondition,
+        "the client secret of the issuer {issuer} is not sent to a new URL: supply it again with the URL";
 
     // Rollouts.
     570 TooManyStages { max: usize }: InvalidArgument, "a plan can have at most {max} stages";

@@ -6,8 +6,23 @@ use super::{Page, State, lists::page};
 use crate::{
     Content, Key, Keyspace, Prefix, Propagated, RecordError, RuleRef, TypedKey, key,
     propagated::decode_content as decode,
-    record::{IssuerRecord, LoginRecord, RuleRecord, RuleResult},
+    record::{AutoRemoval, IssuerRecord, LoginRecord, RuleRecord, RuleResult},
 };
+
+/// An issuer, with all that is needed to verify its tokens.
+#[derive(Clone, Debug)]
+pub struct TrustedIssuer {
+    pub name: IssuerName,
+    pub record: IssuerRecord,
+    pub other_urls: Vec<String>,
+}
+
+impl TrustedIssuer {
+    /// Whether the issuer's tokens may have this `iss` claim.
+    pub fn has_url(&self, url: &str) -> bool {
+        self.record.settings.url == url || self.other_urls.iter().any(|other| other == url)
+    }
+}
 
 fn decode_rule(key: &Key, content: &Content) -> Result<Option<(RuleRef, RuleRecord)>, RecordError> {
     match key.decode() {
@@ -24,6 +39,15 @@ impl Propagated {
             if let Ok(TypedKey::Issuer { issuer }) = key.decode() {
                 all.push((issuer, decode(key, content)?));
             }
+        }
+        Ok(all)
+    }
+
+    pub fn trusted_issuers(&self) -> Result<Vec<TrustedIssuer>, RecordError> {
+        let mut all = Vec::new();
+        for (name, record) in self.issuers()? {
+            let other_urls = self.other_urls(&name)?.unwrap_or_default().urls;
+            all.push(TrustedIssuer { name, record, other_urls });
         }
         Ok(all)
     }
@@ -118,6 +142,31 @@ impl State {
         let Some(machine) = self.read_control(key::NodeMachine { node: former })? else { return Ok(None) };
         let Some((node, _)) = self.member_named(name)?.filter(|(node, _)| *node != former) else { return Ok(None) };
         Ok((self.read_control(key::NodeMachine { node })? == Some(machine)).then_some(node))
+    }
+
+    /// Lists the edges that the leader removes by itself, each with its condition.
+    pub fn list_auto_removals(&self) -> Result<Vec<(NodeId, AutoRemoval)>, RecordError> {
+        let mut all = Vec::new();
+        for (key, content) in self.scan_control(&Prefix::keyspace(Keyspace::AutoRemoval)) {
+            if let Ok(TypedKey::AutoRemoval { node }) = key.decode() {
+                all.push((node, decode(key, content)?));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns the hash of the uid of an edge's Kubernetes Node, if the edge joined with a pod's token, and the Node's
+    /// name and cluster are unknown. That is so below feature level 10, and after a restore.
+    pub fn find_untracked_machine(&self, node: NodeId) -> Result<Option<[u8; 32]>, RecordError> {
+        if self.read_control(key::AutoRemoval { node })?.is_some() {
+            return Ok(None);
+        }
+        self.read_control(key::NodeMachine { node })
+    }
+
+    /// Returns the milliseconds for which the edges of a join token may be unreachable, if that is limited.
+    pub fn join_token_removal(&self, token: TokenId) -> Result<Option<u64>, RecordError> {
+        self.read_control(key::JoinTokenRemoval { token })
     }
 
     /// Finds the active edge that was admitted on this machine with this identity key.

@@ -1,5 +1,6 @@
 //! Issuer rules, and the lifecycle of the logins and admissions that they grant.
 
+mod kubernetes;
 mod ownership;
 mod people;
 mod read_grants;

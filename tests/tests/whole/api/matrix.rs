@@ -40,10 +40,11 @@ async fn rest_permissions_hold_for_sampled_callers() {
 }
 
 /// These calls need no role. The tests of the crates `control` and `lookup_server`, and `remote.rs`, cover them.
-const TESTED_ELSEWHERE: [&str; 9] = [
+const TESTED_ELSEWHERE: [&str; 10] = [
     "Consumers.CreateReadToken",
     "Logins.Create",
     "Logins.Describe",
+    "Logins.ShowTrust",
     "Lookup.Get",
     "Lookup.GetMany",
     "Lookup.List",

@@ -116,6 +116,9 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::WorkerNotStarting,
         "The deployed code fails at startup. The older version still uses its own secrets, including any that have \
          since been replaced or deleted."),
+    fault(FindingKind::IssuerUrlChanged,
+        "The API server's --service-account-issuer was changed. New pod tokens are rejected, so pods lose access as \
+         their tokens are renewed, and new edges cannot join."),
     warning(FindingKind::NoRecentArchive,
         "No backups are scheduled. If all control nodes are lost, so is every change since the last backup."),
     warning(FindingKind::ArchiveOutdated,

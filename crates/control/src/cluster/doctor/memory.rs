@@ -25,6 +25,8 @@ pub(crate) struct DoctorState {
     scan: Mutex<Scan>,
     pub(super) setup: Mutex<Option<SetupReport>>,
     fetch_failures: Mutex<FetchFailures>,
+    /// The `iss` claim that each Kubernetes cluster gives to new tokens.
+    issuer_urls: Mutex<BTreeMap<IssuerName, String>>,
 }
 
 /// The issuers whose keys could not be fetched in the last round.
@@ -98,6 +100,14 @@ impl DoctorState {
 
     pub(crate) fn record_fetch_failures(&self, failures: FetchFailures) {
         *self.fetch_failures.lock() = failures;
+    }
+
+    pub(crate) fn record_issuer_url(&self, issuer: IssuerName, url: String) {
+        self.issuer_urls.lock().insert(issuer, url);
+    }
+
+    pub(super) fn issuer_url(&self, issuer: &IssuerName) -> Option<String> {
+        self.issuer_urls.lock().get(issuer).cloned()
     }
 
     pub(crate) fn fetch_failures(&self) -> FetchFailures {

@@ -273,6 +273,13 @@ fn check_secrets(survey: &Survey, cases: &mut Cases) {
     if survey.is_authority_exposed {
         cases.add(FindingKind::AuthorityExposed, "", "a revoked node had access to the CA's private key");
     }
+    for issuer in &survey.moved_issuers {
+        let text = format!(
+            "the issuer {} has the URL {}, but Kubernetes now uses {}",
+            issuer.name, issuer.old_url, issuer.new_url
+        );
+        cases.add(FindingKind::IssuerUrlChanged, &survey.own, text);
+    }
     for (issuer, reason) in &survey.failing_issuers {
         cases.add(FindingKind::IssuerFails, &survey.own, format!("cannot fetch the keys of issuer {issuer}: {reason}"));
     }

@@ -45,6 +45,14 @@ pub(super) struct Survey {
     pub(super) unregistered: Vec<v1::UnregisteredNode>,
     /// The issuers whose keys this node cannot fetch, each with the reason.
     pub(super) failing_issuers: Vec<(IssuerName, String)>,
+    pub(super) moved_issuers: Vec<MovedIssuer>,
+}
+
+/// An issuer that does not accept the URL in the new tokens of its Kubernetes cluster.
+pub(super) struct MovedIssuer {
+    pub(super) name: IssuerName,
+    pub(super) old_url: String,
+    pub(super) new_url: String,
 }
 
 /// A revoked node, and the number of secrets whose values it could decrypt.
@@ -180,10 +188,19 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         }
     }
 
+    let mut moved_issuers = Vec::new();
+    for issuer in state.trusted_issuers()? {
+        if let Some(url) = core.doctor.issuer_url(&issuer.name).filter(|url| !issuer.has_url(url)) {
+            let new_url = types::escape_invisible(&url).into_owned();
+            moved_issuers.push(MovedIssuer { name: issuer.name, old_url: issuer.record.settings.url, new_url });
+        }
+    }
+
     let authority = state.authority()?.and_then(|authority| Validity::read(&authority.certificate));
     Ok(Survey {
         authority_expires_in: authority.map(|validity| validity.not_after.since(surveyor.now)),
         failing_issuers,
+        moved_issuers,
         backup_age: (backup.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(backup.saved_ms))),
         backup: has_backup_status.then_some(backup),
         unregistered: core.unregistered.list_unknown_to(state, core.clock.wall()),

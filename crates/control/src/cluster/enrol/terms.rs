@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use oidc::{Purpose, SignedToken};
+use oidc::{ClusterNames, Purpose, SignedToken};
 use sha2::{Digest, Sha256};
 use state::{
     Admission, CommandBody, EnrolNode, State,
@@ -55,7 +55,8 @@ impl Proof {
     }
 
     pub(crate) async fn from_pod_token(core: &Arc<Core>, call: &Call, text: &str) -> Result<Self, ApiError> {
-        let accept = |token: SignedToken| token.accept_for(Purpose::Admission, core.cluster, core.now());
+        let accept =
+            |token: SignedToken, cluster: &ClusterNames| token.accept_for(Purpose::Admission, cluster, core.now());
         let identified = issuers::identify_holder(core, call, text, accept).await?;
         let rule = identified.rules.first().ok_or_else(unexpected)?;
         let (RuleResult::Edge(domains), Ok(machine)) = (&rule.1.result, identified.token.machine()) else {
@@ -119,13 +120,13 @@ pub(crate) fn invalid_join_token() -> ApiError {
     )
 }
 
-fn hash_text(text: &str) -> [u8; 32] {
+pub(crate) fn hash_text(text: &str) -> [u8; 32] {
     Sha256::digest(text.as_bytes()).into()
 }
 
 /// Derives an edge's name from its Kubernetes node's name, as `deploy/kubernetes/edge.yaml` does. A hash keeps
 /// truncated names distinct.
-fn derive_edge_name(machine: &str) -> String {
+pub(crate) fn derive_edge_name(machine: &str) -> String {
     let name: String = machine
         .bytes()
         .map(|byte| if byte.is_ascii_lowercase() || byte.is_ascii_digit() { char::from(byte) } else { '-' })

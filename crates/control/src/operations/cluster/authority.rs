@@ -34,6 +34,18 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Resul
     show_authorities(&state, caller.may(CommandKind::RotateAuthority.right(), GrantScope::Cluster))
 }
 
+pub(crate) static SHOW_TRUST: Operation<v1::ShowTrustRequest, v1::ShowAuthorityReply> =
+    Operation::read("logins.show_trust", Need::OwnProof, &show_trust).polled();
+
+async fn show_trust(core: Arc<Core>, _: Call, _: v1::ShowTrustRequest) -> Result<v1::ShowAuthorityReply, ApiError> {
+    // The local state could bring back a CA that was dropped. The permit bounds the work that reaches the leader.
+    let busy = || ApiError::new(ErrorKind::Busy, "this node is serving too many callers without a token: try again");
+    let _permit = core.limits.try_acquire_catch_up_permit().ok_or_else(busy)?;
+
+    let reply = show_authorities(&core.newest_state().await?, false)?;
+    Ok(v1::ShowAuthorityReply { exposed: false, ..reply })
+}
+
 pub(crate) static ROTATE_AUTHORITY: Operation<v1::RotateAuthorityRequest, v1::ShowAuthorityReply> =
     Operation::change("cluster.rotate_authority", Need::Everywhere(CommandKind::RotateAuthority.right()), &rotate);
 

@@ -200,8 +200,9 @@ async fn test_token(
         (Err(error), _) => return Ok(v1::TestTokenReply { refusal: error.to_string(), ..Default::default() }),
     };
 
-    let purpose = token.purpose(core.cluster);
-    let rejection = token.check(purpose.unwrap_or(Purpose::Login), core.cluster, core.now()).err();
+    let cluster = oidc::ClusterNames::read(core.cluster, &state)?;
+    let purpose = token.purpose(&cluster);
+    let rejection = token.check(purpose.unwrap_or(Purpose::Login), &cluster, core.now()).err();
     let evaluate_rule = |(rule, record): (RuleRef, RuleRecord)| {
         let mismatch = token.find_mismatch(purpose, &record).map(|mismatch| mismatch.to_string()).unwrap_or_default();
         Ok(v1::RuleVerdict { rule: Some(show_rule(&state, &rule, record)?), mismatch })

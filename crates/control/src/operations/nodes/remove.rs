@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use state::{
-    CommandBody, CommandKind, GrantScope, ReplyBody, State,
-    record::{NodeRecord, NodeRole},
-};
+use state::{CommandBody, CommandKind, GrantScope, ReplyBody, State};
 use types::{NodeId, UnixMillis};
 use wire::{
     ErrorKind,
@@ -21,6 +18,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
+    cluster::vanished::measure_absence,
     core::Core,
     error::{ApiError, unexpected},
     keys::rotate,
@@ -127,46 +125,4 @@ fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<Nod
         }
     }
     Ok(unseen)
-}
-
-/// Returns a lower bound on how long an unrevoked edge has been unseen. Control nodes track this only in memory. If
-/// none remembers the edge, the time counts from this node's start or the edge's join, whichever was later.
-fn measure_absence(
-    record: &NodeRecord,
-    unseen_for: Option<Duration>,
-    now: UnixMillis,
-    running_for: Duration,
-) -> Option<Duration> {
-    if record.role != NodeRole::Edge || record.revoked.is_some() {
-        return None;
-    }
-    Some(unseen_for.unwrap_or_else(|| running_for.min(now.since(record.created))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// If the edge joined after this node started, its absence counts from the join instead.
-    #[test]
-    fn unseen_edge_counts_as_absent_since_startup() {
-        let hours = |count: u64| Duration::from_secs(count * 3600);
-        let edge = NodeRecord {
-            name: "edge-1".parse().unwrap(),
-            role: NodeRole::Edge,
-            public_key: Vec::new(),
-            envelope_key: Vec::new(),
-            labels: Default::default(),
-            address: None,
-            feature_level: state::FEATURE_LEVEL_MAX,
-            created: UnixMillis::new(0),
-            revoked: None,
-        };
-        let now = edge.created.plus(hours(5));
-
-        assert_eq!(measure_absence(&edge, Some(hours(3)), now, hours(1)), Some(hours(3)));
-        assert_eq!(measure_absence(&edge, None, now, hours(1)), Some(hours(1)));
-        assert_eq!(measure_absence(&edge, None, now, hours(9)), Some(hours(5)));
-        assert_eq!(measure_absence(&NodeRecord { role: NodeRole::Control, ..edge }, None, now, hours(9)), None);
-    }
 }

@@ -24,6 +24,8 @@ pub(crate) fn edit(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit
     let mut options = view.read(key.clone())?.unwrap_or_default();
     for edit in edits.iter().cloned() {
         match edit {
+            // URLs are part of the issuer's own record.
+            IssuerEdit::Urls(_) => {}
             IssuerEdit::IdentifyingClaims(claims) if settings.preset == Preset::Generic => {
                 options.identifying_claims = claims
             }

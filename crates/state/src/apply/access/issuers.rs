@@ -6,7 +6,7 @@
 //!    restore any access.
 //! 3. Every change that could affect whether an edge accepts a token writes a new [`IssuersEdition`].
 
-use types::{IssuerName, UnixMillis, to_millis};
+use types::{ClusterName, IssuerName, UnixMillis, to_millis};
 
 use super::{issuer_options, rule_claims};
 use crate::{
@@ -15,7 +15,8 @@ use crate::{
     key,
     limits::{ISSUERS_MAX, LOGIN_AGE_MAX, LOGINS_MAX, RULES_MAX},
     record::{
-        Claims, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginTerms, Preset, RuleRecord, RuleResult,
+        Claims, ClusterNameRecord, IssuerKey, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginTerms,
+        OtherUrlsRecord, Preset, RuleRecord, RuleResult,
     },
 };
 
@@ -33,7 +34,6 @@ pub(crate) fn put(
             && (old.preset == settings.preset || has_options && old.preset == Preset::Generic)
     };
 
-    let all = view.state.issuers()?;
     match view.read(key::Issuer { issuer: issuer.clone() })? {
         Some(_) if !replace => return reject(Reason::IssuerExists { issuer: issuer.clone() }),
         // Reject incompatible settings, because the existing rules were written for the old issuer's claims.
@@ -43,20 +43,14 @@ pub(crate) fn put(
         Some(old) if old.settings.preset != settings.preset => {
             rule_claims::check_existing(view, issuer, settings.preset)?
         }
-        None if all.len() >= ISSUERS_MAX => return reject(Reason::TooManyIssuers { max: ISSUERS_MAX }),
+        None if view.state.issuers()?.len() >= ISSUERS_MAX => {
+            return reject(Reason::TooManyIssuers { max: ISSUERS_MAX });
+        }
         _ => {}
     }
 
-    // Reject an issuer that shares its URL, client id and a key with another. A JWT would resolve to only one of the
-    // two, and could be matched against the wrong rules.
-    let is_twin = |other: &IssuerRecord| {
-        other.settings.url == settings.url
-            && other.settings.client_id == settings.client_id
-            && other.published.keys.iter().any(|theirs| published.keys.iter().any(|ours| ours.public == theirs.public))
-    };
-    if let Some((issuer, _)) = all.into_iter().find(|(name, other)| name != issuer && is_twin(other)) {
-        return reject(Reason::IssuerHasTwin { issuer });
-    }
+    let other_urls = view.state.other_urls(issuer)?.unwrap_or_default().urls;
+    check_has_no_twin(view, issuer, settings, &other_urls, published)?;
 
     let reply = write_issuer(view, issuer, settings, published);
     // Enable `AllRules` and `Userinfo` by default only for a new issuer. Enabling them for an existing issuer could
@@ -68,6 +62,61 @@ pub(crate) fn put(
         issuer_options::edit(view, issuer, edits)?;
     }
     Ok(reply)
+}
+
+/// Rejects an issuer that shares a URL, its client id and a key with another. A JWT would resolve to only one of the
+/// two, and could be matched against the wrong rules.
+fn check_has_no_twin(
+    view: &View<'_>,
+    issuer: &IssuerName,
+    settings: &IssuerSettings,
+    other_urls: &[String],
+    published: &IssuerKeys,
+) -> Verdict<()> {
+    for other in view.state.trusted_issuers()? {
+        let shares_url = other.has_url(&settings.url) || other_urls.iter().any(|url| other.has_url(url));
+        let is_ours = |theirs: &IssuerKey| published.keys.iter().any(|ours| ours.public == theirs.public);
+        let shares_key = other.record.published.keys.iter().any(is_ours);
+
+        if other.name != *issuer && shares_url && shares_key && other.record.settings.client_id == settings.client_id {
+            return reject(Reason::IssuerHasTwin { issuer: other.name });
+        }
+    }
+    Ok(())
+}
+
+/// Applies the edit of an issuer's URLs, if `edits` has one. The rules stay.
+pub(crate) fn change_urls(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit]) -> Verdict<()> {
+    let Some(IssuerEdit::Urls(new)) = edits.iter().find(|edit| edit.changes_urls()) else { return Ok(()) };
+    let old = find_issuer(view, issuer)?;
+
+    // Nobody may read a client secret, so nobody may direct it to a server of their choice either.
+    let replaces_secret = edits.iter().any(|edit| matches!(edit, IssuerEdit::ClientSecret(_)));
+    if new.url != old.settings.url && !replaces_secret && view.state.issuer_options(issuer)?.client_secret.is_some() {
+        return reject(Reason::NewUrlNeedsClientSecret { issuer: issuer.clone() });
+    }
+
+    let settings = IssuerSettings { url: new.url.clone(), ..old.settings };
+    let published = new.published.as_ref().unwrap_or(&old.published);
+    check_has_no_twin(view, issuer, &settings, &new.others, published)?;
+
+    write_issuer(view, issuer, &settings, published);
+    let key = key::OtherUrls { issuer: issuer.clone() };
+    if new.others.is_empty() {
+        view.delete(key);
+    } else {
+        view.put(key, &OtherUrlsRecord { urls: new.others.clone() });
+    }
+    Ok(())
+}
+
+pub(crate) fn name_cluster(view: &mut View<'_>, name: Option<ClusterName>) -> ReplyBody {
+    match name {
+        Some(name) => view.put(key::ClusterName, &ClusterNameRecord { name }),
+        None => view.delete(key::ClusterName),
+    }
+    begin_edition(view);
+    ReplyBody::IssuersChanged
 }
 
 fn write_issuer(
@@ -103,6 +152,7 @@ pub(crate) fn delete(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<ReplyB
 
     remove_rules(view, |rule, _| rule.issuer == *issuer)?;
     view.delete(key::Issuer { issuer: issuer.clone() });
+    view.delete(key::OtherUrls { issuer: issuer.clone() });
     issuer_options::remove(view, issuer)?;
     begin_edition(view);
     Ok(ReplyBody::IssuersChanged)

@@ -14,7 +14,7 @@ use crate::{
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 20] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 21] = [
     Keyspace::Secret,
     Keyspace::Reminder,
     Keyspace::Rotator,
@@ -35,6 +35,7 @@ pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 20] = [
     Keyspace::Node,
     Keyspace::Settings,
     Keyspace::KeySettings,
+    Keyspace::ClusterName,
 ];
 
 #[derive(Clone, PartialEq, Eq)]
@@ -336,6 +337,9 @@ fn describe_settings(view: &View<'_>, key: &TypedKey) -> Properties {
                 object.text("reseal_after_rotation", record.reseal_after_rotation),
             ]
         }),
+        TypedKey::ClusterName => {
+            view.read(key::ClusterName)?.map(|record| vec![settings(None).text("cluster_name", record.name)])
+        }
         TypedKey::Settings => view
             .read(key::Settings)?
             .map(|record| vec![settings(None).text("feature_level", record.feature_level.get())]),

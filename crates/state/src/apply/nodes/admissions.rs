@@ -4,13 +4,17 @@
 //! 1. A token admits one edge. Its id is remembered until it expires.
 //! 2. Once an edge was revoked, its machine is never admitted again. [`nodes::revoke`] bars it.
 
+use std::collections::BTreeMap;
+
+use types::{IssuerName, NodeId};
+
 use super::{authorities, enrolment, registry};
 use crate::{
-    Admission, EnrolNode, Keyspace, Prefix, Reason, Rejection, ReplyBody, State,
+    Admission, EnrolNode, Feature, Keyspace, Prefix, Reason, Rejection, ReplyBody, State,
     apply::{Halt, Verdict, View, access::logins, nodes, reject, split_rejection},
     key,
-    limits::LOGINS_SWEPT_MAX,
-    record::{NodeRole, RuleResult},
+    limits::{ITEMS_MAX, LOGINS_SWEPT_MAX},
+    record::{AutoRemoval, NODE_NAME_CLAIM, NodeRole, RuleResult},
 };
 
 /// Like [`enrolment::enrol`], but with a Kubernetes pod token. `enrol.token` is the hash of the pod token's id (the
@@ -36,11 +40,33 @@ pub(crate) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNod
     nodes::register(view, &enrol.node)?;
     view.put(key::NodeDomains { node }, &domains);
     view.put(key::NodeMachine { node }, &machine);
+    if view.supports(Feature::AutomaticRemoval)?
+        && let Some(name) = admission.matched.claims.get(NODE_NAME_CLAIM)
+    {
+        let issuer = admission.matched.rule.issuer.clone();
+        view.put(key::AutoRemoval { node }, &AutoRemoval::NodeDeleted { issuer, name: name.clone() });
+    }
     view.put(key::SpentToken { until: admission.expires, hash: enrol.token }, &());
 
     enrolment::provision_keys(view, enrol)?;
     authorities::note_joined_node(view, node)?;
     Ok(ReplyBody::NodeEnrolled { node })
+}
+
+/// Records the Kubernetes Node of each edge, unless the edge has left or already has a record.
+pub(crate) fn note_kubernetes_nodes(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    edges: &BTreeMap<NodeId, String>,
+) -> Verdict<ReplyBody> {
+    for (&node, name) in edges.iter().take(ITEMS_MAX) {
+        let is_member = view.read(key::Node { node })?.is_some_and(|record| record.revoked.is_none());
+        if is_member && view.state.find_untracked_machine(node)?.is_some() {
+            let removal = AutoRemoval::NodeDeleted { issuer: issuer.clone(), name: name.clone() };
+            view.put(key::AutoRemoval { node }, &removal);
+        }
+    }
+    Ok(ReplyBody::IssuersChanged)
 }
 
 fn check_admissible(view: &View<'_>, admission: &Admission, token: [u8; 32]) -> Verdict<()> {

@@ -4,14 +4,14 @@ use types::{NodeId, TokenId};
 
 use super::{authorities, registry};
 use crate::{
-    EnrolNode, EnvelopeHolder, Feature, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody,
+    EnrolNode, EnvelopeHolder, Feature, Keyspace, Modifier, NewJoinToken, NewNode, Prefix, Reason, ReplyBody,
     apply::{Halt, Identity, Verdict, View, keys::keks, nodes, reject},
     key,
     limits::{
         JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_NODES_LISTED, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX,
         WRAP_BYTES_MAX,
     },
-    record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekState, NodeKeyRecord, NodeRole},
+    record::{AuthorityRecord, AutoRemoval, EnvelopeRecord, JoinTokenRecord, KekState, NodeKeyRecord, NodeRole},
 };
 
 pub(crate) fn create_token(
@@ -50,6 +50,9 @@ pub(crate) fn create_token(
     };
     view.put(key, &record);
     view.put(by_id, &hash);
+    if let [Modifier::RemoveEdgesAfter(after_ms)] = view.modifiers {
+        view.put(key::JoinTokenRemoval { token: new.id }, after_ms);
+    }
     Ok(ReplyBody::JoinTokenCreated { token: new.id })
 }
 
@@ -77,6 +80,7 @@ fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
                 view.delete(key);
                 view.delete(key::JoinTokenId { token: token.token_id });
                 view.delete(key::JoinTokenDomains { token: token.token_id });
+                view.delete(key::JoinTokenRemoval { token: token.token_id });
             }
             _ => kept += 1,
         }
@@ -118,6 +122,9 @@ pub(crate) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
     nodes::register(view, &enrol.node)?;
     if let Some(domains) = view.read(key::JoinTokenDomains { token: token.token_id })? {
         view.put(key::NodeDomains { node: enrol.node.id }, &domains);
+    }
+    if let Some(after_ms) = view.read(key::JoinTokenRemoval { token: token.token_id })? {
+        view.put(key::AutoRemoval { node: enrol.node.id }, &AutoRemoval::Unseen { after_ms });
     }
     if view.supports(Feature::LargeFleets)? {
         let owner = NodeKeyRecord { node: enrol.node.id, token: Some(token.token_id) };

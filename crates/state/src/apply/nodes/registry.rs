@@ -107,6 +107,7 @@ fn add_to_indexes(view: &mut View<'_>, registry: &mut RegistryRecord, node: Node
 /// Frees the name of a node that leaves or is revoked, and stops counting the node against the node limit.
 pub(crate) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) -> Result<(), Halt> {
     view.delete(key::KeysRequested { node });
+    view.delete(key::AutoRemoval { node });
     let Some(mut registry) = view.read(key::Registry)? else { return Ok(()) };
 
     registry.members = registry.members.saturating_sub(1);
