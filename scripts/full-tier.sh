@@ -88,7 +88,8 @@ part_simulation() {
     run_heavy "${filters[simulation]}" && count "$(target_folder)/debug/simulate" --seeds 20 --from "$CINNABAR_DRILL_SEED"
 }
 
-part_upgrade() {
+# Sets CINNABAR_RELEASE_BINARY to a build of the last release.
+need_release() {
     local release
     if [[ -z ${CINNABAR_RELEASE_BINARY:-} ]]; then
         # Each directory is named for its commit or tag.
@@ -100,7 +101,10 @@ part_upgrade() {
         export CINNABAR_RELEASE_BINARY
         CINNABAR_RELEASE_BINARY=$(target_folder)/clients/release/cinnabar
     fi
-    run_heavy "${filters[upgrade]}" --success-output immediate && count scripts/try-release "$CINNABAR_RELEASE_BINARY"
+}
+
+part_upgrade() {
+    need_release && run_heavy "${filters[upgrade]}" --success-output immediate && count scripts/try-release "$CINNABAR_RELEASE_BINARY"
 }
 
 # build_release COMMIT DIRECTORY: it needs a build directory of its own, because cargo would take its crates for today's.
@@ -118,7 +122,9 @@ part_gateway() {
 }
 
 part_kubernetes() {
-    count scripts/check-kubernetes
+    local failed_here=0
+    count scripts/check-kubernetes || failed_here=1
+    need_release && count scripts/check-chart "$CINNABAR_RELEASE_BINARY" && return "$failed_here"
 }
 
 part_helm() {

@@ -140,7 +140,7 @@ build_cinnabar() {
 # Checks that bash can parse every script. If shellcheck is installed, it must find nothing, either.
 check_scripts() {
     local script scripts=(scripts/* .ci/run tests/guest/*.sh deploy/keepers/{tpm,transit,aws-kms} deploy/helm/scripts/*.sh deploy/container/bundle)
-    scripts+=(deploy/rotators/* tests/tests/clients/*.sh)
+    scripts+=(deploy/rotators/* tests/tests/clients/*.sh tests/kubernetes/*.sh)
     for script in "${scripts[@]}"; do
         bash -n "$script" || return 1
     done

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: cinnabar
-description: A self-hosted secrets store, with three control nodes and an edge on every machine
+description: A self-hosted secrets store, with three or five control nodes and an edge on every machine
 version: 0.2.0
 appVersion: 0.2.0
 # Older pod tokens do not name their machine.

@@ -1,32 +1,51 @@
+# values.schema.json rejects unknown keys.
+
 image:
-  # Required. Build the image from deploy/container/Containerfile.
+  # Required. Build the image from deploy/container/Containerfile, at the same commit as this chart.
   repository: ""
   # Defaults to the chart's version. Use a unique tag for each build, because a machine pulls a tag only once.
   tag: ""
+  # Such as sha256:…. It takes precedence over the tag.
+  digest: ""
+  # With Always, an edge cannot restart while the registry is down.
+  pullPolicy: IfNotPresent
+  # Names of Secrets, as `regcred` or `{name: regcred}`.
   pullSecrets: []
 
-# Existing namespaces whose pods read secrets. Each gets the ConfigMap `cinnabar-ca`, which follows CA rotations.
-# Only one installation can list a namespace.
-readerNamespaces: []
+# Lets pods use the token audience `cinnabar:NAME:lookup`, which is known before the installation. Clusters must not share a name.
+# It takes effect at feature level 10, and comes from the installation that has the control nodes.
+clusterName: ""
+clusterDomain: cluster.local
 
-setup:
-  # Bootstraps the cluster, admits the edges and publishes the CA. Disable it to restore a backup into a new installation.
-  enabled: true
-  resources:
-    requests:
-      cpu: 50m
-      memory: 64Mi
+# Namespaces whose pods read secrets. Each gets the ConfigMap `cinnabar-ca`, which follows CA rotations. Only one installation can serve a
+# namespace. Listed ones must exist at each upgrade, so select those that come and go by a label, such as `cinnabar-reader=true`.
+# Before you list a namespace that was selected, delete its ConfigMap.
+readerNamespaces: []
+readerNamespaceSelector: ""
+
+# Creates no PriorityClass or ClusterRole, for the tenant of one namespace. The edges of deleted Nodes are then not removed.
+namespaced: false
+# Leaves user and group ids to OpenShift. Also set edge.ephemeral, unless the edges may use root and host directories.
+openshift: false
+
+# Installs only edges, for control nodes that run elsewhere.
+external:
+  # As HOST:PORT.
+  endpoints: []
+  # From `cinnabar cluster ca export` and `cinnabar issuer audiences`. The setup pod follows later CA rotations.
+  ca: ""
+  pin: ""
+  # Creates the Secret `cinnabar-observer`, with a token that lets the control nodes read this cluster's signing keys and Nodes.
+  observer: false
 
 control:
-  # Requires three machines. Disable it only for a trial.
+  # The number of voters: 3 or 5. Follow the manual to change it later.
+  replicas: 3
+  # Requires a machine for each voter. Disable it only for a trial.
   antiAffinity: true
-  nodeSelector: {}
-  tolerations: []
-  # There is no memory limit, because an OOM-killed node needs just as much memory to restart.
-  resources:
-    requests:
-      cpu: 250m
-      memory: 512Mi
+  # The [[keeper]] sections of control.toml. The default one uses the Secret `cinnabar-control-keeper`.
+  keepers:
+    - {name: secret, kind: file, path: /keeper/key}
   # Kubernetes does not allow these two to change later.
   storage: 20Gi
   storageClass: ""
@@ -41,19 +60,57 @@ control:
   # Additional sections for control.toml.
   extraConfig: ""
 
+  # `edge` and `setup` also take all of the following pod settings.
+  # There is no memory limit, because an OOM-killed node needs just as much memory to restart.
+  resources:
+    requests:
+      cpu: 250m
+      memory: 512Mi
+  # Linux is always selected.
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  # By default, control pods prefer different zones.
+  topologySpreadConstraints: []
+  # By default, the chart creates a class for control pods.
+  priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
+  serviceAccountAnnotations: {}
+  # These two are merged into the chart's own.
+  podSecurityContext: {}
+  securityContext: {}
+  extraEnv: []
+  extraEnvFrom: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  extraInitContainers: []
+  extraContainers: []
+  hostAliases: []
+  dnsConfig: {}
+
 edge:
+  # Every machine with an edge gets all values and their keys. Exclude machines that run untrusted work.
   nodeSelector: {}
   tolerations:
     - operator: Exists
+  # The default excludes Fargate and virtual nodes.
+  affinity: {}
+  # The number or percentage of edges that an upgrade replaces at a time.
+  maxUnavailable: 1
   # GKE allows this class only in namespaces with a ResourceQuota for it.
   priorityClassName: system-node-critical
   resources:
     requests:
       cpu: 50m
       memory: 256Mi
+  keepers:
+    - {name: secret, kind: file, path: /keeper/key}
   # Host directories. A second installation in the same Kubernetes cluster needs its own, and its own namespace.
   dataPath: /var/lib/cinnabar-edge
   socketPath: /run/cinnabar
+  # Uses neither root nor host directories. There is then no socket, and each new edge pod needs the control nodes to start.
+  ephemeral: false
   # Exposes lookups on port 7500 as the Service `cinnabar-edge-external`, for CI jobs and laptops.
   serviceType: ""
   serviceAnnotations: {}
@@ -63,6 +120,15 @@ edge:
   vault: false
   # Additional sections for edge.toml.
   extraConfig: ""
+
+setup:
+  # Bootstraps the cluster, admits the edges and publishes the CA. Disable it to restore a backup into a new installation.
+  enabled: true
+  # By default, it has the `nodeSelector` and `tolerations` of `control`.
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
 
 backups:
   every: 1h
@@ -84,3 +150,10 @@ networkPolicy:
   enabled: true
   # Networks outside Kubernetes that may reach ports 7400 and 7500.
   externalCidrs: []
+
+# For the Prometheus Operator. Also give its namespace the label `cinnabar-monitoring=true`.
+podMonitor:
+  enabled: false
+  # The labels by which Prometheus selects PodMonitors.
+  labels: {}
+  interval: 15s

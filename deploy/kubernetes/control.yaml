@@ -20,7 +20,6 @@ metadata:
   name: cinnabar-control
   namespace: "cinnabar"
 spec:
-  # Quorum requires two of the three nodes.
   maxUnavailable: 1
   selector:
     matchLabels:
@@ -38,37 +37,57 @@ metadata:
   name: cinnabar-control
   namespace: "cinnabar"
 data:
+  checksum: "19e78b18b7d1c1812d8d6aeb57e343de877a80532d22a58ad7e7cfff8c25f23b"
   control.toml: |
     [node]
     name = "@POD@"
     data_dir = "/var/lib/cinnabar/control"
     [listen]
-    grpc = "0.0.0.0:7400"
+    grpc = "[::]:7400"
     advertise = "@POD@.cinnabar-control.cinnabar.svc:7400"
     # Used by the probes. This port is unauthenticated, so network-policy.yaml blocks other namespaces.
-    health = "0.0.0.0:7401"
+    health = "[::]:7401"
     [join]
     token_file = "/var/lib/cinnabar/join.token"
     endpoints = [
       "cinnabar-control-0.cinnabar-control.cinnabar.svc:7400",
       "cinnabar-control-1.cinnabar-control.cinnabar.svc:7400",
-      "cinnabar-control-2.cinnabar-control.cinnabar.svc:7400",
+      "cinnabar-control-2.cinnabar-control.cinnabar.svc:7400"
     ]
     [snapshots]
     folder = "/var/backups/cinnabar"
     every = "1h"
     keep = 48
     [[keeper]]
-    name = "secret"
     kind = "file"
+    name = "secret"
     path = "/keeper/key"
-  # This is separate because pods of the previous release, which reject it, can restart during an upgrade.
+  # These two are separate because pods of an earlier release, which reject them, can restart during an upgrade.
+  audiences.toml: |
+    [audiences]
+    name = ""
   key-source.toml: |
     [[key_source]]
     issuer = "kubernetes"
     url = "https://kubernetes.default.svc/openid/v1/jwks"
     token_file = "/api/token"
     ca_file = "/api/ca.crt"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: cinnabar-control:cinnabar
+# The leader removes an edge once Kubernetes confirms that its Node was deleted.
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: cinnabar-control:cinnabar
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "cinnabar-control:cinnabar"}
+subjects:
+  - {kind: ServiceAccount, name: cinnabar-control, namespace: "cinnabar"}
 ---
 apiVersion: v1
 kind: Service
@@ -77,6 +96,7 @@ metadata:
   namespace: "cinnabar"
 spec:
   clusterIP: None
+  ipFamilyPolicy: PreferDualStack
   # Nodes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector:
@@ -84,6 +104,8 @@ spec:
   ports:
     - name: grpc
       port: 7400
+      # A service mesh would otherwise take the name for plain HTTP/2.
+      appProtocol: tls
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -104,76 +126,111 @@ spec:
       labels:
         app: cinnabar-control
       annotations:
-        checksum/config: "facac7f0666a008aca0bf22b50dfa8f9f5e2c45f56c48add767ce268c02d9ca0"
+        checksum/config: 19e78b18b7d1c1812d8d6aeb57e343de877a80532d22a58ad7e7cfff8c25f23b
     spec:
-      automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 30
-      priorityClassName: cinnabar-control
-      serviceAccountName: cinnabar-control
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 7400
-        runAsGroup: 7400
-        fsGroup: 7400
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app: cinnabar-control
+          - labelSelector:
+              matchLabels:
+                app: cinnabar-control
+            topologyKey: kubernetes.io/hostname
+      automountServiceAccountToken: false
+      nodeSelector:
+        kubernetes.io/os: linux
+      priorityClassName: cinnabar-control
+      securityContext:
+        fsGroup: 7400
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 7400
+        runAsNonRoot: true
+        runAsUser: 7400
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: cinnabar-control
+      topologySpreadConstraints:
+      - labelSelector:
+          matchLabels:
+            app: cinnabar-control
+        maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
+      terminationGracePeriodSeconds: 30
       initContainers:
         # Writes the configuration, then waits until this node has bootstrapped a cluster or has a join token.
         - name: wait
           image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
+          env:
+          - name: CINNABAR_CONFIG
+            value: /operator/contexts.toml
+          resources:
+            requests:
+              cpu: 250m
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          volumeMounts:
+          - mountPath: /api
+            name: api
+          - mountPath: /var/backups/cinnabar
+            name: archives
+          - mountPath: /config
+            name: config
+          - mountPath: /var/lib/cinnabar
+            name: data
+          - mountPath: /keeper
+            name: keeper
+          - mountPath: /operator
+            name: operator
           command:
             - sh
             - -c
             - |
               trap exit TERM
-              sed "s/@POD@/$HOSTNAME/" /config/control.toml /config/key-source.toml >/var/lib/cinnabar/control.toml
+              # A pod that an upgrade has not reached keeps its configuration, because the new one may be wrong.
+              if grep -q 19e78b18b7d1c1812d8d6aeb57e343de877a80532d22a58ad7e7cfff8c25f23b /config/checksum || [ ! -s /var/lib/cinnabar/control.toml ]; then
+                sed "s/@POD@/$HOSTNAME/" /config/control.toml /config/key-source.toml /config/audiences.toml >/var/lib/cinnabar/control.toml
+              fi
               # With fsGroup, the kubelet makes a restored or moved volume group-accessible. The node rejects such key files.
               find /var/lib/cinnabar/ -mindepth 1 -name lost+found -prune -o ! -type l -perm /077 -exec chmod go= {} +
               # The key `hold` in the ConfigMap keeps a node stopped, so that its volumes can be read.
               until [ -e /var/lib/cinnabar/start ] && [ ! -e /config/hold ]; do sleep 2; done
-          env: &environment
-            # Keep the operator token in memory, so that a stolen volume does not expose it.
-            - name: CINNABAR_CONFIG
-              value: /operator/contexts.toml
-          resources: &requests
-            requests:
-              cpu: 250m
-              memory: 512Mi
-          securityContext: &locked
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          volumeMounts: &mounts
-            - name: data
-              mountPath: /var/lib/cinnabar
-            - name: archives
-              mountPath: /var/backups/cinnabar
-            - name: operator
-              mountPath: /operator
-            - name: keeper
-              mountPath: /keeper
-            - name: config
-              mountPath: /config
-            - name: api
-              mountPath: /api
       containers:
         - name: control
           image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
+          env:
+          - name: CINNABAR_CONFIG
+            value: /operator/contexts.toml
+          resources:
+            requests:
+              cpu: 250m
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          volumeMounts:
+          - mountPath: /api
+            name: api
+          - mountPath: /var/backups/cinnabar
+            name: archives
+          - mountPath: /config
+            name: config
+          - mountPath: /var/lib/cinnabar
+            name: data
+          - mountPath: /keeper
+            name: keeper
+          - mountPath: /operator
+            name: operator
           args: [control, --config, /var/lib/cinnabar/control.toml]
-          env: *environment
-          resources: *requests
-          securityContext: *locked
           ports:
             - name: grpc
               containerPort: 7400
@@ -191,7 +248,6 @@ spec:
               path: /readyz
               port: health
             timeoutSeconds: 10
-          volumeMounts: *mounts
       volumes:
         - name: operator
           emptyDir:

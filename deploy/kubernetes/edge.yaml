@@ -14,6 +14,7 @@ metadata:
   name: cinnabar-edge
   namespace: "cinnabar"
 data:
+  checksum: "b8ed9f330359a4d2052ab95a82accb41d45780a590bea9e0701add8ea000c62b"
   edge.toml: |
     [node]
     name = "@NODE@"
@@ -22,12 +23,12 @@ data:
     endpoints = [
       "cinnabar-control-0.cinnabar-control.cinnabar.svc:7400",
       "cinnabar-control-1.cinnabar-control.cinnabar.svc:7400",
-      "cinnabar-control-2.cinnabar-control.cinnabar.svc:7400",
+      "cinnabar-control-2.cinnabar-control.cinnabar.svc:7400"
     ]
     [listen]
-    grpc = "0.0.0.0:7500"
+    grpc = "[::]:7500"
     # Used by the probes. This port is unauthenticated, so network-policy.yaml blocks other namespaces.
-    health = "0.0.0.0:7501"
+    health = "[::]:7501"
     [listen.unix]
     path = "/run/cinnabar/edge.sock"
     [join]
@@ -38,10 +39,10 @@ data:
     # A rebuilt machine replaces its previous edge.
     replace = true
     [certificates]
-    names = ["cinnabar-edge.cinnabar.svc"]
+    names = ["cinnabar-edge.cinnabar.svc","cinnabar-edge.cinnabar","cinnabar-edge.cinnabar.svc.cluster.local"]
     [[keeper]]
-    name = "secret"
     kind = "file"
+    name = "secret"
     path = "/keeper/key"
 ---
 # For clients that cannot mount the socket.
@@ -53,6 +54,7 @@ metadata:
 spec:
   # A reader that reconnects returns to its edge, which matters during a rollout.
   sessionAffinity: ClientIP
+  ipFamilyPolicy: PreferDualStack
   selector:
     app: cinnabar-edge
   ports:
@@ -76,24 +78,72 @@ spec:
       labels:
         app: cinnabar-edge
       annotations:
-        checksum/config: "838589dae879b8084f2e03478fb6ed1065eccaaca4558437206e8af8243c42f8"
+        checksum/config: b8ed9f330359a4d2052ab95a82accb41d45780a590bea9e0701add8ea000c62b
     spec:
-      serviceAccountName: cinnabar-edge
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: eks.amazonaws.com/compute-type
+                operator: NotIn
+                values:
+                - fargate
+              - key: type
+                operator: NotIn
+                values:
+                - virtual-kubelet
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 30
-      tolerations:
-      - operator: Exists
-      priorityClassName: "system-node-critical"
+      nodeSelector:
+        kubernetes.io/os: linux
+      priorityClassName: system-node-critical
       securityContext:
-        # This group can read the Secrets. It does not affect host directories.
         fsGroup: 7400
         seccompProfile:
           type: RuntimeDefault
+      serviceAccountName: cinnabar-edge
+      tolerations:
+      - operator: Exists
+      terminationGracePeriodSeconds: 30
       initContainers:
-        # Sets the owner of the host directories. If the edge has not joined yet, this also waits for the pin or a join token.
+        # Writes the configuration, and waits until the edge knows its cluster.
         - name: prepare
           image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
+          env:
+          - name: NODE
+            valueFrom:
+              fieldRef:
+                fieldPath: spec.nodeName
+          resources:
+            requests:
+              cpu: 50m
+              memory: 256Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              add:
+              - CHOWN
+              - DAC_OVERRIDE
+              - FOWNER
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: false
+            runAsUser: 0
+          volumeMounts:
+          - mountPath: /config
+            name: config
+          - mountPath: /var/lib/cinnabar
+            name: data
+          - mountPath: /join
+            name: join
+          - mountPath: /keeper
+            name: keeper
+          - mountPath: /pin
+            name: pin
+          - mountPath: /run/cinnabar
+            name: run
           command:
             - sh
             - -c
@@ -103,55 +153,54 @@ spec:
               # Node names are limited to 63 bytes. The hash keeps truncated names unique.
               [ ${#name} -le 63 ] || name=$(printf %.54s "$name")-$(printf %s "$NODE" | sha256sum | cut -c 1-8)
               echo "this edge is $name"
-              sed "s/@NODE@/$name/" /config/edge.toml >/var/lib/cinnabar/edge.toml
-              until [ -e /var/lib/cinnabar/edge/identity/node.pem ] || [ -s /pin/pin ] || [ -s /join/token ]; do sleep 2; done
+              cd /var/lib/cinnabar
+              # A pod that an upgrade has not reached keeps its configuration, because the new one may be wrong.
+              if grep -q b8ed9f330359a4d2052ab95a82accb41d45780a590bea9e0701add8ea000c62b /config/checksum || [ ! -s edge.toml ]; then sed "s/@NODE@/$name/" /config/edge.toml >edge.toml; fi
+              [ -e edge/identity/node.pem ] || echo "waiting for the ConfigMap cinnabar-edge-pin"
+              until [ -e edge/identity/node.pem ] || [ -s /pin/pin ] || [ -s /join/token ]; do sleep 2; done
+              # The data of an earlier installation cannot be decrypted. A node's certificate contains its cluster's id.
+              if [ -s /pin/pin ] && [ -s edge/identity/node.pem ] &&
+                ! sed -n '/END/q; /^[A-Za-z0-9+\/=]*$/p' edge/identity/node.pem | base64 -d | grep -aq "$(cut -d . -f 1 /pin/pin)"; then
+                echo "moving the data of another cluster to former-edge"
+                rm -rf former-edge && mv edge former-edge
+              fi
+              # Nor can its keys, if it never joined.
+              [ ! -s /pin/pin ] || [ -e edge/identity/node.pem ] || rm -rf edge/identity
               # Do not leave a join token on disk: an attacker could join with it.
-              rm -f /var/lib/cinnabar/join.token
+              rm -f join.token
               chown -R 7400:7400 /var/lib/cinnabar /run/cinnabar
               chmod 0750 /run/cinnabar
-          env:
-            - name: NODE
-              valueFrom:
-                fieldRef:
-                  fieldPath: spec.nodeName
-          resources: &requests
-            requests:
-              cpu: 50m
-              memory: 256Mi
-          securityContext:
-            runAsUser: 0
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-              add: [CHOWN, DAC_OVERRIDE, FOWNER]
-          volumeMounts: &mounts
-            - name: data
-              mountPath: /var/lib/cinnabar
-            - name: run
-              mountPath: /run/cinnabar
-            - name: config
-              mountPath: /config
-            - name: pin
-              mountPath: /pin
-            - name: join
-              mountPath: /join
-            - name: keeper
-              mountPath: /keeper
       containers:
         - name: edge
           image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
-          args: [edge, --config, /var/lib/cinnabar/edge.toml]
-          resources: *requests
+          resources:
+            requests:
+              cpu: 50m
+              memory: 256Mi
           securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsGroup: 7400
             runAsNonRoot: true
             runAsUser: 7400
-            runAsGroup: 7400
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+          volumeMounts:
+          - mountPath: /config
+            name: config
+          - mountPath: /var/lib/cinnabar
+            name: data
+          - mountPath: /join
+            name: join
+          - mountPath: /keeper
+            name: keeper
+          - mountPath: /pin
+            name: pin
+          - mountPath: /run/cinnabar
+            name: run
+          args: [edge, --config, /var/lib/cinnabar/edge.toml]
           ports:
             - name: https
               containerPort: 7500
@@ -168,7 +217,6 @@ spec:
               path: /readyz
               port: health
             timeoutSeconds: 10
-          volumeMounts: *mounts
       volumes:
         - name: data
           hostPath:

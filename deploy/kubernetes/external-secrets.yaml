@@ -1,4 +1,5 @@
 # Syncs Cinnabar secrets to Kubernetes Secrets with the External Secrets Operator, whose webhook provider queries an edge over TLS.
+# This sample has not been run with the operator. Only its request has been tested.
 apiVersion: external-secrets.io/v1
 kind: SecretStore
 metadata:

@@ -5,13 +5,17 @@ shopt -s inherit_errexit
 umask 077
 namespace=$(cat /api/namespace)
 
-# api METHOD PATH [STATUS]: sends stdin with POST and PATCH, and prints the response. The error STATUS counts as an empty response.
+# api METHOD PATH [STATUS]: sends stdin with POST, PATCH and APPLY, and prints the response. The error STATUS counts as an empty response.
 # PATH is a resource in this namespace unless it starts with a slash.
 api() {
     local path=$2 body=() response
     [[ $path == /* ]] || path=/api/v1/namespaces/$namespace/$path
     [[ $1 != POST ]] || body=(--header 'Content-Type: application/json' --data-binary @-)
     [[ $1 != PATCH ]] || body=(--header 'Content-Type: application/strategic-merge-patch+json' --data-binary @-)
+    if [[ $1 == APPLY ]]; then
+        body=(--request PATCH --header 'Content-Type: application/apply-patch+yaml' --data-binary @-)
+        path+='?fieldManager=cinnabar-setup&force=true'
+    fi
     response=$(curl --silent --show-error --max-time 60 --noproxy '*' --cacert /api/ca.crt --write-out '%{http_code}' --request "$1" \
         --header @<(echo "Authorization: Bearer $(</api/token)") "${body[@]}" "https://kubernetes.default.svc$path") || return
     case ${response: -3} in

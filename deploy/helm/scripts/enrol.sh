@@ -1,16 +1,19 @@
 # shellcheck shell=bash
-# Succeeds once this control pod may start: it has data, has a join token, or has just bootstrapped the cluster.
+# Succeeds once this control pod may start: it has data, has a join token, or has just bootstrapped the cluster. The argument is the
+# number of voters.
 #
 # An empty Secret `cinnabar-bootstrap` is the permission to bootstrap. It is created once, and pod 0 uses it up by storing the recovery key
 # in it. So a pod that has lost its volume finds the Secret filled or deleted, and waits for a join token.
 # shellcheck source=deploy/helm/scripts/api.sh
 . /config/api.sh
 cd /var/lib/cinnabar || exit
+# A pod of an earlier release may run this without the argument.
+last=$((${1:-3} - 1))
 
 # The Secret is created again if the namespace was deleted, but volumes may have survived that.
 has_traces_of_cluster() {
     [[ -e control/raft ]] || compgen -G '/var/backups/cinnabar/*.cbsnap' >/dev/null ||
-        [[ -n $(curl --silent --max-time 5 --noproxy '*' "http://cinnabar-control-[1-2].cinnabar-control.$namespace.svc:7401/livez") ]]
+        [[ -n $(curl --silent --max-time 5 --noproxy '*' "http://cinnabar-control-[1-$last].cinnabar-control.$namespace.svc:7401/livez") ]]
 }
 
 bootstrap() {
@@ -43,5 +46,5 @@ if [[ ! -e start ]]; then
     echo "this volume holds no node: waiting for the key $HOSTNAME in the Secret cinnabar-control-join"
     exit 1
 fi
-[[ ! -L join.token ]] || sed -i 's/^\[join\]$/&\nvoter = true/' control.toml
+[[ ! -L join.token ]] || grep -qx 'voter = true' control.toml || sed -i 's/^\[join\]$/&\nvoter = true/' control.toml
 sync -f .

@@ -1,21 +1,112 @@
+{{/*
+`helm upgrade --reuse-values` hides the defaults of values that the installed chart did not have. So the templates treat a missing value as
+its default.
+*/}}
+
 {{- define "cinnabar.image" -}}
-{{- $repository := required "set image.repository to your Cinnabar image" .Values.image.repository -}}
-{{- if kindIs "float64" .Values.image.tag }}{{ fail "put image.tag in quotes" }}{{ end -}}
-"{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- $image := .Values.image -}}
+{{- $repository := required "set image.repository to your Cinnabar image" $image.repository -}}
+{{- if kindIs "float64" $image.tag }}{{ fail "put image.tag in quotes" }}{{ end -}}
+image: "{{ $repository }}:{{ $image.tag | default .Chart.AppVersion }}{{ with $image.digest }}@{{ . }}{{ end }}"
+imagePullPolicy: {{ $image.pullPolicy | default "IfNotPresent" }}
 {{- end }}
 
+{{/* Empty if this release has only edges. */}}
+{{- define "cinnabar.hasControl" -}}
+{{- if not (.Values.external).endpoints }}true{{ end -}}
+{{- end }}
+
+{{- define "cinnabar.voters" -}}
+{{- .Values.control.replicas | default 3 | int -}}
+{{- end }}
+
+{{/* The addresses of the control nodes, as a list in JSON or TOML. */}}
 {{- define "cinnabar.endpoints" -}}
-[
-{{- range until 3 }}
-  "cinnabar-control-{{ . }}.cinnabar-control.{{ $.Release.Namespace }}.svc:7400",
-{{- end }}
-]
+{{- $own := list -}}
+{{- range until (include "cinnabar.voters" . | int) -}}
+{{- $own = append $own (printf "cinnabar-control-%d.cinnabar-control.%s.svc:7400" . $.Release.Namespace) -}}
+{{- end -}}
+{{- (.Values.external).endpoints | default $own | toPrettyJson -}}
 {{- end }}
 
-{{/* Takes the root context and a component's values. */}}
-{{- define "cinnabar.placement" -}}
-{{- $keys := merge (pick (last .) "nodeSelector" "tolerations") (dict "imagePullSecrets" (first .).Values.image.pullSecrets) -}}
-{{- range $key, $value := $keys }}{{ if $value }}{{ dict $key $value | toYaml | nindent 6 }}{{ end }}{{ end }}
+{{/* Takes a component's values, and prints its [[keeper]] sections. */}}
+{{- define "cinnabar.keepers" -}}
+{{- range .keepers | default (list (dict "name" "secret" "kind" "file" "path" "/keeper/key")) }}
+[[keeper]]
+{{- range $key, $value := . }}
+{{- if kindIs "map" $value }}
+{{- range $name, $text := $value }}
+{{ $key }}.{{ toJson $name }} = {{ toString $text | toJson }}
+{{- end }}
+{{- else }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a component's values. Empty unless one of its keepers uses the key in the component's Secret. */}}
+{{- define "cinnabar.usesKeeperSecret" -}}
+{{- if contains "\"/keeper/key\"" (include "cinnabar.keepers" .) }}true{{ end -}}
+{{- end }}
+
+{{/* The next four take a dict with the root context as `root`, and a component's `name` and `values`. */}}
+
+{{- define "cinnabar.serviceAccount" -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: cinnabar-{{ .name }}
+  namespace: {{ .root.Release.Namespace | quote }}
+  {{- with .values.serviceAccountAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
+
+{{/* Also takes the `checksum` of its configuration, whose change replaces the pods. */}}
+{{- define "cinnabar.podMetadata" -}}
+labels: {{- merge (dict "app" (print "cinnabar-" .name)) (.values.podLabels | default dict) | toYaml | nindent 2 }}
+annotations: {{- merge (dict "checksum/config" .checksum) (.values.podAnnotations | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* Also takes the `defaults` for empty values, and the `ids` of the pod's security context. */}}
+{{- define "cinnabar.podSettings" -}}
+{{- $spec := dict "serviceAccountName" (print "cinnabar-" .name) "automountServiceAccountToken" false -}}
+{{- range list "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" "hostAliases" "dnsConfig" -}}
+{{- $value := get $.values . | default (get $.defaults .) -}}
+{{- if $value }}{{ $_ := set $spec . $value }}{{ end -}}
+{{- end -}}
+{{- $_ := set $spec "nodeSelector" (merge (dict "kubernetes.io/os" "linux") ($spec.nodeSelector | default dict)) -}}
+
+{{- range .root.Values.image.pullSecrets -}}
+{{- $secret := kindIs "string" . | ternary (dict "name" .) . -}}
+{{- $_ := set $spec "imagePullSecrets" (append ($spec.imagePullSecrets | default list) $secret) -}}
+{{- end -}}
+
+{{- $context := merge (dict "seccompProfile" (dict "type" "RuntimeDefault")) .ids -}}
+{{- if and .root.Values.openshift $context.runAsNonRoot }}{{ $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}{{ end -}}
+{{- set $spec "securityContext" (mergeOverwrite $context (.values.podSecurityContext | default dict)) | toYaml -}}
+{{- end }}
+
+{{/* Also takes the container's own `env` and `mounts`, and optionally a security `context` that overrides all else. */}}
+{{- define "cinnabar.containerSettings" -}}
+{{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+{{- $context = mergeOverwrite $context (deepCopy (.values.securityContext | default dict)) -}}
+{{- range $key, $value := .context }}{{ $_ := set $context $key $value }}{{ end -}}
+
+{{- $mounts := list -}}
+{{- range $name, $path := .mounts }}{{ $mounts = append $mounts (dict "name" $name "mountPath" $path) }}{{ end -}}
+{{- $settings := dict "securityContext" $context "resources" .values.resources "envFrom" .values.extraEnvFrom -}}
+{{- $_ := set $settings "env" (concat (.env | default list) (.values.extraEnv | default list)) -}}
+{{- $_ := set $settings "volumeMounts" (concat $mounts (.values.extraVolumeMounts | default list)) -}}
+
+{{- include "cinnabar.image" .root }}
+{{- range $key, $value := $settings }}{{ if $value }}{{ dict $key $value | toYaml | nindent 0 }}{{ end }}{{ end }}
+{{- end }}
+
+{{/* Continues a list in a pod's spec. */}}
+{{- define "cinnabar.more" -}}
+{{- with . }}{{ toYaml . | nindent 8 }}{{ end -}}
 {{- end }}
 
 {{- define "cinnabar.claim" -}}
@@ -61,4 +152,23 @@ kind: Role
 metadata:
   name: {{ index . 2 }}
   namespace: {{ index . 1 | quote }}
+{{- end }}
+
+{{/* Takes the root context and a service account of the release. The ClusterRole's rules must follow. */}}
+{{- define "cinnabar.clusterRole" -}}
+{{- $home := (first .).Release.Namespace -}}
+{{- $name := printf "%s:%s" (last .) $home -}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $name }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ last . }}, namespace: {{ $home | quote }}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $name }}
 {{- end }}

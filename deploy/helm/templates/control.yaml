@@ -3,10 +3,10 @@
 name = "@POD@"
 data_dir = "/var/lib/cinnabar/control"
 [listen]
-grpc = "0.0.0.0:7400"
+grpc = "[::]:7400"
 advertise = "@POD@.cinnabar-control.{{ .Release.Namespace }}.svc:7400"
 # Used by the probes. This port is unauthenticated, so network-policy.yaml blocks other namespaces.
-health = "0.0.0.0:7401"
+health = "[::]:7401"
 [join]
 token_file = "/var/lib/cinnabar/join.token"
 endpoints = {{ include "cinnabar.endpoints" . }}
@@ -20,7 +20,7 @@ names = {{ toJson . }}
 {{- end }}
 {{- if .Values.dashboard.url }}
 [dashboard]
-listen = "0.0.0.0:7443"
+listen = "[::]:7443"
 url = {{ .Values.dashboard.url | quote }}
 cert = "/dashboard/tls.crt"
 key = "/dashboard/tls.key"
@@ -28,26 +28,68 @@ key = "/dashboard/tls.key"
 [dashboard]
 listen = "127.0.0.1:7443"
 {{- end }}
-[[keeper]]
-name = "secret"
-kind = "file"
-path = "/keeper/key"
+{{- include "cinnabar.keepers" .Values.control }}
 {{- with .Values.control.extraConfig }}
 {{ . }}
 {{- end }}
 {{- end -}}
+
+{{- define "cinnabar.control.defaults" -}}
+{{- if not .Values.namespaced }}
+{{- /* Kubernetes reserves names that start with `system-`. */}}
+priorityClassName: {{ regexReplaceAll "^system-" .Release.Namespace "cinnabar-system-" }}-control
+{{- end }}
+topologySpreadConstraints:
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector: {matchLabels: {app: cinnabar-control}}
+{{- end -}}
+
+{{- if include "cinnabar.hasControl" . -}}
+{{- $values := deepCopy .Values.control -}}
+{{- $component := dict "root" . "name" "control" "values" $values -}}
+{{- $defaults := include "cinnabar.control.defaults" . | fromYaml -}}
+{{- $ids := dict "runAsNonRoot" true "runAsUser" 7400 "runAsGroup" 7400 "fsGroup" 7400 "fsGroupChangePolicy" "OnRootMismatch" -}}
+{{- $audiences := printf "[audiences]\nname = %q" (.Values.clusterName | default "") -}}
+{{- $checksum := print (include "cinnabar.control.toml" .) $audiences | sha256sum -}}
+
+{{- if $values.antiAffinity -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" "cinnabar-control")) -}}
+{{- $field := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $terms := append (dig "affinity" "podAntiAffinity" $field list $values) $term -}}
+{{- $_ := mergeOverwrite $values (dict "affinity" (dict "podAntiAffinity" (dict $field $terms))) -}}
+{{- end -}}
+
+{{- /* The operator token stays in memory, so that a stolen volume does not expose it. */ -}}
+{{- $env := list (dict "name" "CINNABAR_CONFIG" "value" "/operator/contexts.toml") -}}
+{{- with $values.httpsProxy -}}
+{{- $env = append $env (dict "name" "HTTPS_PROXY" "value" .) -}}
+{{- $env = append $env (dict "name" "NO_PROXY" "value" (append $values.noProxy ".svc" | join ",")) -}}
+{{- end -}}
+
+{{- $mounts := dict "data" "/var/lib/cinnabar" "archives" "/var/backups/cinnabar" "operator" "/operator" "config" "/config" "api" "/api" -}}
+{{- if include "cinnabar.usesKeeperSecret" $values }}{{ $_ := set $mounts "keeper" "/keeper" }}{{ end -}}
+{{- if .Values.setup.enabled }}{{ $_ := set $mounts "join" "/join" }}{{ end -}}
+{{- if .Values.dashboard.url }}{{ $_ := set $mounts "dashboard" "/dashboard" }}{{ end -}}
+{{- $container := include "cinnabar.containerSettings" (merge (dict "env" $env "mounts" $mounts) $component) -}}
+
+{{ include "cinnabar.serviceAccount" $component }}
+{{- if not .Values.namespaced }}
+{{ include "cinnabar.clusterRole" (list . "cinnabar-control") }}
+# The leader removes an edge once Kubernetes confirms that its Node was deleted.
+rules:
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+{{- end }}
+{{- if and $defaults.priorityClassName (not $values.priorityClassName) }}
+---
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
-  name: {{ .Release.Namespace }}-control
+  name: {{ $defaults.priorityClassName }}
 value: 1000000
 description: Control nodes get room before ordinary pods, and are evicted after them.
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: cinnabar-control
-  namespace: {{ .Release.Namespace | quote }}
+{{- end }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -55,9 +97,12 @@ metadata:
   name: cinnabar-control
   namespace: {{ .Release.Namespace | quote }}
 data:
+  checksum: {{ quote $checksum }}
   control.toml: |
     {{- include "cinnabar.control.toml" . | nindent 4 }}
-  # This is separate because pods of the previous release, which reject it, can restart during an upgrade.
+  # These two are separate because pods of an earlier release, which reject them, can restart during an upgrade.
+  audiences.toml: |
+    {{- $audiences | nindent 4 }}
   key-source.toml: |
     [[key_source]]
     issuer = "kubernetes"
@@ -75,6 +120,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
 spec:
   clusterIP: None
+  ipFamilyPolicy: PreferDualStack
   # Nodes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector:
@@ -82,6 +128,8 @@ spec:
   ports:
     - name: grpc
       port: 7400
+      # A service mesh would otherwise take the name for plain HTTP/2.
+      appProtocol: tls
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -89,7 +137,6 @@ metadata:
   name: cinnabar-control
   namespace: {{ .Release.Namespace | quote }}
 spec:
-  # Quorum requires two of the three nodes.
   maxUnavailable: 1
   selector:
     matchLabels:
@@ -104,103 +151,43 @@ metadata:
     app: cinnabar-control
 spec:
   serviceName: cinnabar-control
-  replicas: 3
+  replicas: {{ include "cinnabar.voters" . }}
   podManagementPolicy: Parallel
   selector:
     matchLabels:
       app: cinnabar-control
   template:
     metadata:
-      labels:
-        app: cinnabar-control
-      annotations:
-        checksum/config: {{ include "cinnabar.control.toml" . | sha256sum | quote }}
+      {{- include "cinnabar.podMetadata" (merge (dict "checksum" $checksum) $component) | nindent 6 }}
     spec:
-      automountServiceAccountToken: false
+      {{- include "cinnabar.podSettings" (merge (dict "defaults" $defaults "ids" $ids) $component) | nindent 6 }}
       terminationGracePeriodSeconds: 30
-      {{- include "cinnabar.placement" (list . .Values.control) }}
-      priorityClassName: {{ .Release.Namespace }}-control
-      serviceAccountName: cinnabar-control
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 7400
-        runAsGroup: 7400
-        fsGroup: 7400
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
-      {{- if .Values.control.antiAffinity }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app: cinnabar-control
-      {{- end }}
       initContainers:
+        {{- include "cinnabar.more" $values.extraInitContainers }}
         # Writes the configuration, then waits until this node has bootstrapped a cluster or has a join token.
         - name: wait
-          image: {{ include "cinnabar.image" . }}
-          imagePullPolicy: IfNotPresent
+          {{- $container | nindent 10 }}
           command:
             - sh
             - -c
             - |
               trap exit TERM
-              sed "s/@POD@/$HOSTNAME/" /config/control.toml /config/key-source.toml >/var/lib/cinnabar/control.toml
+              # A pod that an upgrade has not reached keeps its configuration, because the new one may be wrong.
+              if grep -q {{ $checksum }} /config/checksum || [ ! -s /var/lib/cinnabar/control.toml ]; then
+                sed "s/@POD@/$HOSTNAME/" /config/control.toml /config/key-source.toml /config/audiences.toml >/var/lib/cinnabar/control.toml
+              fi
               # With fsGroup, the kubelet makes a restored or moved volume group-accessible. The node rejects such key files.
               find /var/lib/cinnabar/ -mindepth 1 -name lost+found -prune -o ! -type l -perm /077 -exec chmod go= {} +
               # The key `hold` in the ConfigMap keeps a node stopped, so that its volumes can be read.
               {{- if .Values.setup.enabled }}
-              until [ ! -e /config/hold ] && bash /config/enrol.sh; do sleep 5; done
+              until [ ! -e /config/hold ] && bash /config/enrol.sh {{ include "cinnabar.voters" . }}; do sleep 5; done
               {{- else }}
               until [ -e /var/lib/cinnabar/start ] && [ ! -e /config/hold ]; do sleep 2; done
               {{- end }}
-          env: &environment
-            {{- with .Values.control.httpsProxy }}
-            - {name: HTTPS_PROXY, value: {{ quote . }}}
-            - {name: NO_PROXY, value: {{ append $.Values.control.noProxy ".svc" | join "," | quote }}}
-            {{- end }}
-            # Keep the operator token in memory, so that a stolen volume does not expose it.
-            - name: CINNABAR_CONFIG
-              value: /operator/contexts.toml
-          resources: &requests
-            {{- toYaml .Values.control.resources | nindent 12 }}
-          securityContext: &locked
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          volumeMounts: &mounts
-            - name: data
-              mountPath: /var/lib/cinnabar
-            - name: archives
-              mountPath: /var/backups/cinnabar
-            - name: operator
-              mountPath: /operator
-            - name: keeper
-              mountPath: /keeper
-            - name: config
-              mountPath: /config
-            - name: api
-              mountPath: /api
-            {{- if .Values.setup.enabled }}
-            - name: join
-              mountPath: /join
-            {{- end }}
-            {{- if .Values.dashboard.url }}
-            - name: dashboard
-              mountPath: /dashboard
-            {{- end }}
       containers:
         - name: control
-          image: {{ include "cinnabar.image" . }}
-          imagePullPolicy: IfNotPresent
+          {{- $container | nindent 10 }}
           args: [control, --config, /var/lib/cinnabar/control.toml]
-          env: *environment
-          resources: *requests
-          securityContext: *locked
           ports:
             - name: grpc
               containerPort: 7400
@@ -218,16 +205,18 @@ spec:
               path: /readyz
               port: health
             timeoutSeconds: 10
-          volumeMounts: *mounts
+        {{- include "cinnabar.more" $values.extraContainers }}
       volumes:
         - name: operator
           emptyDir:
             medium: Memory
             sizeLimit: 1Mi
+        {{- if $mounts.keeper }}
         - name: keeper
           secret:
             secretName: cinnabar-control-keeper
             defaultMode: 0440
+        {{- end }}
         - name: config
           configMap:
             name: cinnabar-control
@@ -245,6 +234,7 @@ spec:
             secretName: {{ required "dashboard.url needs dashboard.tlsSecret" .Values.dashboard.tlsSecret | quote }}
             defaultMode: 0440
         {{- end }}
+        {{- include "cinnabar.more" $values.extraVolumes }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -259,3 +249,4 @@ spec:
         name: archives
       spec:
         {{- include "cinnabar.claim" .Values.backups | nindent 8 }}
+{{- end }}

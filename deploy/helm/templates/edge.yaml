@@ -4,13 +4,17 @@ name = "@NODE@"
 data_dir = "/var/lib/cinnabar/edge"
 [control]
 endpoints = {{ include "cinnabar.endpoints" . }}
+{{- if not (include "cinnabar.hasControl" .) }}
+# The addresses that the control nodes advertise may work only in their own network.
+discover = false
+{{- end }}
 [listen]
-grpc = "0.0.0.0:7500"
+grpc = "[::]:7500"
 {{- if .Values.edge.vault }}
-vault = "0.0.0.0:8200"
+vault = "[::]:8200"
 {{- end }}
 # Used by the probes. This port is unauthenticated, so network-policy.yaml blocks other namespaces.
-health = "0.0.0.0:7501"
+health = "[::]:7501"
 [listen.unix]
 path = "/run/cinnabar/edge.sock"
 [join]
@@ -21,22 +25,49 @@ token_file = "/join/token"
 # A rebuilt machine replaces its previous edge.
 replace = true
 [certificates]
-names = {{ prepend .Values.edge.names (printf "cinnabar-edge.%s.svc" .Release.Namespace) | toJson }}
-[[keeper]]
-name = "secret"
-kind = "file"
-path = "/keeper/key"
+{{- $service := printf "cinnabar-edge.%s" .Release.Namespace }}
+{{- $names := list (print $service ".svc") $service (printf "%s.svc.%s" $service (.Values.clusterDomain | default "cluster.local")) }}
+names = {{ concat $names .Values.edge.names | uniq | toJson }}
+{{- include "cinnabar.keepers" .Values.edge }}
 {{- with .Values.edge.extraConfig }}
 {{ . }}
 {{- end }}
 {{- end -}}
+
+{{- define "cinnabar.edge.defaults" -}}
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+            - {key: type, operator: NotIn, values: [virtual-kubelet]}
+{{- end -}}
+
+{{- $values := .Values.edge -}}
+{{- $component := dict "root" . "name" "edge" "values" $values -}}
+{{- $defaults := include "cinnabar.edge.defaults" . | fromYaml -}}
+{{- $checksum := include "cinnabar.edge.toml" . | sha256sum -}}
+
+{{- /* The group `fsGroup` can read the Secrets. It does not affect host directories, whose owner root must set. */ -}}
+{{- $ids := dict "fsGroup" 7400 -}}
+{{- $user := dict "runAsNonRoot" true "runAsUser" 7400 "runAsGroup" 7400 -}}
+{{- $user = mergeOverwrite $user (pick ($values.podSecurityContext | default dict) "runAsUser" "runAsGroup") -}}
+{{- $user = mergeOverwrite $user (pick ($values.securityContext | default dict) "runAsUser" "runAsGroup") -}}
+{{- $root := dict "runAsNonRoot" false "runAsUser" 0 "capabilities" (dict "drop" (list "ALL") "add" (list "CHOWN" "DAC_OVERRIDE" "FOWNER")) -}}
+{{- if $values.ephemeral -}}
+{{- $ids = merge $ids $user -}}
+{{- $user = dict -}}
+{{- $root = dict -}}
+{{- end -}}
+
+{{- $node := list (dict "name" "NODE" "valueFrom" (dict "fieldRef" (dict "fieldPath" "spec.nodeName"))) -}}
+{{- $mounts := dict "data" "/var/lib/cinnabar" "run" "/run/cinnabar" "config" "/config" "pin" "/pin" "join" "/join" -}}
+{{- if include "cinnabar.usesKeeperSecret" $values }}{{ $_ := set $mounts "keeper" "/keeper" }}{{ end -}}
+
 # Runs an edge on every machine. Local pods connect to /run/cinnabar/edge.sock on the host. Anyone who can start pods under this service
 # account can join as an edge and obtain the edges' keys.
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: cinnabar-edge
-  namespace: {{ .Release.Namespace | quote }}
+{{ include "cinnabar.serviceAccount" $component }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -44,6 +75,7 @@ metadata:
   name: cinnabar-edge
   namespace: {{ .Release.Namespace | quote }}
 data:
+  checksum: {{ quote $checksum }}
   edge.toml: |
     {{- include "cinnabar.edge.toml" . | nindent 4 }}
 ---
@@ -56,6 +88,7 @@ metadata:
 spec:
   # A reader that reconnects returns to its edge, which matters during a rollout.
   sessionAffinity: ClientIP
+  ipFamilyPolicy: PreferDualStack
   {{- if semverCompare ">=1.34-0" .Capabilities.KubeVersion.Version }}
   trafficDistribution: PreferSameNode
   {{- end }}
@@ -80,29 +113,18 @@ spec:
       app: cinnabar-edge
   updateStrategy:
     rollingUpdate:
-      maxUnavailable: 1
+      maxUnavailable: {{ $values.maxUnavailable | default 1 }}
   template:
     metadata:
-      labels:
-        app: cinnabar-edge
-      annotations:
-        checksum/config: {{ include "cinnabar.edge.toml" . | sha256sum | quote }}
+      {{- include "cinnabar.podMetadata" (merge (dict "checksum" $checksum) $component) | nindent 6 }}
     spec:
-      serviceAccountName: cinnabar-edge
-      automountServiceAccountToken: false
+      {{- include "cinnabar.podSettings" (merge (dict "defaults" $defaults "ids" $ids) $component) | nindent 6 }}
       terminationGracePeriodSeconds: 30
-      {{- include "cinnabar.placement" (list . .Values.edge) }}
-      priorityClassName: {{ .Values.edge.priorityClassName | quote }}
-      securityContext:
-        # This group can read the Secrets. It does not affect host directories.
-        fsGroup: 7400
-        seccompProfile:
-          type: RuntimeDefault
       initContainers:
-        # Sets the owner of the host directories. If the edge has not joined yet, this also waits for the pin or a join token.
+        {{- include "cinnabar.more" $values.extraInitContainers }}
+        # Writes the configuration, and waits until the edge knows its cluster.
         - name: prepare
-          image: {{ include "cinnabar.image" . }}
-          imagePullPolicy: IfNotPresent
+          {{- include "cinnabar.containerSettings" (merge (dict "env" $node "mounts" $mounts "context" $root) $component) | nindent 10 }}
           command:
             - sh
             - -c
@@ -112,53 +134,36 @@ spec:
               # Node names are limited to 63 bytes. The hash keeps truncated names unique.
               [ ${#name} -le 63 ] || name=$(printf %.54s "$name")-$(printf %s "$NODE" | sha256sum | cut -c 1-8)
               echo "this edge is $name"
-              sed "s/@NODE@/$name/" /config/edge.toml >/var/lib/cinnabar/edge.toml
-              until [ -e /var/lib/cinnabar/edge/identity/node.pem ] || [ -s /pin/pin ] || [ -s /join/token ]; do sleep 2; done
+              cd /var/lib/cinnabar
+              # A pod that an upgrade has not reached keeps its configuration, because the new one may be wrong.
+              if grep -q {{ $checksum }} /config/checksum || [ ! -s edge.toml ]; then sed "s/@NODE@/$name/" /config/edge.toml >edge.toml; fi
+              [ -e edge/identity/node.pem ] || echo "waiting for the ConfigMap cinnabar-edge-pin"
+              until [ -e edge/identity/node.pem ] || [ -s /pin/pin ] || [ -s /join/token ]; do sleep 2; done
+              # The data of an earlier installation cannot be decrypted. A node's certificate contains its cluster's id.
+              if [ -s /pin/pin ] && [ -s edge/identity/node.pem ] &&
+                ! sed -n '/END/q; /^[A-Za-z0-9+\/=]*$/p' edge/identity/node.pem | base64 -d | grep -aq "$(cut -d . -f 1 /pin/pin)"; then
+                echo "moving the data of another cluster to former-edge"
+                rm -rf former-edge && mv edge former-edge
+              fi
+              # Nor can its keys, if it never joined.
+              [ ! -s /pin/pin ] || [ -e edge/identity/node.pem ] || rm -rf edge/identity
               # Do not leave a join token on disk: an attacker could join with it.
-              rm -f /var/lib/cinnabar/join.token
-              chown -R 7400:7400 /var/lib/cinnabar /run/cinnabar
+              rm -f join.token
+              {{- if not $values.ephemeral }}
+              chown -R {{ int $user.runAsUser }}:{{ int $user.runAsGroup }} /var/lib/cinnabar /run/cinnabar
               chmod 0750 /run/cinnabar
-          env:
-            - name: NODE
-              valueFrom:
-                fieldRef:
-                  fieldPath: spec.nodeName
-          resources: &requests
-            {{- toYaml .Values.edge.resources | nindent 12 }}
-          securityContext:
-            runAsUser: 0
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-              add: [CHOWN, DAC_OVERRIDE, FOWNER]
-          volumeMounts: &mounts
-            - name: data
-              mountPath: /var/lib/cinnabar
-            - name: run
-              mountPath: /run/cinnabar
-            - name: config
-              mountPath: /config
-            - name: pin
-              mountPath: /pin
-            - name: join
-              mountPath: /join
-            - name: keeper
-              mountPath: /keeper
+              {{- end }}
       containers:
         - name: edge
-          image: {{ include "cinnabar.image" . }}
-          imagePullPolicy: IfNotPresent
+          {{- include "cinnabar.containerSettings" (merge (dict "mounts" $mounts "context" $user) $component) | nindent 10 }}
           args: [edge, --config, /var/lib/cinnabar/edge.toml]
-          resources: *requests
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: 7400
-            runAsGroup: 7400
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+          {{- if $values.ephemeral }}
+          # The pod's data goes with it, so free the machine's name for the next pod.
+          lifecycle:
+            preStop:
+              exec:
+                command: [cinnabar, node, leave, --timeout, 10s, --config, /var/lib/cinnabar/edge.toml]
+          {{- end }}
           ports:
             - name: https
               containerPort: 7500
@@ -175,8 +180,12 @@ spec:
               path: /readyz
               port: health
             timeoutSeconds: 10
-          volumeMounts: *mounts
+        {{- include "cinnabar.more" $values.extraContainers }}
       volumes:
+        {{- if $values.ephemeral }}
+        - {name: data, emptyDir: {}}
+        - {name: run, emptyDir: {}}
+        {{- else }}
         - name: data
           hostPath:
             path: {{ .Values.edge.dataPath }}
@@ -185,6 +194,7 @@ spec:
           hostPath:
             path: {{ .Values.edge.socketPath }}
             type: DirectoryOrCreate
+        {{- end }}
         - name: config
           configMap:
             name: cinnabar-edge
@@ -197,7 +207,10 @@ spec:
             secretName: cinnabar-edge-join
             optional: true
             defaultMode: 0440
+        {{- if $mounts.keeper }}
         - name: keeper
           secret:
             secretName: cinnabar-edge-keeper
             defaultMode: 0440
+        {{- end }}
+        {{- include "cinnabar.more" $values.extraVolumes }}

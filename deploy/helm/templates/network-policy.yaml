@@ -1,5 +1,6 @@
 {{- if .Values.networkPolicy.enabled -}}
 # Restricts ingress to the pods. Kubelet probes are always allowed. Requires a network plugin that enforces policies.
+{{- if include "cinnabar.hasControl" . }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -34,6 +35,7 @@ spec:
             matchLabels:
               cinnabar-monitoring: "true"
 ---
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -4,7 +4,7 @@
   (dict "name" "dashboard" "app" "control" "port" 443 "target" 7443 "values" .Values.dashboard "on" .Values.dashboard.url)
 }}
 {{- range $services }}
-{{- if .on }}
+{{- if and .on (or (eq .app "edge") (include "cinnabar.hasControl" $)) }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,14 +1,33 @@
 {{- if .Values.setup.enabled -}}
 {{- $readers := without (uniq .Values.readerNamespaces) .Release.Namespace -}}
 {{- $files := (.Files.Glob "scripts/{api.sh,setup.sh,edge-identity.json}").AsConfig -}}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: cinnabar-setup
-  namespace: {{ .Release.Namespace | quote }}
+{{- $values := .Values.setup -}}
+{{- $component := dict "root" . "name" "setup" "values" $values -}}
+{{- $ids := dict "runAsNonRoot" true "runAsUser" 7400 "runAsGroup" 7400 -}}
+{{- $mounts := dict "config" "/config" "api" "/api" "memory" "/tmp" -}}
+
+{{- $settings := dict "CONTROL_ADDRESSES" (include "cinnabar.endpoints" . | fromJsonArray | join " ") -}}
+{{- $_ := set $settings "READER_SELECTOR" .Values.readerNamespaceSelector -}}
+{{- if not (include "cinnabar.hasControl" .) -}}
+{{- $_ := set $settings "EXTERNAL_CA" (required "external.endpoints needs external.ca" .Values.external.ca) -}}
+{{- $_ := set $settings "EXTERNAL_PIN" (required "external.endpoints needs external.pin" .Values.external.pin) -}}
+{{- end -}}
+{{- $env := list -}}
+{{- range $name, $value := $settings }}{{ if $value }}{{ $env = append $env (dict "name" $name "value" $value) }}{{ end }}{{ end -}}
+
+{{ include "cinnabar.serviceAccount" $component }}
+{{- if include "cinnabar.hasControl" . }}
 {{ include "cinnabar.role" (list . .Release.Namespace "cinnabar-control") }}
 rules:
   - {apiGroups: [""], resources: [secrets], resourceNames: [cinnabar-bootstrap], verbs: [get, patch]}
+{{- end }}
+{{- if .Values.readerNamespaceSelector }}
+{{- if .Values.namespaced }}{{ fail "readerNamespaceSelector needs a ClusterRole: use readerNamespaces" }}{{ end }}
+{{ include "cinnabar.clusterRole" (list . "cinnabar-setup") }}
+rules:
+  - {apiGroups: [""], resources: [namespaces], verbs: [list]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [cinnabar-ca], verbs: [create, patch]}
+{{- end }}
 {{ include "cinnabar.role" (list . .Release.Namespace "cinnabar-setup") }}
 rules:
   # Kubernetes cannot limit `create` by name.
@@ -51,41 +70,23 @@ spec:
       app: cinnabar-setup
   template:
     metadata:
-      labels:
-        app: cinnabar-setup
-      annotations:
-        checksum/config: {{ sha256sum $files | quote }}
+      {{- include "cinnabar.podMetadata" (merge (dict "checksum" (sha256sum $files)) $component) | nindent 6 }}
     spec:
-      serviceAccountName: cinnabar-setup
-      automountServiceAccountToken: false
-      {{- include "cinnabar.placement" (list . .Values.control) }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 7400
-        runAsGroup: 7400
-        seccompProfile:
-          type: RuntimeDefault
+      {{- $defaults := pick .Values.control "nodeSelector" "tolerations" }}
+      {{- include "cinnabar.podSettings" (merge (dict "defaults" $defaults "ids" $ids) $component) | nindent 6 }}
+      {{- with $values.extraInitContainers }}
+      initContainers: {{- include "cinnabar.more" . }}
+      {{- end }}
       containers:
         - name: setup
-          image: {{ include "cinnabar.image" . }}
-          imagePullPolicy: IfNotPresent
+          {{- include "cinnabar.containerSettings" (merge (dict "env" $env "mounts" $mounts) $component) | nindent 10 }}
           command: {{ concat (list "bash" "/config/setup.sh") $readers | toJson }}
           workingDir: /tmp
-          resources:
-            {{- toYaml .Values.setup.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
           readinessProbe:
             exec:
               command: [test, -e, /tmp/ready]
             timeoutSeconds: 10
-          volumeMounts:
-            - {name: config, mountPath: /config}
-            - {name: api, mountPath: /api}
-            - {name: memory, mountPath: /tmp}
+        {{- include "cinnabar.more" $values.extraContainers }}
       volumes:
         - name: config
           configMap:
@@ -95,4 +96,5 @@ spec:
             medium: Memory
             sizeLimit: 4Mi
         {{- include "cinnabar.apiVolume" . | nindent 8 }}
+        {{- include "cinnabar.more" $values.extraVolumes }}
 {{- end }}

@@ -154,7 +154,8 @@ fn file_paths_mentioned_in_markdown_exist() {
 fn configuration_keys_mentioned_in_markdown_exist() {
     let sections: Vec<Section> = read_files().into_iter().flat_map(|file| file.sections).collect();
     let keys = sections.iter().flat_map(|section| section.keys.iter().map(|key| section.qualify(&key.name)));
-    let known: BTreeSet<String> = keys.chain(sections.iter().map(|section| section.path.clone())).collect();
+    let paths = sections.iter().map(|section| section.path.clone());
+    let known: BTreeSet<String> = keys.chain(paths).chain(list_chart_values()).collect();
 
     let is_name = |name: &str| {
         name.split('.').all(|part| !part.is_empty() && part.chars().all(|c| c.is_ascii_lowercase() || c == '_'))
@@ -171,6 +172,19 @@ fn configuration_keys_mentioned_in_markdown_exist() {
     check_pages(|page| {
         page.spans.iter().filter_map(read_key).map(|name| (name.clone(), known.contains(&name))).collect()
     });
+}
+
+/// Lists the Helm chart's values of the form `edge.affinity`, which look like configuration keys.
+fn list_chart_values() -> Vec<String> {
+    let schema = fs::read(root().join("deploy/helm/values.schema.json")).unwrap();
+    let schema: serde_json::Value = serde_json::from_slice(&schema).unwrap();
+
+    let mut values = Vec::new();
+    for (section, inner) in schema["properties"].as_object().unwrap() {
+        let names = inner["properties"].as_object().into_iter().flat_map(serde_json::Map::keys);
+        values.extend(names.map(|name| format!("{section}.{name}")));
+    }
+    values
 }
 
 /// Messages, comments, scripts and alerts also refer to manual pages.
