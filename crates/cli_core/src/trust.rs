@@ -20,8 +20,7 @@ pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> R
         return Ok(());
     }
 
-    let pem = trust_pem(reply.version, reply.authorities.iter().map(|authority| &authority.certificate[..]));
-    let pem = pem + &select_foreign_authorities(&context.ca);
+    let pem = merge_authorities(&context.ca, reply);
     if pem == context.ca {
         return Ok(());
     }
@@ -35,6 +34,14 @@ pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> R
         ));
     }
     session.change_context(|context| context.ca = pem)
+}
+
+/// Returns the cluster's CAs from `reply`, followed by the user's own from `held`. A reply cannot add to the latter,
+/// because they are never replaced, and the reply may be forged with a stolen CA key.
+fn merge_authorities(held: &str, reply: &v1::ShowAuthorityReply) -> String {
+    let is_clusters = |certificate: &&[u8]| client::find_cluster(&trust_pem(0, [*certificate])).is_some();
+    let certificates = reply.authorities.iter().map(|authority| &authority.certificate[..]);
+    trust_pem(reply.version, certificates.filter(is_clusters)) + &select_foreign_authorities(held)
 }
 
 /// Returns the certificates that no Cinnabar cluster created, such as the CA of a proxy that terminates TLS.
@@ -62,5 +69,19 @@ pub async fn refresh(session: &Session) {
     };
     if let Err(error) = refreshed.await {
         session.out.say(&format!("cannot update the context with the cluster's new CA: {error}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn foreign_ca_is_kept_from_the_context_but_not_taken_from_a_reply() {
+        let held = trust_pem(1, [&b"the proxy's"[..]]);
+        let planted = v1::Authority { certificate: b"planted".to_vec().into(), ..Default::default() };
+        let reply = v1::ShowAuthorityReply { version: 2, authorities: vec![planted], ..Default::default() };
+
+        assert_eq!(merge_authorities(&held, &reply), trust_pem(2, [&b"the proxy's"[..]]));
     }
 }
