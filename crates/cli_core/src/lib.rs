@@ -20,6 +20,7 @@ mod keyboard;
 mod new_token;
 mod output;
 mod overview;
+mod pages;
 mod saved_backup;
 mod session;
 pub mod system;
@@ -46,5 +47,6 @@ pub use grammar::{
 pub use keyboard::Keyboard;
 pub use new_token::deliver_new_token;
 pub use output::Output;
+pub use pages::fetch_all_pages;
 pub use saved_backup::{LogEnd, SavedBackup, choose_backup_destination};
 pub use session::{Session, make_quick_client, read_proxy};

@@ -60,8 +60,9 @@ pub use secrets::{AccountRecord, AuthorsRecord, PreviousDek, SecretRecord, Store
 pub use sessions::{SessionRecord, SessionStage};
 pub use time::TimeResetRecord;
 pub use time_window::{InvalidWindow, TimeWindow};
+pub use types::OWN_SECRETS_STORE;
 pub use workers::{
-    BindingKind, Deployment, ModuleKind, OWN_SECRETS_STORE, ReplacedVersion, VersionShare, WorkerBinding,
-    WorkerContent, WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget,
-    WorkerUsageRecord, WorkerVersionRecord,
+    BindingKind, Deployment, ModuleKind, ReplacedVersion, VersionShare, WorkerBinding, WorkerContent,
+    WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget, WorkerUsageRecord,
+    WorkerVersionRecord,
 };

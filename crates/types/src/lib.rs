@@ -37,8 +37,8 @@ pub use ids::{
 };
 pub use names::{
     AccountName, BindingName, CONTROL_SERVER_NAME, ClusterName, Comment, ConsumerName, EnvironmentName, IssuerName,
-    KeyDomain, NameError, NodeName, ORIGINAL_USER, PrincipalName, ProjectName, RuleName, SecretName, StoreName,
-    WorkerName, is_visible, name_store_binding,
+    KeyDomain, NameError, NodeName, ORIGINAL_USER, OWN_SECRETS_STORE, PrincipalName, ProjectName, RuleName, SecretName,
+    StoreName, WorkerName, is_visible, name_store_binding,
 };
 pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version,

@@ -276,6 +276,9 @@ impl From<Comment> for String {
 /// same name at every control node's address.
 pub const CONTROL_SERVER_NAME: &str = "control.cinnabar.internal";
 
+/// The name of the store that holds an account's per-Worker secrets.
+pub const OWN_SECRETS_STORE: &str = "worker-secrets";
+
 /// Returns the default name of a binding to this store: the store's name, converted to a valid identifier.
 pub fn name_store_binding(store: &str) -> String {
     let prefix = if store.starts_with(|first: char| first.is_ascii_digit()) { "_" } else { "" };

@@ -15,6 +15,7 @@
 #[cfg(test)]
 mod carriers;
 mod codec;
+pub mod defaults;
 mod edits;
 mod error;
 pub mod frames;

@@ -1,6 +1,6 @@
 //! Runs `account` and `quota`.
 
-use cli_core::{AccountCommand, Failure, QuotaCommand, Session};
+use cli_core::{AccountCommand, Failure, QuotaCommand, Session, fetch_all_pages};
 use display::{format_duration, format_time};
 use serde::Serialize;
 use types::to_millis;
@@ -9,7 +9,6 @@ use wire::v1;
 use super::{
     deletion,
     domains::{self, DomainColumn},
-    fetch,
 };
 
 #[derive(Serialize)]
@@ -50,7 +49,7 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
             AccountRow::from(reply.account.unwrap_or_default()).print(session)
         }
         AccountCommand::List => {
-            let accounts = fetch::all_pages(|page| async {
+            let accounts = fetch_all_pages(|page| async {
                 let reply = client.list_accounts(v1::ListAccountsRequest { page: Some(page) }).await?;
                 Ok((reply.accounts, reply.next_page))
             });

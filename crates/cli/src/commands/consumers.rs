@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use cli_core::{ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure, Session, deliver_new_token};
+use cli_core::{
+    ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure, Session, deliver_new_token, fetch_all_pages,
+};
 use display::{format_consumer, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{fetch, ownership::OwnershipColumns};
+use super::ownership::OwnershipColumns;
 
 #[derive(Serialize)]
 struct ConsumerRow {
@@ -193,7 +195,7 @@ async fn run_token(session: &Session, client: &client::Client, command: Consumer
 
 async fn fetch_consumers(session: &Session, client: &client::Client) -> Result<Vec<v1::Consumer>, Failure> {
     let account = session.account()?;
-    let consumers = fetch::all_pages(|page| {
+    let consumers = fetch_all_pages(|page| {
         let request = v1::ListConsumersRequest { account: account.clone(), page: Some(page) };
         async { client.list_consumers(request).await.map(|reply| (reply.consumers, reply.next_page)) }
     });

@@ -1,12 +1,10 @@
 //! Runs `key domain`, and shows key domains in other commands.
 
-use cli_core::{DomainCommand, Failure, Session};
+use cli_core::{DomainCommand, Failure, Session, fetch_all_pages};
 use client::Client;
 use display::format_time;
 use serde::Serialize;
 use wire::v1;
-
-use super::fetch;
 
 /// The domain that every cluster has. Older control nodes support no other, and leave the domain field empty.
 const GLOBAL: &str = "global";
@@ -84,7 +82,7 @@ pub(super) fn print_rows<T: Serialize>(
 
 /// Names the edges that hold the domain `from`, but not `to`.
 pub(super) async fn list_losing_edges(client: &Client, from: &String, to: &String) -> Result<Vec<String>, Failure> {
-    let nodes = fetch::all_pages(|page| async {
+    let nodes = fetch_all_pages(|page| async {
         let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former: false }).await?;
         Ok((reply.nodes, reply.next_page))
     });

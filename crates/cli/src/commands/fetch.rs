@@ -1,29 +1,11 @@
 //! Reads the records and lists that several commands need from the cluster.
 
-use cli_core::Failure;
+use cli_core::{Failure, fetch_all_pages};
 use client::{Client, ClientError};
 use wire::{ErrorKind, v1};
 
-/// Fetches all pages of a list.
-pub(super) async fn all_pages<T, F>(mut page: impl FnMut(v1::Page) -> F) -> Result<Vec<T>, ClientError>
-where
-    F: Future<Output = Result<(Vec<T>, String), ClientError>>,
-{
-    let mut all = Vec::new();
-    let mut token = String::new();
-
-    loop {
-        let (mut rows, next) = page(v1::Page { size: 0, token }).await?;
-        all.append(&mut rows);
-        if next.is_empty() {
-            return Ok(all);
-        }
-        token = next;
-    }
-}
-
 pub(super) async fn stores(client: &Client, account: &str) -> Result<Vec<v1::Store>, ClientError> {
-    all_pages(|page| {
+    fetch_all_pages(|page| {
         let request = v1::ListStoresRequest { account: account.to_owned(), page: Some(page) };
         async { client.list_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
     })
@@ -31,7 +13,7 @@ pub(super) async fn stores(client: &Client, account: &str) -> Result<Vec<v1::Sto
 }
 
 pub(super) async fn secrets(client: &Client, store: &v1::StoreRef) -> Result<Vec<v1::Secret>, ClientError> {
-    all_pages(|page| {
+    fetch_all_pages(|page| {
         let request = v1::ListSecretsRequest { store: Some(store.clone()), page: Some(page), filter: None };
         async { client.list_secrets(request).await.map(|reply| (reply.secrets, reply.next_page)) }
     })
@@ -43,7 +25,7 @@ pub(super) async fn bindings(
     account: &str,
     consumer: Option<&v1::ConsumerRef>,
 ) -> Result<Vec<v1::Binding>, ClientError> {
-    all_pages(|page| {
+    fetch_all_pages(|page| {
         let request =
             v1::ListBindingsRequest { account: account.to_owned(), consumer: consumer.cloned(), page: Some(page) };
         async { client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }

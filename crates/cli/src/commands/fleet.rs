@@ -2,14 +2,13 @@
 
 mod tree;
 
-use cli_core::{Failure, Session};
+use cli_core::{Failure, Session, fetch_all_pages};
 use display::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none};
 use serde::Serialize;
 use wire::v1;
 
 use super::{
     domains::{self, DomainColumn},
-    fetch,
     status::NEVER,
 };
 
@@ -83,7 +82,7 @@ struct TreeRow {
 /// Fetches all nodes, and warns of those that are not registered.
 async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::UnregisteredNode>), Failure> {
     let client = session.control()?;
-    let pages = fetch::all_pages(|page| async {
+    let pages = fetch_all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
         Ok((vec![(reply.nodes, reply.unregistered)], reply.next_page))
     });

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use cli_core::{Failure, IssuerCommand, IssuerCreate, IssuerOptions, RuleCommand, RuleCreate, Session, value};
+use cli_core::{
+    Failure, IssuerCommand, IssuerCreate, IssuerOptions, RuleCommand, RuleCreate, Session, fetch_all_pages, value,
+};
 use client::Client;
 use display::{
     format_time,
@@ -13,7 +15,7 @@ use serde::Serialize;
 use types::to_millis;
 use wire::{ErrorKind, v1, v1::rule::Gives};
 
-use super::{fetch, roles};
+use super::roles;
 
 #[derive(Serialize)]
 struct IssuerRow {
@@ -296,7 +298,7 @@ async fn run_rule(session: &Session, client: &Client, command: RuleCommand) -> R
             session.wait_if(wait, client, reply.receipt).await
         }
         RuleCommand::List { issuer } => {
-            let rules = fetch::all_pages(|page| {
+            let rules = fetch_all_pages(|page| {
                 let request = v1::ListRulesRequest { issuer: issuer.clone().unwrap_or_default(), page: Some(page) };
                 async { client.list_rules(request).await.map(|reply| (reply.rules, reply.next_page)) }
             });

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, path::PathBuf, time::Duration};
 
-use cli_core::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind, Session};
+use cli_core::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind, Session, fetch_all_pages};
 use display::{format_duration, format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
 use serde::Serialize;
 use types::to_millis;
@@ -123,7 +123,7 @@ pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), F
 
 async fn list(session: &Session, former: bool) -> Result<(), Failure> {
     let client = session.control()?;
-    let nodes = fetch::all_pages(|page| async {
+    let nodes = fetch_all_pages(|page| async {
         let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former }).await?;
         Ok((reply.nodes, reply.next_page))
     });
@@ -244,7 +244,7 @@ async fn create_token(
 }
 
 async fn list_tokens(session: &Session, client: &client::Client) -> Result<(), Failure> {
-    let tokens = fetch::all_pages(|page| async {
+    let tokens = fetch_all_pages(|page| async {
         let reply = client.list_join_tokens(v1::ListJoinTokensRequest { page: Some(page) }).await?;
         Ok((reply.tokens, reply.next_page))
     });
@@ -443,7 +443,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
 
 /// Warns about nodes that have lost their upstream. Errors are ignored, because the removal has already succeeded.
 async fn warn_of_followers(session: &Session, client: &client::Client, removed: &NodeRow) {
-    let nodes = fetch::all_pages(|page| async {
+    let nodes = fetch_all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
         Ok((reply.nodes, reply.next_page))
     });
@@ -464,7 +464,7 @@ const BOOTSTRAP_NODE_ID: u64 = 1;
 /// Warns about the first operator token. `cluster init` leaves that token on the bootstrap node's machine, so anyone
 /// with the machine may have it.
 async fn warn_of_first_token(session: &Session, client: &client::Client) {
-    let tokens = fetch::all_pages(|page| async {
+    let tokens = fetch_all_pages(|page| async {
         let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
         Ok((reply.tokens, reply.next_page))
     });
@@ -487,7 +487,7 @@ async fn warn_of_first_token(session: &Session, client: &client::Client) {
 
 async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> {
     let client = session.control()?;
-    let secrets = fetch::all_pages(|page| async {
+    let secrets = fetch_all_pages(|page| async {
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
         if reply.next_page.is_empty() {
             let node_id = reply.node_id;

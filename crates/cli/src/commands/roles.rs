@@ -1,13 +1,13 @@
 //! Runs `role`, which manages members and their roles.
 
-use cli_core::{Failure, Output, RoleCommand, Session};
+use cli_core::{Failure, Output, RoleCommand, Session, fetch_all_pages};
 use client::Client;
 use display::{format_time, or_dash};
 use serde::Serialize;
 use types::escape_invisible;
 use wire::{ErrorKind, v1};
 
-use super::{access, fetch};
+use super::access;
 
 #[derive(Serialize)]
 struct MemberRow {
@@ -178,7 +178,7 @@ async fn grant_role(
 }
 
 async fn fetch_members(client: &Client, account: &str) -> Result<Vec<v1::RoleMember>, client::ClientError> {
-    let members = fetch::all_pages(|page| {
+    let members = fetch_all_pages(|page| {
         let request = v1::ListMembersRequest { account: account.to_owned(), page: Some(page) };
         async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
     });

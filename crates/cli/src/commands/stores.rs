@@ -1,6 +1,6 @@
 //! Runs `store`.
 
-use cli_core::{Failure, Session, StoreCommand};
+use cli_core::{Failure, Session, StoreCommand, fetch_all_pages};
 use client::Client;
 use display::{format_scopes, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
@@ -95,7 +95,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
         }
         StoreCommand::List { deleted: true } => {
             let account = session.account()?;
-            let stores = fetch::all_pages(|page| {
+            let stores = fetch_all_pages(|page| {
                 let request = v1::ListDeletedStoresRequest { account: account.clone(), page: Some(page) };
                 async { client.list_deleted_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
             });

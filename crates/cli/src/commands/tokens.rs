@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use cli_core::{Failure, Output, Permission, Session, TokenCommand, deliver_new_token};
+use cli_core::{Failure, Output, Permission, Session, TokenCommand, deliver_new_token, fetch_all_pages};
 use client::Client;
 use display::{format_time, or_dash, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::{escape_invisible, to_millis};
 use wire::v1;
 
-use super::{fetch, ownership::OwnershipColumns, roles};
+use super::{ownership::OwnershipColumns, roles};
 
 #[derive(Serialize)]
 struct TokenRow {
@@ -72,7 +72,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             deliver_new_token(session, out.as_deref(), create(session, &client, request)).await
         }
         TokenCommand::List => {
-            let tokens = fetch::all_pages(|page| async {
+            let tokens = fetch_all_pages(|page| async {
                 let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
                 Ok((reply.tokens, reply.next_page))
             });

@@ -5,7 +5,7 @@ pub(super) mod holders;
 
 use std::io::IsTerminal;
 
-use cli_core::{Failure, Session, UsageArgs};
+use cli_core::{Failure, Session, UsageArgs, fetch_all_pages};
 use client::{Client, ClientError};
 use display::{format_consumer, or_dash, some_or_dash};
 use serde::Serialize;
@@ -69,7 +69,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: &UsageArg
 
 async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Result<(), Failure> {
     let reference = session.secret(secret)?;
-    let uses = fetch::all_pages(|page| {
+    let uses = fetch_all_pages(|page| {
         let request = v1::ListUsageRequest { secret: Some(reference.clone()), page: Some(page) };
         async { client.list_usage(request).await.map(|reply| (reply.uses, reply.next_page)) }
     });

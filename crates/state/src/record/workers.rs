@@ -16,9 +16,6 @@ use crate::{
     limits::{WORKER_DRAIN, WORKER_VERSION_BYTES_MAX},
 };
 
-/// The name of the store that holds an account's per-Worker secrets.
-pub const OWN_SECRETS_STORE: &str = "worker-secrets";
-
 /// A worker, stored under its account and name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerRecord {

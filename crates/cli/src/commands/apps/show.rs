@@ -1,6 +1,6 @@
 //! Runs `app list` and `app show`.
 
-use cli_core::{Failure, Output, Session};
+use cli_core::{Failure, Output, Session, fetch_all_pages};
 use client::Client;
 use display::{
     apps::{self, name_app},
@@ -13,7 +13,7 @@ use wire::{
 };
 
 use super::explain_old_node;
-use crate::commands::{access, fetch};
+use crate::commands::access;
 
 #[derive(Serialize)]
 struct AppRow {
@@ -86,7 +86,7 @@ struct OutdatedRow {
 pub(super) async fn list(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
     let account = session.account()?;
-    let apps = fetch::all_pages(|page| {
+    let apps = fetch_all_pages(|page| {
         let request = v1::ListAppsRequest { account: account.clone(), page: Some(page) };
         async { client.list_apps(request).await.map(|reply| (reply.apps, reply.next_page)) }
     });

@@ -1,9 +1,7 @@
 //! Converts plans between requests and the state. `apply` checks their bounds.
 
 use state::record::{PlanStage, RolloutPlan};
-use wire::{parse::FieldError, v1};
-
-const DEFAULT_SOAK_MS: u64 = 5 * 60 * 1000;
+use wire::{defaults, parse::FieldError, v1};
 
 pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldError> {
     let mut stages = Vec::new();
@@ -21,7 +19,7 @@ pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldE
         return Err(FieldError::new("plan.stages", "is empty, but the plan has other settings: specify the stages"));
     }
 
-    let soak_ms = if message.soak_ms == 0 { DEFAULT_SOAK_MS } else { message.soak_ms };
+    let soak_ms = if message.soak_ms == 0 { defaults::SOAK_MS } else { message.soak_ms };
     Ok(RolloutPlan {
         stages,
         soak_ms,
