@@ -54,11 +54,14 @@ pub fn time_or_none(millis: u64) -> Option<String> {
 /// Formats a duration for display, such as `30d`.
 pub fn format_duration(millis: u64) -> String {
     const DAY: u64 = 86_400_000;
-    // Format whole days here, because `humantime` would print 90 days as months plus a remainder.
-    if millis > 0 && millis.is_multiple_of(DAY) {
-        return format!("{}d", millis / DAY);
+    let format_rest = |millis| humantime::format_duration(Duration::from_millis(millis));
+
+    // Format days here, because `humantime` would print 90 days as months plus a remainder.
+    match (millis / DAY, millis % DAY) {
+        (0, rest) => format_rest(rest).to_string(),
+        (days, 0) => format!("{days}d"),
+        (days, rest) => format!("{days}d {}", format_rest(rest)),
     }
-    humantime::format_duration(Duration::from_millis(millis)).to_string()
 }
 
 /// Formats scopes for display, and marks those that a secret inherits from its store.
