@@ -14,7 +14,8 @@ use wire::{LOOKUP_REPLY_BYTES_MAX, PublicError, internal, v1};
 use crate::{Client, ClientError, client::CallPolicy};
 
 /// These calls may be slow to respond, so a single attempt gets the client's whole timeout.
-const SLOW_CALLS: [&str; 7] = [
+const SLOW_CALLS: [&str; 8] = [
+    "access.preview",
     "cluster.add",
     "cluster.promote",
     "cluster.remove",

@@ -35,6 +35,7 @@ pub struct Client {
     timeout: Duration,
     token: Option<Arc<Token>>,
     uses_retry_callback: bool,
+    expected_effects: Option<u64>,
 }
 
 struct Shared {
@@ -156,15 +157,19 @@ impl Client {
             changes_seen,
             on_warning,
         });
-        let client = Self { shared, timeout, token: token.clone(), uses_retry_callback: true };
+        let client = Self::from_parts(shared, timeout, token.clone());
 
         if let Some(poll_interval) = poll_interval {
             let shared = Arc::downgrade(&client.shared);
             tokio::spawn(trust::poll_for_updates(poll_interval, move || {
-                Some(Self { shared: shared.upgrade()?, timeout, token: token.clone(), uses_retry_callback: true })
+                Some(Self::from_parts(shared.upgrade()?, timeout, token.clone()))
             }));
         }
         Ok(client)
+    }
+
+    const fn from_parts(shared: Arc<Shared>, timeout: Duration, token: Option<Arc<Token>>) -> Self {
+        Self { shared, timeout, token, uses_retry_callback: true, expected_effects: None }
     }
 
     /// Returns a client with a different timeout that shares this client's connections.
@@ -183,6 +188,13 @@ impl Client {
     #[must_use]
     pub fn impatient(&self) -> Self {
         Self { uses_retry_callback: false, ..self.clone() }
+    }
+
+    /// Returns a client for one step of [`Client::preview_access`], given the step's `effects`. The write fails if it
+    /// would overwrite or remove anything else than it did in the preview.
+    #[must_use]
+    pub fn expect_effects(&self, effects: u64) -> Self {
+        Self { expected_effects: Some(effects), ..self.clone() }
     }
 
     pub(crate) fn remote(&self) -> Option<&Remote> {
@@ -456,6 +468,10 @@ impl Client {
             if let Ok(instance) = MetadataValue::try_from(instance) {
                 request.metadata_mut().insert(wire::INSTANCE_METADATA, instance);
             }
+        }
+
+        if let Some(effects) = self.expected_effects {
+            request.metadata_mut().insert(wire::EXPECT_EFFECTS_METADATA, effects.into());
         }
 
         if !id.is_empty()

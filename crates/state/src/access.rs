@@ -33,11 +33,20 @@ pub enum Role {
     Backup,
     /// Reads metadata, and rotates the secrets for which an Admin has enabled rotation. Since feature level 9.
     Rotator,
+    /// Reads metadata, and lists members, tokens and issuer rules. Since feature level 10.
+    Reviewer,
 }
 
 impl Role {
-    pub const ALL: [Self; 6] =
-        [Self::SuperAdministrator, Self::Admin, Self::Deployer, Self::Reporter, Self::Backup, Self::Rotator];
+    pub const ALL: [Self; 7] = [
+        Self::SuperAdministrator,
+        Self::Admin,
+        Self::Deployer,
+        Self::Reporter,
+        Self::Backup,
+        Self::Rotator,
+        Self::Reviewer,
+    ];
 
     /// The lowest feature level at which a command may use this role. Nodes that predate that level cannot decode the
     /// role.
@@ -45,6 +54,7 @@ impl Role {
         match self {
             Self::Backup => Feature::BackupRole.level(),
             Self::Rotator => Feature::Rotators.level(),
+            Self::Reviewer => Feature::ReviewerRole.level(),
             _ => FeatureLevel::new(1),
         }
     }
@@ -57,6 +67,7 @@ impl Role {
             Self::Reporter => "reporter",
             Self::Backup => "backup",
             Self::Rotator => "rotator",
+            Self::Reviewer => "reviewer",
         }
     }
 
@@ -337,8 +348,15 @@ struct RightRule {
 const SUPER: RoleSet = RoleSet::new(&[Role::SuperAdministrator]);
 const ADMIN: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Admin]);
 const DEPLOY: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Deployer]);
-const VIEW: RoleSet =
-    RoleSet::new(&[Role::SuperAdministrator, Role::Admin, Role::Deployer, Role::Reporter, Role::Rotator]);
+const VIEW: RoleSet = RoleSet::new(&[
+    Role::SuperAdministrator,
+    Role::Admin,
+    Role::Deployer,
+    Role::Reporter,
+    Role::Rotator,
+    Role::Reviewer,
+]);
+const REVIEW: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Reviewer]);
 const ROTATE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Rotator]);
 const SAVE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Backup]);
 const NONE: RoleSet = RoleSet::new(&[]);
@@ -378,7 +396,7 @@ const TABLE: [RightRule; 25] = [
     row(Right::SaveSnapshots, "save snapshots", SAVE, EDIT, false),
     row(Right::ManageMembership, "manage the cluster's members", SUPER, EDIT, false),
     row(Right::ManageAuthority, "replace the certificate authority", SUPER, EDIT, true),
-    row(Right::ReadTokens, "list tokens and members", SUPER, READ, false),
+    row(Right::ReadTokens, "list tokens and members", REVIEW, READ, false),
     row(Right::ReadAudit, "read the audit log", SUPER, READ, false),
     row(Right::ReadCluster, "see nodes and members of the cluster", SUPER, READ, false),
     row(Right::DeployWorkers, "deploy workers", DEPLOY, EDIT, false),
@@ -446,6 +464,7 @@ mod tests {
             (Role::Reporter, [true, false, false, false, false]),
             (Role::Backup, [false; 5]),
             (Role::Rotator, [true, false, false, false, false]),
+            (Role::Reviewer, [true, false, false, false, false]),
         ];
         let rights =
             [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];

@@ -29,6 +29,7 @@ mod identity_entry;
 mod keys;
 mod limits;
 mod nodes;
+mod rehearsal;
 mod requests;
 mod rollouts;
 mod rotators;
@@ -48,6 +49,7 @@ use access::{
 use gate::Identity;
 use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
+pub use rehearsal::Rehearsal;
 use rollouts::dropped;
 use secrets::{SecretRef, cascade, copies, deleted, preconditions, readers, stores};
 pub use verdict::Halt;
@@ -235,8 +237,10 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
     }
 
     // Run the handler. If it revokes access, the affected read tokens are deleted in the same change set.
-    let revokes = backups::always_outdates(command.body.kind());
+    let mut revokes = backups::always_outdates(command.body.kind());
     let handled = call_handler(view, identity, &command.body).and_then(|body| {
+        rehearsal::check_effects(view)?;
+        revokes |= issuers::has_replaced_rule(view, &command.body)?;
         if revokes {
             read_grants::remove_revoked_tokens(view)?;
         }

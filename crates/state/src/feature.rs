@@ -167,6 +167,10 @@ features! {
     IssuerUrls: level 10;
     /// Edges are removed when their Kubernetes Node is deleted, or after an absence that their join token sets.
     AutomaticRemoval: level 10;
+    /// The `reviewer` role.
+    ReviewerRole: level 10;
+    /// A command can require the effects that its preview had, and can replace a rule or an expiring read grant.
+    Previews: level 10;
 }
 
 impl Feature {

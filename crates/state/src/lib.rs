@@ -56,7 +56,7 @@ pub mod statement;
 
 pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
 pub use access_item::AccessItem;
-pub use apply::Halt;
+pub use apply::{Halt, Rehearsal};
 pub use audit::{
     AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights,
     AuditTarget, AuditValue, CopySources, NodePublicKeys,

@@ -14,6 +14,7 @@
 //! The review errs towards listing: a role that can bind a secret counts as reading it. It cannot see `[[peer]]` rules,
 //! which exist only in each machine's configuration.
 
+mod changes;
 mod inventory;
 mod person;
 
@@ -21,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{AccountId, ConsumerKind, ConsumerRef, ScopeSet, StoreId, UnixMillis};
 
+pub use changes::{AccessChange, Readable, Targets, compare_access};
 pub use person::{Person, Relation};
 
 use crate::{
@@ -142,17 +144,21 @@ impl<'a> Reviewer<'a> {
     /// The stores from which a consumer's bindings yield values.
     pub fn stores_read_by(&mut self, consumer: &ConsumerRef) -> Result<&BTreeSet<StoreId>, RecordError> {
         if !self.stores_by_consumer.contains_key(consumer) {
-            let mut stores = BTreeSet::new();
-            for key::Binding { name, .. } in self.state.keys_of(&Prefix::bindings(consumer)) {
-                if let Some(binding) = self.state.binding(consumer, &name)?
-                    && self.is_readable(&binding.target, consumer.kind)?
-                {
-                    stores.insert(binding.target.store());
-                }
-            }
+            let stores = self.list_readable_targets(consumer)?.iter().map(BindingTarget::store).collect();
             self.stores_by_consumer.insert(consumer.clone(), stores);
         }
         Ok(&self.stores_by_consumer[consumer])
+    }
+
+    /// The targets of a consumer's bindings that yield values.
+    fn list_readable_targets(&self, consumer: &ConsumerRef) -> Result<Vec<BindingTarget>, RecordError> {
+        let mut readable = Vec::new();
+        for (_, target) in self.state.list_binding_targets(consumer)? {
+            if self.is_readable(&target, consumer.kind)? {
+                readable.push(target);
+            }
+        }
+        Ok(readable)
     }
 
     /// Whether the target exists, and its scopes admit this kind of consumer.

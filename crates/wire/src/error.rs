@@ -32,6 +32,9 @@ pub const TOKEN_EXPIRY_METADATA: &str = "cinnabar-token-expires-in-ms";
 /// The metadata with a warning about a change that has succeeded. A response may have several.
 pub const WARNING_METADATA: &str = "cinnabar-warning";
 
+/// The request metadata that makes a write conditional. It holds the `effects` that `Access.Preview` has reported.
+pub const EXPECT_EFFECTS_METADATA: &str = "cinnabar-expect-effects";
+
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.
 const MESSAGE_BYTES_MAX: usize = 2048;
 

@@ -31,8 +31,8 @@ mod reply;
 mod timeout;
 
 pub use error::{
-    ERROR_METADATA, PublicError, REQUEST_ID_METADATA, TOKEN_EXPIRY_METADATA, TRUST_METADATA, WARNING_METADATA,
-    add_error_details,
+    ERROR_METADATA, EXPECT_EFFECTS_METADATA, PublicError, REQUEST_ID_METADATA, TOKEN_EXPIRY_METADATA, TRUST_METADATA,
+    WARNING_METADATA, add_error_details,
 };
 pub use generated::{Change, DESCRIPTORS, describe_public_api, internal, v1};
 pub use kind::ErrorKind;

@@ -42,6 +42,8 @@ reasons! {
     NODE_NEVER_HAD_AUTHORITY = "node_never_had_authority" [] "Only a control node can have held the CA key.";
     DEVELOPMENT_AUTHORITY = "development_authority" [] "An older development cluster's CA cannot be rotated.";
     RECOVERY_TOKEN_TOO_LONG = "recovery_token_too_long" [] "A recovery token can be valid for at most one day.";
+    OWN_ACCESS = "own_access" []
+        "A previewed step removes the caller's own access, or changes the roles of the calling login.";
 
     // Lookups.
     CONSUMER_NOT_ALLOWED = "consumer_not_allowed" [account] "The caller may not act as the requested consumer.";

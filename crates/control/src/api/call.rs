@@ -3,11 +3,12 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::Peer;
-use state::{GrantScope, Modifier, Origin, record::SessionStage};
+use state::{CommandBody, GrantScope, Modifier, Origin, State, record::SessionStage};
 use types::{NodeId, RequestId, TokenId};
+use wire::parse::FieldError;
 use zeroize::Zeroizing;
 
 use crate::{api::need::Need, core::Core, error::ApiError};
@@ -77,6 +78,21 @@ pub(crate) struct Call {
     pub(crate) resets_time: bool,
     /// The modifiers, such as preconditions, that are attached to every command that this call proposes.
     pub(crate) modifiers: Vec<Modifier>,
+    /// The unparsed [`wire::EXPECT_EFFECTS_METADATA`].
+    pub(crate) expected_effects: Option<HeaderValue>,
+    /// Set if the call is a step of a preview, and must not be proposed.
+    pub(crate) interception: Option<Arc<Interception>>,
+}
+
+/// Makes a write operation plan its command on `state`, and leave it here.
+pub(crate) struct Interception {
+    pub(crate) state: State,
+    pub(crate) planned: Mutex<Option<Result<PlannedCommand, ApiError>>>,
+}
+
+pub(crate) struct PlannedCommand {
+    pub(crate) body: CommandBody,
+    pub(crate) modifiers: Vec<Modifier>,
 }
 
 /// What an operation records about its call, for the audit log and for the response.
@@ -109,12 +125,15 @@ impl Call {
             first_try: false,
             resets_time: false,
             modifiers: Vec::new(),
+            expected_effects: None,
+            interception: None,
         }
     }
 
     pub(crate) fn from_grpc(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
         let deadline = read_timeout(headers).map(|timeout| core.clock.monotonic().saturating_add(timeout));
-        Self { deadline, ..Self::from_headers(core, headers, peer) }
+        let expected_effects = headers.get(wire::EXPECT_EFFECTS_METADATA).cloned();
+        Self { deadline, expected_effects, ..Self::from_headers(core, headers, peer) }
     }
 
     /// Parses a call that the dashboard makes for a browser. Sessions are accepted only here, and certificates are
@@ -175,6 +194,20 @@ impl Call {
     pub(crate) fn with_modifier(mut self, modifier: Modifier) -> Self {
         self.modifiers.push(modifier);
         self
+    }
+
+    /// Returns the precondition that the caller has sent with a previewed write.
+    pub(crate) fn read_expected_effects(&self) -> Result<Option<Modifier>, FieldError> {
+        let Some(header) = &self.expected_effects else { return Ok(None) };
+        match header.to_str().map(str::parse) {
+            Ok(Ok(effects)) => Ok(Some(Modifier::ExpectEffects(effects))),
+            _ => Err(FieldError::new(wire::EXPECT_EFFECTS_METADATA, "must be a decimal number")),
+        }
+    }
+
+    /// Creates the call for one step of a preview. It has its own trace, so that it adds nothing to the audit log.
+    pub(crate) fn intercepted(credential: Credential, interception: Arc<Interception>) -> Self {
+        Self { interception: Some(interception), ..Self::new(credential, Origin::default()) }
     }
 
     pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {
@@ -248,7 +281,7 @@ pub(crate) fn find_session(core: &Core, session: [u8; 32]) -> Option<[u8; 32]> {
     core.consensus.local_state().token_of_session(SessionStage::SignedIn, session, core.now()).ok().flatten()
 }
 
-fn read_bearer(header: &http::HeaderValue) -> Option<&str> {
+fn read_bearer(header: &HeaderValue) -> Option<&str> {
     let (scheme, token) = header.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }

@@ -16,8 +16,10 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use prost::Message;
 use seams::{Spawn, timeout};
+use state::State;
 use types::RequestId;
 use wire::{Change, ErrorKind, parse};
 use zeroize::Zeroizing;
@@ -25,13 +27,13 @@ use zeroize::Zeroizing;
 pub(crate) use crate::api::need::Need;
 use crate::{
     api::{
-        call::{Call, IdempotentRequest},
+        call::{Call, Credential, IdempotentRequest, Interception, PlannedCommand},
         limits::acquire_permit,
     },
     audit,
     cluster::hand_over::hand_over,
     core::Core,
-    error::ApiError,
+    error::{ApiError, unexpected},
     keys,
 };
 
@@ -143,6 +145,24 @@ impl<M: Send, R: Send> Operation<M, R> {
     pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
         call.need = Some(self.declaration.need);
         (self.runner)(self, core.clone(), call, message)
+    }
+
+    /// Runs a write operation for a preview, without limits, metrics or audit notes. Returns the command that it would
+    /// propose. The operation must write through [`commit`](crate::operations::write::commit) and nothing else.
+    pub(crate) async fn plan(
+        &self,
+        core: &Arc<Core>,
+        state: &State,
+        credential: Credential,
+        message: M,
+    ) -> Result<PlannedCommand, ApiError> {
+        let interception = Arc::new(Interception { state: state.clone(), planned: Mutex::default() });
+        let mut call = Call::intercepted(credential, interception.clone());
+        call.need = Some(self.declaration.need);
+
+        let result = self.function.start(core.clone(), call, message).await;
+        let planned = interception.planned.lock().take();
+        planned.unwrap_or_else(|| Err(result.err().unwrap_or_else(unexpected)))
     }
 }
 
@@ -260,6 +280,11 @@ async fn dispatch_change<M: Change, R: Message + Default>(
     let id = call.request_id.take().or(id_in_message);
     let key_use = (operation.key_use)(&message);
     call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
+
+    // Such a write may be forwarded, which would lose the precondition.
+    if key_use.needs_keys && call.read_expected_effects()?.is_some() {
+        return Err(parse::FieldError::new(wire::EXPECT_EFFECTS_METADATA, "does not apply to this call").into());
+    }
 
     // Bound the number of concurrent writes. The task holds the permit until it finishes.
     let busy = "this node is busy with too many concurrent changes: try again in a moment";

@@ -3,6 +3,7 @@
 
 mod offboard;
 mod person;
+mod preview;
 mod show;
 
 use std::{
@@ -22,6 +23,7 @@ use wire::{
 };
 
 pub(crate) use offboard::OFFBOARD;
+pub(crate) use preview::PREVIEW;
 
 use super::{
     page_token, parse_page,

@@ -87,12 +87,15 @@ fn collect_read_grants(state: &State) -> Result<ReadGrants, ApiError> {
 fn show_member(state: &State, member: &MemberRef, grants: &ReadGrants) -> Result<Option<v1::RoleMember>, ApiError> {
     let Some(record) = state.member(member)? else { return Ok(None) };
     let mut read_grants = Vec::new();
+    let mut read_grant_account_ids = Vec::new();
     for consumer in grants.get(member).into_iter().flatten() {
+        read_grant_account_ids.push(consumer.account.to_string());
         read_grants.push(format!("{}/{consumer}", state.name_scope(GrantScope::Account(consumer.account))?));
     }
 
     Ok(Some(v1::RoleMember {
         read_grants,
+        read_grant_account_ids,
         account_id: show_home(member.account),
         account_name: show_reach(state, member.home())?.account_name,
         name: member.name.to_string(),

@@ -91,7 +91,7 @@ impl GrantTarget {
         let role = Role::from_name(&grant.role).ok_or_else(|| {
             FieldError::new(
                 format!("{field}.role"),
-                "must be super-administrator, admin, deployer, reporter, backup or rotator",
+                "must be super-administrator, admin, deployer, reporter, reviewer, backup or rotator",
             )
         })?;
         let v1::TokenGrant { account, store, account_name, store_name, .. } = grant;
@@ -130,11 +130,12 @@ impl GrantTarget {
         let needed = self.role.level();
         let level = state.feature_level()?;
         if level < needed {
-            let reason = state::Reason::CommandNeedsLevel {
-                command: if self.role == Role::Backup { "backup grant" } else { "rotator grant" },
-                needed,
-                level,
+            let command = match self.role {
+                Role::Backup => "backup grant",
+                Role::Reviewer => "reviewer grant",
+                _ => "rotator grant",
             };
+            let reason = state::Reason::CommandNeedsLevel { command, needed, level };
             return Err(crate::error::from_rejection(reason.into()));
         }
 

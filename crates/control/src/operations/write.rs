@@ -6,6 +6,8 @@
 //! 3. `plan` builds the command, and seals any values.
 //! 4. [`Core::propose`] appends the command to the Raft log, and waits until it is applied.
 //!
+//! In a preview, an operation runs only steps 2 and 3, on the preview's copy of the state.
+//!
 //! **Invariants**
 //! 1. A command never contains plaintext.
 //! 2. No check here is final. `apply` checks permissions, names, quotas and preconditions again, in log order.
@@ -23,7 +25,7 @@ use wire::ErrorKind;
 
 use crate::{
     api::{
-        call::{Call, IdempotentRequest, own_call},
+        call::{Call, IdempotentRequest, PlannedCommand, own_call},
         caller::Caller,
     },
     core::Core,
@@ -75,6 +77,17 @@ pub(crate) async fn commit_confirmed<T: Send>(
     needs_newest: fn(&T) -> bool,
     plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
+    if let Some(interception) = &call.interception {
+        let state = &interception.state;
+        let planned = Caller::identify(state, call, core.now()).and_then(|caller| {
+            let body = plan(state, caller.principal(), &find(state, &caller)?)?;
+            Ok(PlannedCommand { body, modifiers: call.modifiers.clone() })
+        });
+        *interception.planned.lock() = Some(planned);
+        // End the operation here. Nobody sees this error.
+        return Err(ApiError::new(ErrorKind::Internal, "the call was only previewed"));
+    }
+
     let mut freshness = Freshness::LocalFirst;
     for round in 0..PLANS_MAX {
         // Only the first round checks for a recorded response. Later rounds leave deduplication to `apply`.
@@ -255,7 +268,9 @@ impl Core {
         body: CommandBody,
     ) -> BoxFuture<'a, Result<Reply, ApiError>> {
         Box::pin(async move {
-            let state = self.state_at_level_for(&body, &call.modifiers).await?;
+            let mut modifiers = call.modifiers.clone();
+            modifiers.extend(call.read_expected_effects()?);
+            let state = self.state_at_level_for(&body, &modifiers).await?;
             let request = call.sent.as_ref().map(|sent| self.make_request_key(&state, sent));
             let mut command = Command {
                 level: state.feature_level()?,
@@ -263,7 +278,7 @@ impl Core {
                 stamp: self.clock.wall(),
                 request: request.transpose()?,
                 origin: call.origin.clone(),
-                modifiers: call.modifiers.clone(),
+                modifiers,
                 body,
             };
 

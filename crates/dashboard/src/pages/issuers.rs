@@ -308,7 +308,7 @@ pub(crate) async fn create_rule(request: &PageRequest) -> PageResult {
     let gives = Some(read_result(form)?);
     let rule =
         Some(v1::Rule { issuer: form.text("issuer"), name: form.text("name"), claims, gives, ..Default::default() });
-    let reply = request.call(v1::CreateRuleRequest { rule, request_id: form.request_id() }).await?;
+    let reply = request.call(v1::CreateRuleRequest { rule, request_id: form.request_id(), replace: false }).await?;
     finish(&request.url("/issuers"), "rule-created", reply.receipt)
 }
 

@@ -15,8 +15,9 @@ use crate::{
     },
 };
 
-const ROLES: [(&str, &str); 6] = [
+const ROLES: [(&str, &str); 7] = [
     ("reporter", "Reporter: sees names and versions"),
+    ("reviewer", "Reviewer: also sees members, tokens and rules"),
     ("admin", "Admin: writes secrets"),
     ("deployer", "Deployer: binds secrets, deploys Workers"),
     ("backup", "Backup: saves backups"),

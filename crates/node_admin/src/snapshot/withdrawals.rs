@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AppEdit, AuditEntry, AuditValue, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin, Principal,
-    RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
+    AppEdit, AuditEntry, AuditIdentity, AuditValue, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin,
+    Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
     record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -192,11 +192,11 @@ impl Withdrawals {
             CommandKind::DeleteIssuer => {
                 detail.identity.map(|identity| CommandBody::DeleteIssuer { issuer: identity.issuer })
             }
-            CommandKind::DeleteRule => {
-                let rule = detail
-                    .identity
-                    .and_then(|identity| Some(RuleRef { issuer: identity.issuer, name: identity.rule? }));
-                rule.map(|rule| CommandBody::DeleteRule { rule })
+            // If the backup has a rule of the same name as a new one, that rule was deleted or replaced.
+            CommandKind::DeleteRule | CommandKind::CreateRule => {
+                let Some(AuditIdentity { issuer, rule: Some(name), .. }) = detail.identity else { return Ok(()) };
+                let rule = RuleRef { issuer, name };
+                state.rule(&rule)?.map(|_| CommandBody::DeleteRule { rule })
             }
             CommandKind::RevokeReadGrant => {
                 consumer.zip(detail.member).map(|(consumer, member)| CommandBody::RevokeReadGrant { consumer, member })

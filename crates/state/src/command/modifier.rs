@@ -32,6 +32,11 @@ pub enum Modifier {
     ProtectSharedValues,
     /// Edges that join with the new token are removed once they have been unreachable for this many milliseconds.
     RemoveEdgesAfter(u64),
+    /// The new rule or read grant replaces one of the same name.
+    Replace,
+    /// The command must overwrite exactly what its [rehearsal](crate::Rehearsal) did, or change nothing.
+    /// It always comes after a command's other modifiers.
+    ExpectEffects(u64),
 }
 
 impl Modifier {
@@ -43,12 +48,12 @@ impl Modifier {
             Self::NameToken(_) => Feature::CredentialOwners.level(),
             Self::UseReadGrants => Feature::TokenReadGrants.level(),
             Self::ProtectSharedValues => Feature::Apps.level(),
+            Self::Replace | Self::ExpectEffects(_) => Feature::Previews.level(),
             _ => Feature::Modifiers.level(),
         }
     }
 
-    /// Whether the modifier's only possible effect is to reject its command. Below feature level 9, the proposer checks
-    /// such preconditions itself.
+    /// Whether this is a precondition that the proposer checks itself below feature level 9.
     pub const fn is_precondition(&self) -> bool {
         matches!(self, Self::ExpectLostAccess(_) | Self::OnlyNewBindings)
     }

@@ -281,6 +281,7 @@ reasons! {
         "the sign-in link is not valid; links are single-use and expire after one minute";
     420 ReadBeyondReach { consumer: ConsumerRef }: Denied,
         "{consumer} reads secrets outside the reach of this token";
+    421 EffectsNotExpected: Precondition, "someone else has changed this since the preview";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

@@ -434,6 +434,9 @@ fn people() -> Vec<Call> {
             v1::OffboardRequest { person: "nobody@example.com".into(), revoke_created: true }.encode_to_vec()
         }),
         call("Access.FindToken", |_, _| v1::FindTokenRequest::default().encode_to_vec()),
+        call("Access.Preview", |tenant, _| {
+            v1::PreviewAccessRequest { account: tenant.account.clone(), ..Default::default() }.encode_to_vec()
+        }),
         call("Members.List", |tenant, _| {
             v1::ListMembersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
         }),

@@ -72,7 +72,7 @@ fn show_token_id(item: &AccessItem) -> String {
     }
 }
 
-const fn name_kind(item: &AccessItem) -> &'static str {
+pub(super) const fn name_kind(item: &AccessItem) -> &'static str {
     match item {
         AccessItem::OperatorToken(_) => "token",
         AccessItem::ConsumerToken(..) => "consumer-token",

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use seal::ConsumerToken;
-use state::{AccessItem, CommandBody, CommandKind, MemberRef, Operator, Principal, Reason, ReplyBody, Right, State};
+use state::{
+    AccessItem, CommandBody, CommandKind, MemberRef, Modifier, Operator, Principal, Reason, ReplyBody, Right, State,
+};
 use types::{AccountId, ConsumerRef, PrincipalName, UnixMillis};
 use wire::{
     ErrorKind, parse,
@@ -30,12 +32,20 @@ use crate::{
     },
 };
 
-/// Resolves a member name, which can exist both in the consumer's account and cluster-wide. The account's member is
-/// preferred. The exception is a cluster-wide member that already has a grant for the consumer.
-fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, ApiError> {
+/// Resolves a member name, which can exist both in the consumer's account and cluster-wide. Unless the request chooses,
+/// the account's member is preferred. The exception is a cluster-wide member that already has a grant for the consumer.
+fn choose_member(
+    state: &State,
+    consumer: &ConsumerRef,
+    name: &PrincipalName,
+    is_cluster_member: Option<bool>,
+) -> Result<MemberRef, ApiError> {
     let local = MemberRef { account: Some(consumer.account), name: name.clone() };
     let global = MemberRef { account: None, name: name.clone() };
-    let is_local = state.member(&local)?.is_some() && state.read_grant(consumer, &global)?.is_none();
+    let is_local = match is_cluster_member {
+        Some(is_global) => !is_global,
+        None => state.member(&local)?.is_some() && state.read_grant(consumer, &global)?.is_none(),
+    };
     Ok(if is_local { local } else { global })
 }
 
@@ -44,16 +54,20 @@ pub(crate) static CREATE_GRANT: Operation<v1::CreateReadGrantRequest, v1::ReadGr
 
 async fn create_grant(
     core: Arc<Core>,
-    call: Call,
+    mut call: Call,
     message: v1::CreateReadGrantRequest,
 ) -> Result<v1::ReadGrantReply, ApiError> {
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
+    if message.replace {
+        call = call.with_modifier(Modifier::Replace);
+    }
 
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         let expires = compute_expiry("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
-        Ok(CommandBody::CreateReadGrant { member: choose_member(state, &consumer, &name)?, consumer, expires })
+        let member = choose_member(state, &consumer, &name, message.cluster_member)?;
+        Ok(CommandBody::CreateReadGrant { member, consumer, expires })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
 
@@ -77,7 +91,8 @@ async fn revoke_grant(
 
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
-        Ok(CommandBody::RevokeReadGrant { member: choose_member(state, &consumer, &name)?, consumer })
+        let member = choose_member(state, &consumer, &name, message.cluster_member)?;
+        Ok(CommandBody::RevokeReadGrant { member, consumer })
     };
     show_change(&core, &write::commit_command(&core, &call, plan).await?.1)
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use oidc::Purpose;
 use state::{
-    CommandBody, CommandKind, GrantScope, Reason, Right, RuleRef, State,
+    CommandBody, CommandKind, GrantScope, Modifier, Reason, Right, RuleRef, State,
     record::{Claims, DomainSet, LoginTerms, RuleRecord, RuleResult, claim_display_name},
 };
 use types::{IssuerName, KeyDomain};
 use wire::{
-    parse,
+    defaults, parse,
     parse::{ConsumerTarget, FieldError},
     v1,
     v1::rule::Gives,
@@ -29,8 +29,6 @@ use crate::{
 
 const PIPELINE_LOGIN_MS: u64 = 15 * 60 * 1000;
 const PERSON_LOGIN_MS: u64 = 8 * 60 * 60 * 1000;
-const DEFAULT_LOGINS_MAX: u32 = 1000;
-const DEFAULT_LOGINS_PER_MINUTE: u32 = 120;
 
 fn parse_rule_ref(issuer: String, name: String) -> Result<RuleRef, FieldError> {
     Ok(RuleRef { issuer: parse::name("issuer", issuer)?, name: parse::name("name", name)? })
@@ -66,9 +64,9 @@ fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gi
                 member: MemberTarget::read("member", parse::required("member", login.member)?)?
                     .resolve(state, caller)?,
                 lifetime_ms: if login.lifetime_ms == 0 { default_ms } else { login.lifetime_ms },
-                logins_max: if login.logins_max == 0 { DEFAULT_LOGINS_MAX } else { login.logins_max },
+                logins_max: if login.logins_max == 0 { defaults::LOGINS_MAX } else { login.logins_max },
                 logins_per_minute: if login.logins_per_minute == 0 {
-                    DEFAULT_LOGINS_PER_MINUTE
+                    defaults::LOGINS_PER_MINUTE
                 } else {
                     login.logins_per_minute
                 },
@@ -101,6 +99,11 @@ fn show_claims(claims: Claims) -> Vec<v1::Claim> {
 }
 
 fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Rule, ApiError> {
+    let account = match &record.result {
+        RuleResult::Login(terms) => terms.member.account,
+        RuleResult::Consumer(consumer) => Some(consumer.account),
+        RuleResult::Edge(_) => None,
+    };
     let gives = match record.result {
         RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
             Gives::Login(v1::LoginRule {
@@ -124,18 +127,26 @@ fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Ru
         gives: Some(gives),
         created_ms: record.created.get(),
         logins: state.count_logins(rule)?,
+        account_id: account.map(|account| account.to_string()).unwrap_or_default(),
     })
 }
 
 pub(crate) static CREATE_RULE: Operation<v1::CreateRuleRequest, v1::RuleReply> =
     Operation::change("issuers.create_rule", Need::Everywhere(CommandKind::CreateRule.right()), &create_rule);
 
-async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest) -> Result<v1::RuleReply, ApiError> {
+async fn create_rule(
+    core: Arc<Core>,
+    mut call: Call,
+    message: v1::CreateRuleRequest,
+) -> Result<v1::RuleReply, ApiError> {
     let requested = parse::required("rule", message.rule.clone())?;
     let rule = parse_rule_ref(requested.issuer, requested.name)?;
     let claims = parse_claims(requested.claims)?;
     let gives =
         requested.gives.ok_or_else(|| FieldError::new("rule", "must specify a login, a consumer or an admission"))?;
+    if message.replace {
+        call = call.with_modifier(Modifier::Replace);
+    }
 
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;

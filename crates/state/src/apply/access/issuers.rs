@@ -10,7 +10,7 @@ use types::{ClusterName, IssuerName, UnixMillis, to_millis};
 
 use super::{issuer_options, rule_claims};
 use crate::{
-    Feature, IssuerEdit, Keyspace, Modifier, Prefix, Reason, ReplyBody, RuleRef,
+    CommandBody, Feature, IssuerEdit, Keyspace, Modifier, Prefix, Reason, ReplyBody, RuleRef,
     apply::{Halt, Verdict, View, keys::domains, reject},
     key,
     limits::{ISSUERS_MAX, LOGIN_AGE_MAX, LOGINS_MAX, RULES_MAX},
@@ -58,7 +58,7 @@ pub(crate) fn put(
     if has_options && settings.client_id.is_some() && view.state.issuer(issuer)?.is_none() {
         issuer_options::edit(view, issuer, &[IssuerEdit::AllRules(true), IssuerEdit::Userinfo(true)])?;
     }
-    if let [Modifier::EditIssuer(edits)] = view.modifiers {
+    if let [Modifier::EditIssuer(edits), ..] = view.modifiers {
         issuer_options::edit(view, issuer, edits)?;
     }
     Ok(reply)
@@ -174,11 +174,17 @@ pub(crate) fn create_rule(
     }
     check_result(view, settings.preset, result)?;
 
-    if view.has(key::Rule { rule: rule.clone() }) {
-        return reject(Reason::RuleExists { rule: rule.clone() });
-    }
-    if view.state.keys(&Prefix::keyspace(Keyspace::Rule)).count() >= RULES_MAX {
-        return reject(Reason::TooManyRules { max: RULES_MAX });
+    match view.read(key::Rule { rule: rule.clone() })? {
+        Some(_) if !view.modifiers.contains(&Modifier::Replace) => {
+            return reject(Reason::RuleExists { rule: rule.clone() });
+        }
+        Some(same) if same.claims == *claims && same.result == *result => return Ok(ReplyBody::IssuersChanged),
+        // The old rule's logins might not match the new one, so they are revoked as by a deletion.
+        Some(_) => remove_rule(view, rule),
+        None if view.state.keys(&Prefix::keyspace(Keyspace::Rule)).count() >= RULES_MAX => {
+            return reject(Reason::TooManyRules { max: RULES_MAX });
+        }
+        None => {}
     }
 
     let record = RuleRecord { claims: claims.clone(), result: result.clone(), made: view.index, created: view.time };
@@ -188,6 +194,13 @@ pub(crate) fn create_rule(
         begin_edition(view);
     }
     Ok(ReplyBody::IssuersChanged)
+}
+
+/// Whether the command has overwritten a rule, which revokes access like a deletion.
+pub(crate) fn has_replaced_rule(view: &View<'_>, body: &CommandBody) -> Result<bool, Halt> {
+    let CommandBody::CreateRule { rule, .. } = body else { return Ok(false) };
+    let before = view.state.rule(rule)?;
+    Ok(before.is_some() && before != view.read(key::Rule { rule: rule.clone() })?)
 }
 
 fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict<()> {

@@ -42,7 +42,7 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
     // If several rules matched, the login counts against each of them and gets the shortest lifetime.
     let mut joined = JoinedRules::default();
     let mut lifetime_ms = terms.lifetime_ms;
-    if let [Modifier::JoinRules(others)] = view.modifiers
+    if let [Modifier::JoinRules(others), ..] = view.modifiers
         && view.state.issuer_options(&rule.issuer)?.all_rules
     {
         for other in others {

@@ -94,7 +94,7 @@ pub(crate) fn record_creator(view: &mut View<'_>, caller: Option<&Operator>, bod
         (None, None) => return Ok(()),
     };
     let name = match (body, view.modifiers) {
-        (_, [Modifier::NameToken(name)]) => Some(name.clone()),
+        (_, [Modifier::NameToken(name), ..]) => Some(name.clone()),
         (CommandBody::RollConsumerToken { consumer, replaces, .. }, _) => {
             view.state.ownership(&AccessItem::ConsumerToken(consumer.clone(), *replaces))?.name
         }

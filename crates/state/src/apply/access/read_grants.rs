@@ -15,8 +15,8 @@ use types::{AccountId, ConsumerRef, StoreId, TokenId, UnixMillis};
 
 use super::{consumers, members, ownership};
 use crate::{
-    AccessItem, Feature, Grant, GrantScope, Keyspace, MemberRef, Operator, Prefix, Reason, RecordError, ReplyBody,
-    Role, State,
+    AccessItem, Feature, Grant, GrantScope, Keyspace, MemberRef, Modifier, Operator, Prefix, Reason, RecordError,
+    ReplyBody, Role, State,
     apply::{Halt, Verdict, View, gate::Identity, reject},
     key,
     limits::{READ_GRANTS_PER_CONSUMER_MAX, READ_TOKEN_AGE, READ_TOKENS_MAX, READ_TOKENS_PER_LOGIN_MAX},
@@ -98,8 +98,11 @@ pub(crate) fn create(
     match find_active(view, consumer, member)? {
         None => view.put(make_key(consumer, member), &ReadGrantRecord { created: view.time, expires }),
         Some(same) if same.expires == expires => {}
-        // Reject a change to an existing grant's expiry. The operator must revoke the grant first, because a revocation
-        // is replayed after a restore, whereas a shortened expiry would be lost.
+        Some(old) if expires.is_none() && view.modifiers.contains(&Modifier::Replace) => {
+            view.put(make_key(consumer, member), &ReadGrantRecord { expires, ..old });
+        }
+        // Reject any other change to an existing grant's expiry. The operator must revoke the grant first, because a
+        // revocation is replayed after a restore, whereas a shortened expiry would be lost.
         Some(_) => return reject(Reason::ReadGrantExists { consumer: consumer.clone(), member: member.name.clone() }),
     }
     Ok(ReplyBody::ReadGrantChanged { member: member.clone() })

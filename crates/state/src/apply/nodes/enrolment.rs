@@ -50,7 +50,7 @@ pub(crate) fn create_token(
     };
     view.put(key, &record);
     view.put(by_id, &hash);
-    if let [Modifier::RemoveEdgesAfter(after_ms)] = view.modifiers {
+    if let [Modifier::RemoveEdgesAfter(after_ms), ..] = view.modifiers {
         view.put(key::JoinTokenRemoval { token: new.id }, after_ms);
     }
     Ok(ReplyBody::JoinTokenCreated { token: new.id })

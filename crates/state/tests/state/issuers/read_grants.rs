@@ -88,6 +88,28 @@ fn revoking_access_deletes_dependent_read_tokens() {
 }
 
 #[test]
+fn replacing_a_rule_deletes_read_tokens_only_if_it_differs() {
+    for (result, is_revoked) in [(login_result(100, 100), false), (login_result(50, 100), true)] {
+        let mut fixture = Fixture::with_login();
+        fixture.root(grant(None)).result.unwrap();
+        assert_eq!(fixture.exchange("ann", "read"), "done");
+
+        let rule = rule_ref(Preset::Github);
+        let claims = fixture.state.rule(&rule).unwrap().unwrap().claims;
+        let mut command = fixture.command(operator("root"), None, CommandBody::CreateRule { rule, claims, result });
+        command.modifiers.push(state::Modifier::Replace);
+        let index = fixture.state.applied_index().next().unwrap();
+        fixture.state.apply(index, &command).unwrap().result.unwrap();
+
+        assert_eq!(fixture.state.read_token(hash("read")).unwrap().is_none(), is_revoked);
+        assert_eq!(
+            fixture.state.last_backup_invalidation().unwrap().is_some_and(|last| last.index == index),
+            is_revoked
+        );
+    }
+}
+
+#[test]
 fn exceeding_read_token_limit_evicts_older_token() {
     let mut fixture = Fixture::with_login();
     fixture.root(grant(None)).result.unwrap();

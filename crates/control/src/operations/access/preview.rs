@@ -1,0 +1,184 @@
+//! `Access.Preview` tries a series of ordinary requests on a copy of the state. `cinnabar apply` uses it to check a
+//! whole plan before the first change, and to say what the plan means for access.
+//!
+//! No rule is repeated here. Each request goes through its own operation, which plans the command, and a
+//! [`Rehearsal`] applies that command. If the caller is denied, the step is tried again with the rehearsal's stand-in,
+//! so that a read-only credential gets the same preview.
+
+mod outcome;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use state::{Feature, GrantScope, Principal, Rehearsal, Right, State};
+use types::UnixMillis;
+use wire::{
+    ErrorKind,
+    parse::{self, AccountTarget, FieldError},
+    reason,
+    v1::{self, access_step::Request},
+};
+
+use crate::{
+    api::{
+        call::{Call, Credential, PlannedCommand},
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{ApiError, unexpected},
+    keys,
+    operations::{apps, bindings, consumers, issuers, members, resolve, rollouts, rotators, stores, write},
+};
+
+const STEPS_MAX: usize = 25_000;
+const NEEDS_MAX: usize = 250_000;
+
+pub(crate) static PREVIEW: Operation<v1::PreviewAccessRequest, v1::PreviewAccessReply> =
+    Operation::read("access.preview", Need::Of(Right::ReadMetadata), &preview);
+
+async fn preview(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::PreviewAccessRequest,
+) -> Result<v1::PreviewAccessReply, ApiError> {
+    let v1::PreviewAccessRequest { account, steps, needs } = message;
+    let account = AccountTarget::parse_optional("account", account)?;
+    if steps.len() > STEPS_MAX || needs.iter().map(|needed| needed.names.len()).sum::<usize>() > NEEDS_MAX {
+        let message = format!("a preview can have at most {STEPS_MAX} steps and {NEEDS_MAX} needed variables");
+        return Err(ApiError::new(ErrorKind::TooLarge, message));
+    }
+
+    let permit = core.reviews.clone().acquire_owned().await;
+    let (caller, before) = core.identify_on_newest(&call).await?;
+    let account = resolve::account(&before, &caller, account.as_ref())?;
+    caller.require(GrantScope::Account(account))?;
+    write::require_feature(&before, Feature::Previews, "previewing changes")?;
+    let Principal::Operator { token } = caller.principal() else {
+        return Err(ApiError::new(ErrorKind::Denied, "a preview needs an operator token"));
+    };
+
+    let now = keys::now(&core, &before);
+    let mut run = Run::new(core, &before, caller.grants(), token, now)?;
+    let mut previews = Vec::new();
+    for step in steps {
+        previews.push(run.preview_step(parse::required("steps.request", step.request)?).await?);
+        tokio::task::yield_now().await;
+    }
+    let after = run.rehearsal.finish();
+
+    let compare = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        let mut reply = v1::PreviewAccessReply { steps: previews, ..Default::default() };
+        outcome::add_access_changes(&mut reply, &before, &after, &caller, account, now)?;
+        outcome::add_needs(&mut reply, &after, account, needs)?;
+        Ok(reply)
+    });
+    compare.await.map_err(|_| unexpected())?
+}
+
+struct Run {
+    core: Arc<Core>,
+    rehearsal: Rehearsal,
+    /// The hash of the caller's token.
+    token: [u8; 32],
+    /// The messages of the denials so far. A read-only caller would otherwise get one for every step.
+    denials: BTreeSet<String>,
+}
+
+impl Run {
+    fn new(
+        core: Arc<Core>,
+        state: &State,
+        grants: &[state::Grant],
+        token: [u8; 32],
+        now: UnixMillis,
+    ) -> Result<Self, ApiError> {
+        let rehearsal = write::convert_check_result(Rehearsal::new(state, grants, now).map(Ok))?;
+        Ok(Self { core, rehearsal, token, denials: BTreeSet::new() })
+    }
+
+    async fn preview_step(&mut self, request: Request) -> Result<v1::StepPreview, ApiError> {
+        let before = self.rehearsal.state().clone();
+
+        let mut result = self.rehearse(self.token, request.clone()).await;
+        let mut denial = None;
+        if result.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Denied | ErrorKind::Unauthenticated)) {
+            denial = result.err();
+            result = self.rehearse(Rehearsal::STAND_IN, request).await;
+        }
+
+        let mut preview = match result {
+            Ok(preview) if preview.effects == 0 => return Ok(v1::StepPreview::default()),
+            Ok(preview) => preview,
+            Err(error) => {
+                return Ok(v1::StepPreview { error: Some(error.into_public().detail()), ..Default::default() });
+            }
+        };
+
+        // An earlier step has locked the caller out, and was reported for that.
+        denial.take_if(|denial| denial.kind == ErrorKind::Unauthenticated);
+        if let Some(denial) = denial.or(find_harm_to_caller(&before, self.rehearsal.state(), self.token)?)
+            && self.denials.insert(denial.message.clone())
+        {
+            preview.denial = Some(denial.into_public().detail());
+        }
+        Ok(preview)
+    }
+
+    /// Plans and applies one request as the holder of `token`.
+    async fn rehearse(&mut self, token: [u8; 32], request: Request) -> Result<v1::StepPreview, ApiError> {
+        let state = self.rehearsal.state();
+        let PlannedCommand { body, modifiers } = plan(&self.core, state, Credential::Token(token), request).await?;
+        let ended = outcome::count_ended(state, &body)?;
+
+        let effects = write::convert_check_result(self.rehearsal.apply(token, body, modifiers))?;
+        Ok(v1::StepPreview { effects, ..ended })
+    }
+}
+
+async fn plan(core: &Arc<Core>, state: &State, by: Credential, request: Request) -> Result<PlannedCommand, ApiError> {
+    match request {
+        Request::CreateStore(message) => stores::CREATE.plan(core, state, by, message).await,
+        Request::EditStore(message) => stores::EDIT.plan(core, state, by, message).await,
+        Request::DeleteStore(message) => stores::DELETE.plan(core, state, by, message).await,
+        Request::SetDefaultPlan(message) => rollouts::SET_DEFAULT.plan(core, state, by, message).await,
+        Request::ChangeRotator(message) => rotators::CHANGE.plan(core, state, by, message).await,
+        Request::CreateApp(message) if !message.secrets.is_empty() => {
+            Err(FieldError::new("secrets", "must be empty in a preview").into())
+        }
+        Request::CreateApp(message) => apps::CREATE.plan(core, state, by, message).await,
+        Request::ChangeApp(message) => apps::CHANGE.plan(core, state, by, message).await,
+        Request::CreateConsumer(message) => consumers::CREATE.plan(core, state, by, message).await,
+        Request::DeleteConsumer(message) => consumers::DELETE.plan(core, state, by, message).await,
+        Request::Bind(message) => bindings::BIND.plan(core, state, by, message).await,
+        Request::Unbind(message) => bindings::UNBIND.plan(core, state, by, message).await,
+        Request::CreateReadGrant(message) => consumers::CREATE_GRANT.plan(core, state, by, message).await,
+        Request::RevokeReadGrant(message) => consumers::REVOKE_GRANT.plan(core, state, by, message).await,
+        Request::CreateMember(message) => members::CREATE.plan(core, state, by, message).await,
+        Request::DeleteMember(message) => members::DELETE.plan(core, state, by, message).await,
+        Request::GrantRole(message) => members::GRANT.plan(core, state, by, message).await,
+        Request::RevokeRole(message) => members::REVOKE.plan(core, state, by, message).await,
+        Request::CreateRule(message) => issuers::CREATE_RULE.plan(core, state, by, message).await,
+        Request::DeleteRule(message) => issuers::DELETE_RULE.plan(core, state, by, message).await,
+    }
+}
+
+/// Returns a denial if a step has taken away the caller's token or one of its roles, or has given a login a new role.
+fn find_harm_to_caller(before: &State, after: &State, token: [u8; 32]) -> Result<Option<ApiError>, ApiError> {
+    let deny = |message: String| Some(ApiError::new(ErrorKind::Denied, message).with_reason(reason::OWN_ACCESS));
+    let Some(caller) = before.operator(token)? else { return Ok(None) };
+    if after.operator(token)?.is_none() {
+        return Ok(deny("this would revoke the token or login that you are using".to_owned()));
+    }
+
+    for member in caller.members() {
+        let old = before.member(member)?.map(|record| record.grants).unwrap_or_default();
+        let new = after.member(member)?.map(|record| record.grants).unwrap_or_default();
+        if old != new && before.is_login(caller.token.token_id)? {
+            return Ok(deny(format!("a login cannot change the roles of its own member {}", member.name)));
+        }
+        if old.iter().any(|grant| !new.contains(grant)) {
+            return Ok(deny(format!("this would take a role from your own member {}", member.name)));
+        }
+    }
+    Ok(None)
+}
