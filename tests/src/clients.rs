@@ -23,6 +23,6 @@ pub use issuers::{Provider, Signer};
 pub use pages::Pages;
 pub use programs::{Programs, Wrangler, installed, promtool, redocly, workerd};
 pub use proxy::{RecordedRequest, RecordingProxy};
-pub use recipes::Pipeline;
+pub use recipes::{Pipeline, run_github_job};
 pub use rest::{Rest, RestResponse};
 pub use servers::{Daemon, create_certificate};

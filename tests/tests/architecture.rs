@@ -64,7 +64,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("gateway", "types seams wire runtime client"),
     // Shared by all commands, so that servers and daemons do not depend on the operator commands in `cli`.
     ("cli_core", "types disk wire import_file runtime display client"),
-    ("cli", "types disk wire import_file runtime audit_file pkce display client cli_core"),
+    ("access_file", "types wire runtime display client cli_core"),
+    ("cli", "types disk wire import_file runtime audit_file pkce display client cli_core access_file"),
     ("agent", "types disk wire import_file runtime display client cli_core"),
     ("rotator", "types wire runtime client cli_core"),
     // Commands that need keys or the formats of the state, which `cli` must not have.

@@ -78,6 +78,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Node(command) => nodes::run(session, command).await,
         Command::Key(command) => keys::run(session, command).await,
         Command::Access(command) => access::run(session, command).await,
+        Command::Apply(arguments) => Box::pin(access_file::run(session, arguments)).await,
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
         Command::Issuer(command) => issuers::run(session, command).await,

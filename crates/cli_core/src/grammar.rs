@@ -6,6 +6,7 @@
 mod access;
 mod accounts;
 mod app;
+mod apply;
 mod audit;
 mod bench;
 mod cluster;
@@ -37,6 +38,7 @@ pub use accounts::{
     StoreCommand,
 };
 pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, ExportForm};
+pub use apply::ApplyArgs;
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
@@ -237,6 +239,10 @@ pub enum Command {
     /// Review who can read secrets, and offboard a person
     #[command(subcommand)]
     Access(AccessCommand),
+    /// Make an account's apps, roles and rules match a file in Git.
+    ///
+    /// Checks the whole file and your rights, prints the plan, and applies it. See docs/guides/access-from-git.md.
+    Apply(ApplyArgs),
     /// Create, rotate and revoke API tokens for users and pipelines
     #[command(subcommand)]
     Token(TokenCommand),

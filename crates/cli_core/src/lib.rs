@@ -1,5 +1,5 @@
 //! The parts that all `cinnabar` commands share: argument parsing, contexts, sessions, output and exit codes. The
-//! commands themselves are in `cli`, `agent`, `rotator`, `node_admin`, `setup` and `bench`.
+//! commands themselves are in `cli`, `access_file`, `agent`, `rotator`, `node_admin`, `setup` and `bench`.
 //!
 //! [`Cli`] defines every command and option. The binary matches on [`Command`] and calls the crate that implements it.
 //! [`Output`] prints results to stdout and diagnostics to stderr. A command's [`Failure`] determines its exit code.
@@ -32,17 +32,17 @@ pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused, rejects_caller};
 pub use grammar::{
     AccessCommand, AccessTarget, AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand,
-    AppCreate, AppDelete, AppExport, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
-    BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli,
-    ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand,
-    ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs, ExecArgs, ExportForm, FileArgs, FileForm, Format,
-    FromData, GatewayCommand, Global, ImportArgs, InitArgs, IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs,
-    JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs,
-    LookupArgs, MachineArgs, NameArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand,
-    References, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot,
-    RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand,
-    ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs,
-    StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    AppCreate, AppDelete, AppExport, ApplyArgs, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify,
+    BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand,
+    CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerGrantCommand,
+    ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs, ExecArgs, ExportForm,
+    FileArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, InitArgs, IssuerCommand, IssuerCreate,
+    IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs,
+    LevelCommand, LoginArgs, LookupArgs, MachineArgs, NameArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission,
+    PlanArgs, QuotaCommand, References, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek,
+    RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand,
+    SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs,
+    StagingArgs, SteerArgs, StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use new_token::deliver_new_token;

@@ -26,6 +26,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "token",
             "issuer",
             "access",
+            "apply",
             "audit",
         ],
     ),

@@ -260,12 +260,14 @@ const FILE_BYTES_MAX: usize = 8 << 20;
 /// # Errors
 /// [`Failure`] with exit code 2 if the file cannot be read or is larger than 8 MiB, and 7 on timeout.
 pub fn read_file(path: &Path, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let bytes = read_with_timeout(timeout, path, FILE_BYTES_MAX + 1, "secrets")?;
+    read_whole_file("secrets", path, timeout)
+}
+
+/// Like [`read_file`], for a file that messages call `what`.
+pub fn read_whole_file(what: &str, path: &Path, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let bytes = read_with_timeout(timeout, path, FILE_BYTES_MAX + 1, what)?;
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(Failure::usage(format!(
-            "the file is larger than the import limit of {} MiB",
-            FILE_BYTES_MAX >> 20
-        )));
+        return Err(Failure::usage(format!("the file is larger than the limit of {} MiB", FILE_BYTES_MAX >> 20)));
     }
     Ok(bytes)
 }

@@ -37,6 +37,7 @@ impl Wrangler {
 }
 
 /// Runs programs in an isolated home directory. They inherit only `PATH` from this process.
+#[derive(Clone)]
 pub struct Programs {
     home: PathBuf,
     environment: Vec<(String, String)>,

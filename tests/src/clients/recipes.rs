@@ -6,7 +6,7 @@ use serde_json::json;
 use types::prefixes;
 
 use super::{Programs, Signer, Wrangler};
-use crate::process::{Cli, binary};
+use crate::process::{Cli, Run, binary};
 
 /// Prefix of every secret value in the pipeline. No step may print it.
 const VALUE: &str = "s3cret of the pipeline";
@@ -107,6 +107,34 @@ fn expand_variables(text: &str, variables: &Environment) -> String {
     }
     assert!(!text.contains("${{") && !text.starts_with('$'), "nothing gives {text}");
     text
+}
+
+/// Runs a job of a GitHub recipe until a step fails, and returns the output of all steps with the last exit code.
+/// `variables` are the values of `${{ … }}`, and `prelude` defines shell functions that stand in for programs.
+pub async fn run_github_job(
+    name: &str,
+    job: &str,
+    runner: &Programs,
+    variables: &[(&str, &str)],
+    prelude: &str,
+) -> Run {
+    let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let mut total = Run { code: 0, stdout: String::new(), stderr: String::new() };
+
+    for step in github(&recipe(name), job) {
+        let mut programs = runner.clone();
+        for (name, value) in &step.environment {
+            programs = programs.with(&[(name, &expand_variables(value, &variables))]);
+        }
+
+        let script = format!("cinnabar() {{ '{}' \"$@\"; }}\n{prelude}\n{}", binary().display(), step.script);
+        let run = programs.bash(&script).await;
+        total = Run { code: run.code, stdout: total.stdout + &run.stdout, stderr: total.stderr + &run.stderr };
+        if total.code != 0 {
+            break;
+        }
+    }
+    total
 }
 
 /// A project whose pipeline writes secrets, and an operator who checks that the secrets arrived.

@@ -1,4 +1,4 @@
-//! Fuzzes the parsers of hand-written files: server configuration, CLI contexts and secret imports.
+//! Fuzzes the parsers of hand-written files: server configuration, CLI contexts, access files and secret imports.
 
 use std::{fs, path::Path};
 
@@ -24,6 +24,9 @@ pub(super) const TARGETS: &[Target] = &[
     .with_words(WORDS)
     .with_limits(16 << 10, 8 << 20),
     Target::new("contexts_toml", &["cli_core/src/context.rs"], contexts, context)
+        .with_words(WORDS)
+        .with_limits(16 << 10, 8 << 20),
+    Target::new("access_toml", &["access_file/src/parse.rs"], access_files, access_file)
         .with_words(WORDS)
         .with_limits(16 << 10, 8 << 20),
     Target::new(
@@ -128,6 +131,19 @@ fn fuzz_config<C: Checks>(bytes: &[u8]) -> Outcome {
             Outcome::Read(format!("{} bytes", written.len()))
         }
         Err(error) => Outcome::Rejected(error.to_string()),
+    }
+}
+
+/// Returns the reference's example, which has every kind of table.
+fn access_files() -> Vec<Vec<u8>> {
+    let page = include_str!("../../../docs/reference/access-file.md");
+    Vec::from_iter(page.split("```").filter_map(|block| block.strip_prefix("toml\n")).map(Vec::from))
+}
+
+fn access_file(bytes: &[u8]) -> Outcome {
+    match access_file::AccessFile::parse("access.toml", bytes) {
+        Ok(file) => Outcome::Read(format!("{} bytes", format!("{file:?}").len())),
+        Err(problems) => Outcome::Rejected(problems[0].message.clone()),
     }
 }
 

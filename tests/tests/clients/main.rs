@@ -2,6 +2,7 @@
 //! programs and runs the tests.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
+mod access_from_git;
 mod access_log;
 mod alerts;
 mod applications;

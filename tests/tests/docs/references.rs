@@ -155,7 +155,9 @@ fn configuration_keys_mentioned_in_markdown_exist() {
     let sections: Vec<Section> = read_files().into_iter().flat_map(|file| file.sections).collect();
     let keys = sections.iter().flat_map(|section| section.keys.iter().map(|key| section.qualify(&key.name)));
     let paths = sections.iter().map(|section| section.path.clone());
-    let known: BTreeSet<String> = keys.chain(paths).chain(list_chart_values()).collect();
+    let mut known: BTreeSet<String> = keys.chain(paths).chain(list_chart_values()).collect();
+    // The last line of an access file.
+    known.insert("end".to_owned());
 
     let is_name = |name: &str| {
         name.split('.').all(|part| !part.is_empty() && part.chars().all(|c| c.is_ascii_lowercase() || c == '_'))

@@ -114,7 +114,7 @@ targets! {
     requests replies frames feed_sent snapshot_chunk
     rest_parts rest_request
     spiffe_name certificate certificate_request joining_files issuer_text
-    control_toml edge_toml contexts_toml import_file audit_export
+    control_toml edge_toml contexts_toml access_toml import_file audit_export
     vault_request vault_response
 }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod access_review;
+mod apply;
 mod audit;
 mod dashboard;
 mod empty_values;

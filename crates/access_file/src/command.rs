@@ -1,0 +1,169 @@
+//! Runs `cinnabar apply`.
+
+use std::path::Path;
+
+use cli_core::{ApplyArgs, Failure, Session, value};
+use client::{Client, ClientError};
+use types::escape_invisible;
+use wire::{ErrorKind, PublicError, reason, v1};
+
+use crate::{
+    cluster::{Cluster, Sight},
+    export,
+    model::AccessFile,
+    names::Patterns,
+    plan::{Plan, Removals},
+    problem::{Problem, report_problems},
+    report::Report,
+    step::Step,
+};
+
+/// The exit code of `--exit-code`. Terraform's 2 is taken by usage errors.
+const DIFFERS_EXIT_CODE: u8 = 8;
+
+pub async fn run(session: &Session, arguments: ApplyArgs) -> Result<(), Failure> {
+    let Some(path) = &arguments.file else { return export(session, arguments.export.unwrap_or_default()).await };
+    let file = read_file(session, path)?;
+    let client = session.control()?;
+    let removals = if arguments.prune { Removals::Prune } else { Removals::ListOnly };
+
+    let plan = if arguments.dry_run {
+        Plan::compute_for_display(&client, &file, removals).await?
+    } else {
+        Plan::compute(&client, &file, removals).await?
+    };
+    check_account_option(session, &file, &plan.cluster.account)?;
+    Report::new(&file, &plan).print(session.out)?;
+
+    let denials = list_denials(&plan);
+    if arguments.dry_run {
+        if !denials.is_empty() {
+            session.out.say("the credential that you are using could not apply this plan:");
+            denials.iter().for_each(|denial| session.out.say(&denial.locate(&file.name)));
+        }
+        return if arguments.exit_code { check_no_drift(&plan) } else { Ok(()) };
+    }
+    if !denials.is_empty() {
+        return Err(report_problems(&file.name, ErrorKind::Denied.exit_code(), denials));
+    }
+
+    run_steps(session, &client, &plan).await?;
+    if arguments.wait {
+        wait_for_edges(session, &client, &plan.cluster.account).await?;
+    }
+    check_nothing_waits(&file, &plan)
+}
+
+fn read_file(session: &Session, path: &Path) -> Result<AccessFile, Failure> {
+    let bytes = value::read_whole_file("access file", path, session.global.timeout)?;
+    let name = if path == Path::new("-") { "stdin".into() } else { path.to_string_lossy() };
+    let name = escape_invisible(&name);
+
+    AccessFile::parse(&name, &bytes)
+        .map_err(|problems| report_problems(&name, ErrorKind::InvalidArgument.exit_code(), problems))
+}
+
+/// The file chooses the account, whatever the context's default is. An explicit option must agree with it.
+fn check_account_option(session: &Session, file: &AccessFile, account: &v1::Account) -> Result<(), Failure> {
+    match &session.global.account {
+        Some(chosen) if *chosen != account.id && *chosen != account.name => {
+            let problem = Problem::new(file.account.line, "`-a` or CINNABAR_ACCOUNT names another account: remove it");
+            Err(report_problems(&file.name, ErrorKind::InvalidArgument.exit_code(), vec![problem]))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// An account's own administrator cannot see rules, so only unseen members make the check fail.
+fn check_no_drift(plan: &Plan) -> Result<(), Failure> {
+    if plan.has_differences() {
+        return Err(Failure::with_code(DIFFERS_EXIT_CODE, "the account differs from the file"));
+    }
+    if plan.cluster.sight == Sight::NoMembers {
+        let message = "cannot rule out a difference in roles: --exit-code needs the role reviewer";
+        return Err(Failure::with_kind(ErrorKind::Denied, message));
+    }
+    Ok(())
+}
+
+/// Says which steps the caller cannot take, and who could.
+fn list_denials(plan: &Plan) -> Vec<Problem> {
+    let mut denials = Vec::new();
+    for step in &plan.steps {
+        let Some(denial) = step.preview.denial.clone().map(PublicError::from_detail) else { continue };
+        let fix = if denial.reason == reason::OWN_ACCESS {
+            format!("{}. Another administrator must apply it", denial.message)
+        } else {
+            format!("this needs {}", step.name_needed_credential())
+        };
+        denials.push(Problem::new(step.line, format!("cannot {}\n  {fix}", step.describe())));
+    }
+    denials
+}
+
+async fn run_steps(session: &Session, client: &Client, plan: &Plan) -> Result<(), Failure> {
+    let total = plan.steps.len();
+    let spinner = session.out.show_spinner("applying".to_owned());
+    for (done, step) in plan.steps.iter().enumerate() {
+        spinner.set_message(format!("applying {} of {total}", done + 1));
+        if let Err(error) = step.run(client).await {
+            spinner.finish_and_clear();
+            return Err(explain_failed_step(step, error, done, total));
+        }
+    }
+    spinner.finish_and_clear();
+
+    if total > 0 {
+        session.out.say(&format!("changes applied: {total}"));
+    }
+    Ok(())
+}
+
+fn explain_failed_step(step: &Step, error: ClientError, done: usize, total: usize) -> Failure {
+    let advice = format!("{done} of {total} changes were applied. It is safe to run this again, with a new plan.");
+    Failure::with_advice(&error, &advice).prefixed(&format!("cannot {}: ", escape_invisible(&step.describe())))
+}
+
+/// Waits for the cluster's newest position, which also covers an earlier run that has timed out here.
+async fn wait_for_edges(session: &Session, client: &Client, account: &v1::Account) -> Result<(), Failure> {
+    // Unlike a node's status, this list is read with a quorum.
+    let newest = client.list_rotators(v1::ListRotatorsRequest { account: account.id.clone(), secret: None }).await?;
+    session.wait_live(client, None, newest.receipt).await
+}
+
+/// Fails if the cluster does not have everything in the file yet.
+fn check_nothing_waits(file: &AccessFile, plan: &Plan) -> Result<(), Failure> {
+    let Some(first) = plan.waiting.first() else { return Ok(()) };
+    let message = format!(
+        "steps that wait for a secret: {}. Create it with `cinnabar secret create STORE/NAME`, and apply again",
+        plan.waiting.len()
+    );
+    Err(Failure::with_kind(ErrorKind::NotFound, Problem::new(first.line, message).locate(&file.name)))
+}
+
+async fn export(session: &Session, mut patterns: Vec<String>) -> Result<(), Failure> {
+    if session.out.is_json() {
+        return Err(Failure::usage("--export writes TOML: remove --format json"));
+    }
+    patterns.iter().try_for_each(|pattern| Patterns::check(pattern)).map_err(Failure::usage)?;
+    if patterns.is_empty() {
+        patterns.push("*".to_owned());
+    }
+    let owns = Patterns(patterns);
+
+    let client = session.control()?;
+    let account = client.show_account(v1::ShowAccountRequest { account: session.account()? }).await?;
+
+    // Several accounts can have one name.
+    let selector = match client.show_account(v1::ShowAccountRequest { account: account.name.clone() }).await {
+        Ok(found) if found.id == account.id => account.name.clone(),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+        _ => account.id.clone(),
+    };
+
+    let cluster = Cluster::fetch(&client, account, &owns).await?;
+    if let Some(limit) = cluster.sight.describe_limit() {
+        session.out.warn(&format!("warning: not exported: {limit}"));
+    }
+    session.out.line(&export::write_file(&cluster, &selector, &owns))
+}
