@@ -18,6 +18,7 @@ mod ids;
 pub mod mutation;
 mod names;
 mod numbers;
+mod pattern;
 pub mod prefixes;
 mod roughly;
 mod route;
@@ -44,6 +45,7 @@ pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version,
     to_millis,
 };
+pub use pattern::matches_pattern;
 pub use roughly::roughly;
 pub use route::{HostPattern, ParseRouteError, RoutePattern, normalise_path};
 pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
