@@ -4,9 +4,10 @@ use std::{io::IsTerminal, time::Duration};
 
 use cli_core::{Failure, LookupArgs, Session, rejects_caller};
 use client::Watch;
+use import_file::fields::Fields;
 use serde::Serialize;
 use types::{Position, to_millis};
-use wire::{PublicError, ReaderKind, v1};
+use wire::{ErrorKind, PublicError, ReaderKind, v1};
 use zeroize::Zeroizing;
 
 use crate::{edge_reader::EdgeReader, in_use::new_instance_name, variables};
@@ -25,6 +26,7 @@ pub(crate) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), 
     let edge = connect(session, &arguments, String::new()).await?;
     let request = build_request(session, &arguments)?;
     let found = edge.call(async |client| client.get(request.clone()).await).await?;
+    let found = select_field(found, arguments.field.as_deref())?;
     edge.mask([&found])?;
     print_value(session, found, arguments.raw)
 }
@@ -55,6 +57,7 @@ async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(
         // A reopened watch sends the current value again. Make sure that it cannot send an older one.
         request.freshness.get_or_insert_default().min_position = found.position;
         if shown.replace((found.version, found.tag)) != Some((found.version, found.tag)) {
+            let found = select_field(found, arguments.field.as_deref())?;
             edge.mask([&found])?;
             print_value(session, found, arguments.raw)?;
         }
@@ -132,6 +135,20 @@ fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetReq
         wanted: Some(wanted),
         freshness: Some(freshness),
     })
+}
+
+/// Replaces the value with one of its fields, if `field` is set.
+fn select_field(mut found: v1::Found, field: Option<&str>) -> Result<v1::Found, Failure> {
+    let Some(field) = field else { return Ok(found) };
+    let whole = Zeroizing::new(std::mem::take(&mut found.value));
+    let version = found.version;
+
+    let fields = Fields::parse(&whole)
+        .map_err(|problem| Failure::failed(format!("version {version} is not a JSON object: the value {problem}")))?;
+    let text = fields.read(field).ok_or_else(|| {
+        Failure::with_kind(ErrorKind::Absent, format!("version {version} has no field with this name"))
+    })?;
+    Ok(v1::Found { value: text.as_bytes().to_vec(), ..found })
 }
 
 fn print_value(session: &Session, found: v1::Found, raw: bool) -> Result<(), Failure> {

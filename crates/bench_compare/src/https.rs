@@ -18,6 +18,8 @@ use crate::{
 };
 
 const CALLERS: [u32; 2] = [1, 64];
+/// The numbers of bindings of the consumers that read through Vault's API.
+const BINDINGS: [u32; 2] = [1, 300];
 const VAULT: &str = "Vault";
 const AUDITED_VAULT: &str = "Vault, audited";
 const VAULT_ATTEMPTS: u32 = 4;
@@ -69,6 +71,17 @@ impl Load {
             "n, fill = os.time() % 1000 * 1000000, string.rep('0', {fill})\nrequest = function() n = n + 1; \
              return wrk.format('{method}', wrk.path .. n % {}, nil, string.format('{body}', fill, n)) end",
             plan.keys
+        );
+        Self { script, ..self }
+    }
+
+    /// Reads the first `keys` keys below `directory` in turn. The requests are built in advance, to keep `wrk` fast.
+    fn in_turn(self, directory: &str, keys: u32) -> Self {
+        let paths: Vec<_> = (0..keys).map(|number| format!("'{directory}{}'", key(number))).collect();
+        let script = format!(
+            "n, all = 0, {{}}\ninit = function() for i, path in ipairs({{{}}}) do all[i] = wrk.format(nil, path) end end\n\
+             request = function() n = n % #all + 1; return all[n] end",
+            paths.join(",")
         );
         Self { script, ..self }
     }
@@ -161,7 +174,7 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str
 
     let mut clusters = Vec::new();
     for (system, program) in plan.builds() {
-        let cinnabar = Cinnabar::start_empty(plan, program, plan.keys + 1).await;
+        let cinnabar = Cinnabar::start_empty(plan, program, plan.keys + BINDINGS[1]).await;
         cinnabar.records.fill(plan.keys, &ProgressBar::hidden()).await.expect("secrets");
 
         let leader =
@@ -186,7 +199,7 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str
     let mut ports = Ports::default();
     for (system, cinnabar) in &mut clusters {
         let token = cinnabar.records.bind(1, 1, &ProgressBar::hidden()).await.expect("a binding");
-        add_imported_secret(cinnabar, &value).await;
+        let vault_tokens = add_imported_secrets(cinnabar, &value).await;
 
         // Skip the Vault API for the `--beside` build, because released builds do not have it.
         let vault_api = (*system != OTHER_CINNABAR).then(|| ports.claim().expect("a port"));
@@ -198,8 +211,13 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str
         let header = format!("Authorization: Bearer {}", *token);
         reads.push(Load::read(system, promise, &pids, address, &path, &header));
         if let Some(address) = vault_api {
-            let header = format!("X-Vault-Token: {}", *token);
-            reads.push(Load::read("cinnabar, Vault API", promise, &pids, address, &first_key_path, &header));
+            for (bindings, token) in BINDINGS.into_iter().zip(vault_tokens) {
+                let system = format!("cinnabar, Vault API, {}", pluralise(bindings, "binding"));
+                let header = format!("X-Vault-Token: {token}");
+                reads.push(
+                    Load::read(&system, promise, &pids, address, &first_key_path, &header).in_turn(&kv, bindings),
+                );
+            }
         }
     }
     let reads = measure_rounds(plan, &reads, &mut vault, &|text| progress(&format!("https reads, {text}"))).await;
@@ -211,7 +229,7 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str
     let writes = Section::from_rounds("Writes over HTTPS", &note, RatioBasis::Rate, VAULT, &writes);
     let reads = Section::from_rounds(
         "Reads over HTTPS",
-        "`wrk` reads one key, at Vault's active node or at an edge.",
+        "`wrk` reads one key, or each bound key in turn, at Vault's active node or at an edge.",
         RatioBasis::Rate,
         VAULT,
         &reads,
@@ -219,25 +237,41 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str
     [writes, reads].map(|section| section.with_ratios_to(AUDITED_VAULT))
 }
 
-/// Copies the first secret of the Vault benchmark into Cinnabar and binds it, as an import from Vault would.
-async fn add_imported_secret(cinnabar: &Cinnabar, value: &str) {
+/// Creates secrets as an import from Vault would, and a consumer for each of [`BINDINGS`]. Returns their tokens.
+async fn add_imported_secrets(cinnabar: &Cinnabar, value: &str) -> Vec<String> {
     let client = cinnabar.leader(1).await;
     let account = cinnabar.fleet.account().to_owned();
     let name = format!("{MOUNT}--bench");
     let store = v1::StoreRef { account: account.clone(), store: name.clone() };
     client.create_store(v1::CreateStoreRequest { account, name, ..Default::default() }).await.expect("a store");
 
-    let value = serde_json::json!({ "value": value }).to_string().into();
-    let secrets = vec![v1::NewSecret { name: key(0), value, scopes: vec!["workers".into()], ..Default::default() }];
+    let value = serde_json::json!({ "value": value }).to_string();
+    let new_secret = |number| v1::NewSecret { name: key(number), value: value.clone().into(), ..Default::default() };
+    let secrets = (0..BINDINGS[1]).map(new_secret).collect();
     client
         .create_secrets(v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() })
         .await
-        .expect("a secret");
+        .expect("secrets");
 
-    let consumer = cinnabar.records.request(0).consumer;
-    let name = types::name_store_binding(&store.store);
-    let target = Some(v1::bind_request::Target::Store(store));
-    client.bind(v1::BindRequest { consumer, name, target, ..Default::default() }).await.expect("a binding");
+    let mut tokens = Vec::new();
+    for bindings in BINDINGS {
+        let template = cinnabar.records.request(0).consumer.expect("a consumer");
+        let consumer = Some(v1::ConsumerRef { name: format!("vault-{bindings}"), ..template });
+        let request = v1::CreateConsumerRequest { consumer: consumer.clone(), ..Default::default() };
+        client.create_consumer(request).await.expect("a consumer");
+
+        for number in 0..bindings {
+            let v1::StoreRef { account, store } = store.clone();
+            let target = Some(v1::bind_request::Target::Secret(v1::SecretRef { account, store, secret: key(number) }));
+            let request =
+                v1::BindRequest { consumer: consumer.clone(), name: key(number), target, ..Default::default() };
+            client.bind(request).await.expect("a binding");
+        }
+
+        let request = v1::CreateConsumerTokenRequest { consumer, ..Default::default() };
+        tokens.push(client.create_consumer_token(request).await.expect("a token").token);
+    }
+    tokens
 }
 
 async fn measure_rounds(plan: &Plan, loads: &[Load], vault: &mut Vault, progress: &impl Fn(&str)) -> Vec<Vec<Row>> {

@@ -52,7 +52,7 @@ pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 pub use rotator::{RotatorCommand, RotatorRunArgs};
-pub use secret::{FileArgs, FileForm, ImportArgs, References, SecretCommand, SourceArgs, UsageArgs};
+pub use secret::{FieldArgs, FileArgs, FileForm, ImportArgs, References, SecretCommand, SourceArgs, UsageArgs};
 pub use secrets_store::{
     AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
 };
@@ -454,6 +454,9 @@ pub struct LookupArgs {
     /// The name of the secret, if the binding is to a store
     #[arg(long, value_name = "NAME")]
     pub secret: Option<String>,
+    /// Print only this field of a JSON object: a string as text, and anything else as JSON
+    #[arg(long, value_name = "NAME")]
+    pub field: Option<String>,
     /// Read the previous version, for example during a rotation
     #[arg(long, conflicts_with = "exact")]
     pub previous: bool,

@@ -75,6 +75,8 @@ pub(crate) struct Core {
     pub(crate) sorted: SortCache,
     /// Has one permit, which serializes edits of secrets' scopes below feature level 8.
     pub(crate) scope_edits: Semaphore,
+    /// Each has one permit, which serializes the field writes of the secrets whose ids select it.
+    pub(crate) field_queues: [Semaphore; 64],
     /// Each large upload in progress holds a permit.
     pub(crate) uploads: Arc<Semaphore>,
     /// Each backup in progress holds a permit.

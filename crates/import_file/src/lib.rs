@@ -8,6 +8,7 @@
 //! 2. The result depends only on the file, never on the environment.
 
 mod env;
+pub mod fields;
 mod json;
 pub mod locked;
 mod references;

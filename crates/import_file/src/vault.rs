@@ -29,16 +29,33 @@ pub fn read_errors(response: &str) -> Option<Vec<String>> {
     read_field(response, &["errors"])
 }
 
-/// Returns the secret's JSON text exactly as Vault sent it, and the secret's version. The JSON is not parsed, because
-/// that would round large numbers. Vault sorts the fields, so equal secrets have equal text.
-pub fn read_secret(response: &str, is_versioned: bool) -> Option<(&str, Option<u64>)> {
+/// The current version of a secret.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Secret<'a> {
+    /// The JSON text exactly as Vault sent it. It is not parsed, because that would round large numbers. Vault sorts
+    /// the fields, so equal secrets have equal text.
+    pub fields: &'a str,
+    pub version: Option<u64>,
+    /// When this version was written, in RFC 3339.
+    pub created_time: Option<String>,
+    /// When Vault will delete this version, in RFC 3339.
+    pub deletion_time: Option<String>,
+}
+
+pub fn read_secret(response: &str, is_versioned: bool) -> Option<Secret<'_>> {
     let data = find_field(response, "data")?;
-    let (fields, version) = if is_versioned {
-        (find_field(data, "data")?, read_field(data, &["metadata", "version"]))
+    let secret = if is_versioned {
+        let deletion_time: Option<String> = read_field(data, &["metadata", "deletion_time"]);
+        Secret {
+            fields: find_field(data, "data")?,
+            version: read_field(data, &["metadata", "version"]),
+            created_time: read_field(data, &["metadata", "created_time"]),
+            deletion_time: deletion_time.filter(|time| !time.is_empty()),
+        }
     } else {
-        (data, None)
+        Secret { fields: data, ..Secret::default() }
     };
-    fields.starts_with('{').then_some((fields, version))
+    secret.fields.starts_with('{').then_some(secret)
 }
 
 /// Whether a 404 is Vault's own, for a missing or deleted secret, rather than from a proxy or an unmounted engine.

@@ -22,7 +22,7 @@ use std::{sync::Arc, time::Duration};
 
 use seal::SealError;
 use tokio::sync::Semaphore;
-use types::{ConsumerRef, Generation, NodeName, Position, SecretId, Version};
+use types::{ConsumerRef, Generation, NodeName, Position, SecretId, UnixMillis, Version};
 use wire::{
     ErrorKind,
     parse::{FreshnessTarget, LookupTarget},
@@ -152,7 +152,7 @@ impl Lookup {
 
     /// The core of authorization. Returns `None` if the value is on disk and `disk` is [`DiskRead::Skip`].
     /// Only the benchmark passes an `end_stage` that does anything.
-    fn find_or_prepare(
+    pub(crate) fn find_or_prepare(
         &self,
         view: Option<&View>,
         query: &Query<'_>,
@@ -325,6 +325,11 @@ impl Authorized {
     #[inline]
     pub fn value_bytes(&self) -> usize {
         self.prepared.value.plaintext_len()
+    }
+
+    /// The version of the value, and when it was written.
+    pub fn version(&self) -> (Version, UnixMillis) {
+        (self.prepared.version, self.prepared.written)
     }
 
     /// Writes everything but the value and the node's name into a reply.

@@ -70,7 +70,7 @@ pub(crate) fn prepare(
     let (checked, basis) = view.state.with_basis(|| check_and_unlock(serving, view, query, disk));
     let Some(Unlocked { permitted, chosen, value, expires }) = checked? else { return Ok(None) };
     let Permitted { reader, store, id, secret, .. } = permitted;
-    let Chosen { version, value_id, rollout } = chosen;
+    let Chosen { version, value_id, written, rollout } = chosen;
 
     // Register the reader with rollout health and the access log.
     let who = Reader { consumer: Some(reader.clone()), ..caller.describe(serving, Some(&view.state)) };
@@ -89,6 +89,7 @@ pub(crate) fn prepare(
         expires,
         read,
         version,
+        written,
         fallback: rollout.map(|_| secret.current),
         rollout,
         tag: value_id.into(),
@@ -395,6 +396,7 @@ fn no_such_secret(consumer: &ConsumerRef, wanted: &LookupTarget, name: &SecretNa
 pub(crate) struct Chosen {
     pub(crate) version: Version,
     pub(crate) value_id: ValueId,
+    written: UnixMillis,
     /// The id of the rollout, if the version is its candidate.
     pub(crate) rollout: Option<Position>,
 }
@@ -447,7 +449,7 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
     check_version_remains(permitted, entry.version, DiskRead::Skip)?;
 
     let rollout = staged.filter(|(candidate, _)| *candidate == entry.version).map(|(_, rollout)| rollout);
-    Ok(Chosen { version: entry.version, value_id: entry.value_id, rollout })
+    Ok(Chosen { version: entry.version, value_id: entry.value_id, written: entry.created, rollout })
 }
 
 /// Reads the encrypted value and its wrapped data key. Returns `None` if the value is on disk and `disk` is

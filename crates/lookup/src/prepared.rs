@@ -55,6 +55,7 @@ pub(crate) struct Prepared {
     pub(crate) expires: Option<UnixMillis>,
     pub(crate) read: ReadBy,
     pub(crate) version: Version,
+    pub(crate) written: UnixMillis,
     /// The version that the value is to replace, if it is the candidate of a rollout.
     pub(crate) fallback: Option<Version>,
     pub(crate) rollout: Option<Position>,

@@ -29,10 +29,13 @@ use crate::{
     pods::PodTokens,
     prepared::{PreparedLookups, SLOTS, SWEEP_INTERVAL},
     rollout_health::RolloutHealth,
+    tree::BranchCache,
 };
 
 /// The maximum replica age while the state has no settings record. A new cluster starts with the same value.
 const EDGE_OFFLINE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The indexes for Vault's API are dropped at this interval, so that consumers that have left take no memory.
+const BRANCHES_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// One state and the settings that every lookup needs, which are decoded only once.
 #[derive(Clone)]
@@ -84,6 +87,7 @@ pub struct Serving {
     /// time is earlier.
     is_checkpoint_void: AtomicBool,
     prepared: PreparedLookups,
+    pub(crate) branches: BranchCache,
     pub(crate) health: RolloutHealth,
     pub(crate) table: AccessTable,
     pub(crate) accesses: Mutex<Accesses>,
@@ -107,6 +111,7 @@ impl Serving {
             checkpoint: ArcSwapOption::empty(),
             is_checkpoint_void: AtomicBool::new(false),
             prepared: PreparedLookups::new(SLOTS),
+            branches: BranchCache::default(),
             health: RolloutHealth::default(),
             table: AccessTable::default(),
             accesses: Mutex::default(),
@@ -230,11 +235,17 @@ impl Serving {
     /// Evicts invalid cached lookups and wipes their keys, until `stop` is cancelled. Runs on a timer, because tokens
     /// also expire while the node is disconnected.
     pub async fn sweep_caches(self: Arc<Self>, stop: CancellationToken) {
+        let mut branches_cleared = self.clock.monotonic();
         while stop.run_until_cancelled(sleep_aligned(&*self.clock, SWEEP_INTERVAL)).await.is_some() {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
             }
             self.pod_tokens.forget_expired(self.now());
+
+            if self.clock.monotonic() >= branches_cleared + BRANCHES_AGE_MAX {
+                self.branches.clear();
+                branches_cleared = self.clock.monotonic();
+            }
         }
     }
 

@@ -10,5 +10,6 @@ mod pods;
 mod prepared;
 mod stages;
 mod stress;
+mod tree;
 mod unstored;
 mod watches;

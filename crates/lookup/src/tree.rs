@@ -9,23 +9,24 @@
 //! 4. A secret that exists in an unbound store, or lacks the caller's scope, is reported as denied. If it were reported
 //!    as absent, a client would start without the secret, or delete its own copy.
 
+mod branches;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use state::{
-    limits::PAGE_MAX,
-    record::{BindingTarget, StoreRecord},
-};
+use state::limits::PAGE_MAX;
 use types::{
-    BindingName, ConsumerRef, Scope, SecretName, StoreId, StoreName, UnixMillis, Version, name_store_binding,
-    vault_path::{self, strip_directory},
+    ConsumerRef, Scope, SecretName, StoreId, StoreName, UnixMillis, Version, name_store_binding,
+    vault_path::{self, KvVersion, strip_directory},
 };
 
+pub(crate) use self::branches::BranchCache;
+use self::branches::{Branch, Branches};
 use crate::{
-    Caller, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue, Query, VersionChoice,
-    prepare::{check_permission, choose_version},
+    Authorized, Caller, FreshnessTarget, Lookup, LookupError, LookupTarget, Query, VersionChoice,
+    prepare::{DiskRead, check_permission, choose_version},
     serving::View,
 };
 
@@ -35,26 +36,7 @@ pub struct Tree<'a> {
     view: &'a View,
     caller: &'a Caller,
     consumer: ConsumerRef,
-    branches: Vec<Branch>,
-    /// Bindings to deleted stores. They have no path in the tree, because an edge does not know a deleted store's name.
-    dangling: Vec<BindingName>,
-}
-
-/// A binding's location in the tree.
-struct Branch {
-    binding: BindingName,
-    store: StoreId,
-    directory: String,
-    /// Set if the binding is to a single secret.
-    secret: Option<BoundSecret>,
-    /// False if the bound secret was deleted. Such a binding must not hide a binding to a new secret of the same name.
-    exists: bool,
-}
-
-struct BoundSecret {
-    name: SecretName,
-    /// The path within the store.
-    path: String,
+    branches: Arc<Branches>,
 }
 
 /// The versions of a secret that this node serves.
@@ -75,49 +57,76 @@ impl Lookup {
         let run = move |lookup: &Self| {
             let consumer = lookup.identify_if_serving(&caller)?;
             let view = lookup.serving().view().clone().ok_or(LookupError::NotSynced)?;
-            let (branches, dangling) = list_branches(&view, &consumer)?;
-            work(&Tree { lookup, view: &view, caller: &caller, consumer, branches, dangling })
+            let branches = match &view.unstored {
+                None => lookup.serving().branches.find_or_read(&view.state, &consumer)?,
+                Some(newer) => Arc::new(Branches::read(&view.state, Some(newer), &consumer)?),
+            };
+            work(&Tree { lookup, view: &view, caller: &caller, consumer, branches })
         };
         self.run_blocking(1, run).await?
     }
+
+    /// Runs `work` on this thread, if the caller's bindings are cached. Nothing has checked yet that this node may
+    /// serve, so `work` must get its result from [`Tree::try_authorize`].
+    pub fn with_cached_tree<T>(&self, caller: &Caller, work: impl FnOnce(&Tree<'_>) -> Option<T>) -> Option<T> {
+        let view = self.serving().view();
+        let view = view.as_deref().filter(|view| view.unstored.is_none())?;
+        let consumer = view.identify(self.serving(), caller).ok()?;
+        let branches = self.serving().branches.find(&view.state, &consumer)?;
+        work(&Tree { lookup: self, view, caller, consumer, branches })
+    }
 }
 
-fn list_branches(view: &View, consumer: &ConsumerRef) -> Result<(Vec<Branch>, Vec<BindingName>), LookupError> {
-    let state = &view.state;
-    let mut branches = Vec::new();
-    let mut dangling = Vec::new();
-
-    for found in state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
-        let (binding, record) = found?;
-        if let Some(newer) = &view.unstored
-            && newer.binding(consumer, &binding)?.is_none()
-        {
-            continue;
-        }
-
-        let store = record.target.store();
-        let Some(StoreRecord { name, .. }) = state.store(store)? else {
-            dangling.push(binding);
-            continue;
-        };
-
-        let (secret, exists) = match record.target {
-            BindingTarget::Store { .. } => (None, true),
-            BindingTarget::Secret { secret, name, .. } => {
-                let path = vault_path::from_name(name.as_str());
-                (Some(BoundSecret { name, path }), state.secret(store, secret)?.is_some())
-            }
-        };
-        branches.push(Branch { binding, store, directory: vault_path::from_name(name.as_str()), secret, exists });
-    }
-    Ok((branches, dangling))
+/// Lists the names that a secret at this path within its store can have, in order of preference.
+fn list_names(path: &str) -> impl Iterator<Item = SecretName> {
+    let names = [vault_path::to_name(path), path.to_owned()].into_iter().filter_map(|name| SecretName::new(name).ok());
+    names.filter(move |name| vault_path::from_name(name.as_str()) == path)
 }
 
 impl Tree<'_> {
-    pub fn read(&self, path: &str, which: VersionChoice) -> Result<OpenedValue, LookupError> {
+    /// The mounts that the caller's account has recorded.
+    pub fn recorded_mounts(&self) -> &BTreeMap<String, KvVersion> {
+        &self.branches.mounts
+    }
+
+    /// Lists the paths of the bound secrets and stores.
+    pub fn list_bound_paths(&self) -> impl Iterator<Item = &str> {
+        self.branches.all.iter().map(|branch| branch.path.as_str())
+    }
+
+    /// Whether a binding covers a secret at this path. It may not exist, or lack the caller's scope.
+    pub fn covers_secret(&self, path: &str) -> bool {
+        self.select_branch(path).is_some()
+    }
+
+    /// Whether a binding covers anything below this directory.
+    pub fn covers_directory(&self, directory: &str) -> bool {
+        self.branches.all.iter().any(|branch| match branch.secret {
+            Some(_) => strip_directory(&branch.path, directory).is_some_and(|rest| !rest.is_empty()),
+            None => vault_path::overlap(&branch.path, directory),
+        })
+    }
+
+    pub fn authorize(&self, path: &str, which: VersionChoice) -> Result<Authorized, LookupError> {
         let wanted = LookupTarget { which, ..self.resolve(path)? };
         let query = Query { caller: self.caller, wanted: &wanted, freshness: FreshnessTarget::default() };
-        self.lookup.get_in_view(Some(self.view), &query)
+        self.lookup.authorize_blocking(Some(self.view), &query, |_| ())
+    }
+
+    /// Like [`Tree::authorize`], but returns `None` instead of waiting for the disk or recording a denial.
+    ///
+    /// It assumes that the preferred binding and name lead to a secret. The lookup succeeds only if they do, and then
+    /// `authorize` would have chosen the same.
+    pub fn try_authorize(&self, path: &str, which: VersionChoice) -> Option<Authorized> {
+        let branch = self.branches.select(path, |_| true)?;
+        let secret = match branch.secret {
+            Some(_) => None,
+            None => Some(list_names(strip_directory(path, &branch.path)?).next()?),
+        };
+
+        let wanted = LookupTarget { binding: branch.binding.clone(), secret, which };
+        let query = Query { caller: self.caller, wanted: &wanted, freshness: FreshnessTarget::default() };
+        self.lookup.find_or_prepare(Some(self.view), &query, DiskRead::Skip, |_| ()).ok()?
     }
 
     pub fn read_history(&self, path: &str) -> Result<History, LookupError> {
@@ -150,11 +159,12 @@ impl Tree<'_> {
         let mut keys = BTreeSet::new();
         let mut out_of_scope = None;
 
-        for branch in self.branches.iter().filter(|branch| branch.exists) {
-            let is_above = strip_directory(directory, &branch.directory).is_some();
+        for branch in &self.branches.all {
+            let is_above = strip_directory(directory, branch.directory()).is_some();
             let secrets: Box<dyn Iterator<Item = _>> = match &branch.secret {
-                _ if !is_above && strip_directory(&branch.directory, directory).is_none() => continue,
-                Some(bound) => Box::new(state.secret_by_name(branch.store, &bound.name).transpose().into_iter()),
+                _ if !is_above && strip_directory(branch.directory(), directory).is_none() => continue,
+                Some(_) if !self.has_target(branch) => continue,
+                Some((_, name)) => Box::new(state.secret_by_name(branch.store, name).transpose().into_iter()),
                 None => Box::new(state::read_all_pages(|after| state.secrets(branch.store, after, PAGE_MAX))),
             };
 
@@ -164,14 +174,13 @@ impl Tree<'_> {
                     continue;
                 }
 
-                let path = format!("{}/{}", branch.directory, vault_path::from_name(secret.name.as_str()));
+                let path = format!("{}/{}", branch.directory(), vault_path::from_name(secret.name.as_str()));
                 let Some(key) = strip_directory(&path, directory).and_then(|rest| rest.split_inclusive('/').next())
                 else {
                     continue;
                 };
 
-                let is_selected =
-                    || self.select_branch(&path).is_some_and(|(selected, _)| selected.store == branch.store);
+                let is_selected = || self.select_branch(&path).is_some_and(|selected| selected.store == branch.store);
                 if !keys.contains(key) && is_selected() {
                     if state.scopes_of(&secret)?.admits(self.consumer.kind) {
                         keys.insert(key.to_owned());
@@ -202,26 +211,23 @@ impl Tree<'_> {
         Ok(!newer.scopes_of(&secret)?.admits(self.consumer.kind))
     }
 
-    /// Selects the binding for `path`: the one to that exact secret, or else the deepest bound store. Also returns the
-    /// path within the store.
-    fn select_branch<'p>(&self, path: &'p str) -> Option<(&Branch, &'p str)> {
-        self.branches
-            .iter()
-            .filter_map(|branch| Some((branch, strip_directory(path, &branch.directory)?)))
-            .filter(|(branch, rest)| branch.secret.as_ref().map_or(!rest.is_empty(), |bound| bound.path == *rest))
-            .max_by_key(|(branch, _)| (branch.exists && branch.secret.is_some(), branch.directory.len(), branch.exists))
+    /// False if the branch's secret was deleted. An unreadable record counts as present, so that its lookup reports it.
+    fn has_target(&self, branch: &Branch) -> bool {
+        branch.secret.as_ref().is_none_or(|(id, _)| !matches!(self.view.state.secret(branch.store, *id), Ok(None)))
+    }
+
+    fn select_branch(&self, path: &str) -> Option<&Branch> {
+        self.branches.select(path, |branch| self.has_target(branch))
     }
 
     fn resolve(&self, path: &str) -> Result<LookupTarget, LookupError> {
-        let (branch, rest) = self.select_branch(path).ok_or_else(|| self.deny_path(path))?;
+        let branch = self.select_branch(path).ok_or_else(|| self.deny_path(path))?;
         let mut wanted = LookupTarget { binding: branch.binding.clone(), secret: None, which: VersionChoice::Current };
         if branch.secret.is_some() {
-            return if branch.exists { Ok(wanted) } else { Err(self.deny_path(path)) };
+            return if self.has_target(branch) { Ok(wanted) } else { Err(self.deny_path(path)) };
         }
 
-        let names =
-            [vault_path::to_name(rest), rest.to_owned()].into_iter().filter_map(|name| SecretName::new(name).ok());
-        for name in names.filter(|name| vault_path::from_name(name.as_str()) == rest) {
+        for name in list_names(strip_directory(path, &branch.path).unwrap_or_default()) {
             if let Some((_, secret)) = self.view.state.secret_by_name(branch.store, wanted.secret.insert(name))? {
                 let is_admitted = self.view.state.scopes_of(&secret)?.admits(self.consumer.kind);
                 return if is_admitted { Ok(wanted) } else { Err(self.deny_scope(branch, Some(&wanted))) };
@@ -245,11 +251,11 @@ impl Tree<'_> {
         {
             let Some((store, _)) = state.store_by_name(self.consumer.account, &name)? else {
                 is_in_unbound |=
-                    self.dangling.iter().any(|binding| binding.as_str() == name_store_binding(name.as_str()));
+                    self.branches.dangling.iter().any(|binding| binding.as_str() == name_store_binding(name.as_str()));
                 continue;
             };
 
-            let is_bound = self.branches.iter().any(|branch| branch.store == store && branch.secret.is_none());
+            let is_bound = self.branches.all.iter().any(|branch| branch.store == store && branch.secret.is_none());
             let secret = SecretName::new(vault_path::to_name(rest))
                 .map_or(Ok(None), |name| state.secret_by_name(store, &name))?;
             if !is_bound && (rest.is_empty() || secret.is_some()) {
@@ -273,11 +279,11 @@ impl Tree<'_> {
     /// path and no unbound store has a secret there, and "denied" otherwise. The path of a bound store itself is "not
     /// found", because Spring's Vault client reads it and fails to start on a denial.
     fn deny_path(&self, path: &str) -> LookupError {
-        let covers = |branch: &Branch| {
-            strip_directory(path, &branch.directory)
-                .is_some_and(|rest| branch.secret.as_ref().is_none_or(|bound| bound.path == rest))
+        let covers = |branch: &Branch| match branch.secret {
+            Some(_) => branch.path == path,
+            None => strip_directory(path, &branch.path).is_some(),
         };
-        let is_bound = self.branches.iter().any(covers) && self.exists_unbound(path) == Ok(false);
+        let is_bound = self.branches.all.iter().any(covers) && self.exists_unbound(path) == Ok(false);
 
         let error = if is_bound {
             LookupError::NoSuchPath

@@ -189,13 +189,14 @@ impl Listeners {
                 .spawn("turn away", Box::pin(tasks.token().child_token().run_until_cancelled_owned(turning).map(drop)));
         }
 
+        let dispatcher = Dispatcher::new(service.clone(), limits, tasks, clock);
         if let Some(VaultSocket { listener, mounts }) = self.vault {
-            let connections = accept_tls(listener, tls.clone().with_http1(), accept.clone(), tasks);
-            let routes = vault::build_router(service.clone(), offer.readiness, mounts).into();
-            grpc::serve("lookups_vault", routes, limits, connections, tasks, Arc::clone(clock));
+            let api = vault::VaultApi::new(service, offer.readiness, mounts);
+            let accepted = accept_tls(listener, tls.clone().with_http1(), accept.clone(), tasks);
+            let connections = dispatcher.with_responder(api.clone()).dispatch(accepted, Dispatcher::route_tls, tasks);
+            grpc::serve("lookups_vault", api.build_router().into(), limits, connections, tasks, Arc::clone(clock));
         }
 
-        let dispatcher = Dispatcher::new(service, limits, tasks, clock);
         if let Some(unix) = self.unix {
             let connections = dispatcher.dispatch(accept_unix(unix, &accept, tasks), Dispatcher::route_unix, tasks);
             grpc::serve("lookups_unix", routes.clone(), limits, connections, tasks, Arc::clone(clock));

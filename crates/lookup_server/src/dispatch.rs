@@ -23,7 +23,7 @@ use wire::frames;
 use crate::{
     grpc::{LINGER, convert_peer, wait_for_cutoff},
     http2::AnyAuthority,
-    service::{FrameLimits, GET, Service},
+    service::{FrameLimits, GET, PlainResponder, Service},
 };
 
 /// The capacity of the queue of connections for the gRPC server. The exact value does not matter, because the server
@@ -36,6 +36,8 @@ type ToServer<C> = mpsc::Sender<io::Result<AnyAuthority<C>>>;
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
     service: Service,
+    /// The API that serves plain reads.
+    responder: Arc<dyn PlainResponder>,
     limits: FrameLimits,
     clock: Arc<dyn Clock>,
     stop: CancellationToken,
@@ -49,7 +51,13 @@ impl Dispatcher {
             age_min: STOP_GRACE,
             age_max: limits.connection_age_max,
         };
-        Self { service, limits, clock: Arc::clone(clock), stop: tasks.token().child_token() }
+        let responder = Arc::new(service.clone());
+        Self { service, responder, limits, clock: Arc::clone(clock), stop: tasks.token().child_token() }
+    }
+
+    /// Returns a dispatcher for a listener with another API than the native one.
+    pub(crate) fn with_responder(&self, responder: Arc<dyn PlainResponder>) -> Self {
+        Self { responder, ..self.clone() }
     }
 
     /// Runs `route` for each connection, and returns a stream of those that need the HTTP server. It ends with
@@ -141,8 +149,8 @@ impl Dispatcher {
         let proved = convert_peer(&peer);
         tokio::select! {
             biased;
-            unhandled = self.service.serve_plain_gets(first, accepted, &proved, self.limits, |token| {
-                peer.keep_slot_of(token)
+            unhandled = self.service.serve_plain_gets(first, accepted, self.limits, |request, out| {
+                self.responder.write_response(request, &|token| peer.keep_slot_of(token), &proved, out)
             }) => unhandled,
             () = wait_for_cutoff(&self.stop, &*self.clock) => None,
         }

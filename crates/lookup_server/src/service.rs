@@ -54,7 +54,10 @@ use self::{
     pipeline::{Pipeline, StreamLookups},
 };
 pub use self::{credential::Credential, http::build_error_response};
-pub(crate) use self::{frames::FrameLimits, plain_get::GET};
+pub(crate) use self::{
+    frames::FrameLimits,
+    plain_get::{GET, PlainResponder},
+};
 
 /// The overhead in bytes that is charged for each reply, in addition to its values.
 const REPLY_WEIGHT: usize = 1024;

@@ -51,7 +51,7 @@ use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
 pub use rehearsal::Rehearsal;
 use rollouts::dropped;
-use secrets::{SecretRef, cascade, copies, deleted, preconditions, readers, stores};
+use secrets::{SecretRef, cascade, copies, deleted, preconditions, readers, stores, vault_mounts};
 pub use verdict::Halt;
 use verdict::{Stop, Verdict, reject, split_rejection};
 use view::View;
@@ -522,6 +522,9 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         }
         CommandBody::RetireWorkerVersions { account, worker, retired, still_served } => {
             workers::deployments::retire(view, WorkerRef { account: *account, worker }, retired, still_served)
+        }
+        CommandBody::SetVaultMount { account, path, version, force } => {
+            vault_mounts::set(view, *account, path, *version, *force)
         }
         CommandBody::ChangeAccount { account, edits } => limits::change_account(view, *account, edits),
         CommandBody::CreateDomain { epoch } => domain_commands::create(view, epoch),

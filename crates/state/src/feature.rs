@@ -171,6 +171,10 @@ features! {
     ReviewerRole: level 10;
     /// A command can require the effects that its preview had, and can replace a rule or an expiring read grant.
     Previews: level 10;
+    /// A secret can be marked as a JSON object, and its fields can be changed one at a time.
+    JsonObjects: level 10;
+    /// An import from Vault keeps version numbers, and records the mount's KV version.
+    VaultImports: level 10;
 }
 
 impl Feature {

@@ -114,6 +114,10 @@ pub const WORKER_SHARES_MAX: usize = 2;
 pub const WORKER_DEPLOYMENTS_KEPT: usize = 20;
 /// How long a replaced worker version may take to finish its requests, in log time.
 pub const WORKER_DRAIN: Duration = Duration::from_secs(30);
+/// The maximum number of Vault mounts that an account records.
+pub const VAULT_MOUNTS_MAX: usize = 256;
+/// The maximum length of a Vault mount's path. A longer one could not be part of a store's name.
+pub const VAULT_MOUNT_BYTES_MAX: usize = types::StoreName::BYTES_MAX;
 /// Maximum number of replaced versions of a worker that can still read secrets.
 pub const WORKER_REPLACED_MAX: usize = 30;
 /// Maximum number of secret bindings across a worker's replaced versions, chosen so that deleting the worker fits into

@@ -56,7 +56,10 @@ pub use rollouts::{
 pub use rotator_details::{RecipeEvidence, RotatorDetails, RotatorOptions, UserActivity};
 pub use rotator_rules::{RotatorRules, UserWait};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};
-pub use secrets::{AccountRecord, AuthorsRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
+pub use secrets::{
+    AccountRecord, AuthorsRecord, JsonObjectRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord,
+    VaultMountsRecord, VersionEntry,
+};
 pub use sessions::{SessionRecord, SessionStage};
 pub use time::TimeResetRecord;
 pub use time_window::{InvalidWindow, TimeWindow};

@@ -3,6 +3,44 @@
 //! `--` stands for `/`, and `_xHH` for a byte that names cannot contain. A `-` or `_` is escaped only where it would be
 //! ambiguous. Imported secrets keep their names, so this mapping must never change.
 
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The version of Vault's KV engine. It decides the routes of a mount and the shape of its responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KvVersion {
+    /// `MOUNT/PATH` returns the fields.
+    One,
+    /// `MOUNT/data/PATH` returns the fields and their metadata.
+    Two,
+}
+
+impl KvVersion {
+    /// Returns the version that Vault calls by this number.
+    pub const fn from_number(number: u32) -> Option<Self> {
+        match number {
+            1 => Some(Self::One),
+            2 => Some(Self::Two),
+            _ => None,
+        }
+    }
+
+    /// The inverse of [`KvVersion::from_number`].
+    pub const fn number(self) -> u32 {
+        match self {
+            Self::One => 1,
+            Self::Two => 2,
+        }
+    }
+}
+
+impl fmt::Display for KvVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.number().fmt(f)
+    }
+}
+
 /// Returns the name for a path. It may exceed the length limit of names.
 pub fn to_name(path: &str) -> String {
     let bytes = path.as_bytes();
@@ -47,6 +85,11 @@ pub fn is_valid(path: &str) -> bool {
 pub fn strip_directory<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(directory)?;
     if rest.is_empty() { Some(rest) } else { rest.strip_prefix('/') }
+}
+
+/// Whether the paths are equal, or one is below the other.
+pub fn overlap(one: &str, other: &str) -> bool {
+    strip_directory(one, other).is_some() || strip_directory(other, one).is_some()
 }
 
 fn read_escape(bytes: &[u8]) -> Option<u8> {

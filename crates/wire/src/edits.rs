@@ -33,7 +33,7 @@ impl v1::SetValueRequest {
     pub fn with_plain(self, name: String) -> v1::SetVariablesRequest {
         let Self { secret, value, expect_version, allow_empty, request_id, comment, scopes, plan, .. } = self;
         let v1::SecretRef { account, store, secret } = secret.unwrap_or_default();
-        let values = vec![v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty }];
+        let values = vec![v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty, version: 0 }];
         v1::SetValuesRequest {
             store: Some(v1::StoreRef { account, store }),
             values,

@@ -140,7 +140,7 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: Reseal, name: "reseal", number: Wire::Reseal,
             code: Code::Aborted, http: 503, retryable: true, exit: 6,
-            advice: "Try again: the data key was rotated during the request.",
+            advice: "Try again: the data key or the secret changed during the request.",
         },
         KindFacts {
             kind: NotLeader, name: "not_leader", number: Wire::NotLeader,

@@ -26,8 +26,8 @@ macro_rules! redacted_debug {
     };
 }
 
-redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment, allow_empty } }
-redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes, allow_empty } }
+redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment, allow_empty, json_object, version } }
+redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes, allow_empty, version } }
 redacted_debug! { v1::SetValueRequest {
 secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt, warning } }

@@ -1,8 +1,9 @@
 //! Fuzzes the parsers for Vault client requests, and for Vault's responses during an import.
 
-use import_file::vault;
-use lookup_server::vault::{Login, Route};
+use import_file::{fields::Fields, vault};
+use lookup_server::vault::{Login, Mounts, Route, parse_capability_paths};
 use runtime::config::VaultMounts;
+use types::vault_path::KvVersion;
 
 use super::{Outcome, Target};
 
@@ -15,9 +16,14 @@ pub(super) const TARGETS: &[Target] = &[
     )
     .with_words(&["/", "%2F", "%FF", "..", "?list=true", "data", "metadata", "role.", "_x", "--"])
     .with_limits(8192, 1 << 20),
-    Target::new("vault_response", &["import_file/src/vault.rs"], response_seeds, fuzz_response)
-        .with_words(&["\"data\":", "{", "}", "null", ",", "\\u", " "])
-        .with_limits(2048, 1 << 20),
+    Target::new(
+        "vault_response",
+        &["import_file/src/vault.rs", "import_file/src/fields.rs"],
+        response_seeds,
+        fuzz_response,
+    )
+    .with_words(&["\"data\":", "{", "}", "null", ",", "\\u", " "])
+    .with_limits(2048, 1 << 20),
 ];
 
 fn request_seeds() -> Vec<Vec<u8>> {
@@ -28,6 +34,7 @@ fn request_seeds() -> Vec<Vec<u8>> {
         "HEAD /v1/sys/health?sealedcode=299",
         r#"{"role":"web","jwt":"eyJ.a.b"}"#,
         r#"{"role_id":"web","secret_id":"cbc_a"}"#,
+        r#"{"paths":["old/a"]}"#,
     ]
     .map(Vec::from)
     .into()
@@ -37,16 +44,21 @@ fn fuzz_request(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
     assert_eq!(Login::from_token(&text).to_token(), text);
 
-    let mounts = VaultMounts { kv1_mounts: vec!["old".into()], kv2_mounts: vec!["team/kv".into()] };
+    let mounts = Mounts {
+        configured: &VaultMounts { kv1_mounts: vec!["old".into()], kv2_mounts: Vec::new() },
+        recorded: &[("team/kv".to_owned(), KvVersion::Two)].into(),
+    };
     let parsed = match text.split_once(' ').and_then(|(method, uri)| method.parse().ok().zip(uri.parse().ok())) {
-        Some((method, uri)) => Route::parse(&method, &uri, &mounts).map(|route| {
-            if let Route::Kv(_, path) = &route
-                && types::vault_path::is_valid(path)
+        Some((method, uri)) => Route::parse(&method, &uri).and_then(|route| {
+            if let Route::Kv(request) = &route
+                && let (_, path) = request.resolve(mounts)?
+                && types::vault_path::is_valid(&path)
             {
-                assert_eq!(types::vault_path::from_name(&types::vault_path::to_name(path)), *path);
+                assert_eq!(types::vault_path::from_name(&types::vault_path::to_name(&path)), path);
             }
-            format!("{:?}", std::mem::discriminant(&route))
+            Ok(format!("{:?}", std::mem::discriminant(&route)))
         }),
+        None if parse_capability_paths(bytes).is_ok() => Ok("capabilities".to_owned()),
         None => Login::from_body(bytes).map(|_| "login".to_owned()),
     };
 
@@ -66,9 +78,16 @@ fn response_seeds() -> Vec<Vec<u8>> {
 
 fn fuzz_response(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
-    let secret = vault::read_secret(&text, true).map(|(fields, _)| fields);
+    let secret = vault::read_secret(&text, true).map(|secret| secret.fields);
     if let Some(fields) = secret {
-        assert_eq!(vault::read_secret(&format!(r#"{{ "data" : {fields} }}"#), false), Some((fields, None)));
+        let unversioned = format!(r#"{{ "data" : {fields} }}"#);
+        assert_eq!(vault::read_secret(&unversioned, false), Some(vault::Secret { fields, ..Default::default() }));
+    }
+
+    if let Ok(fields) = Fields::parse(bytes) {
+        let changed = fields.encode_with("\"new", Some("text"));
+        let changed = Fields::parse(&changed).expect("a changed object is an object");
+        assert_eq!(changed.read("data"), fields.read("data"));
     }
 
     let found = [

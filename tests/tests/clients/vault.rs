@@ -8,6 +8,18 @@ use tests::{
     process::{Fleet, FleetOptions, Ports, Run, until},
     support::api::text,
 };
+use wire::v1;
+
+const NODE_VAULT: &str = r#"
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import connect from "node-vault";
+const vault = connect({ token: readFileSync("token", "utf8") });
+assert.equal((await vault.initialized()).initialized, true);
+assert.equal((await vault.mounts()).data["legacy/"].options.version, "1");
+assert.equal((await vault.read("legacy/key")).data.value, "text");
+assert.equal((await vault.read("secret/data/shop/prod/db")).data.data.on, true);
+"#;
 
 /// Two edges with the Vault listener. The programs' directory has the `token` and the `jwt` of `container/shop`.
 struct Fixture {
@@ -19,7 +31,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let edge = "\n[vault]\nkv1_mounts = ['team/old']\n".to_owned();
+        let edge = "\n[vault]\nkv1_mounts = ['team/old']\nkv2_mounts = ['pinned']\n".to_owned();
         let mut fleet = Fleet::start_with(1, 2, FleetOptions { edge, direct: true, ..Default::default() }).await;
 
         let mut ports = Ports::default();
@@ -170,6 +182,8 @@ async fn vault_client_reads_during_control_plane_outage() {
         json!({"store": "secret--shop", "path": "secret/shop", "new": 2, "existing": 1, "changed": 0})
     );
 
+    check_copy_and_mounts(&fixture).await;
+
     let revoked = fixture.run_cli("consumer token create container/shop").await;
     fixture.run_cli(&format!("consumer token revoke container/shop {}", text(&revoked, "token_id"))).await;
     fixture.write("revoked", &text(&revoked, "token"));
@@ -178,7 +192,9 @@ async fn vault_client_reads_during_control_plane_outage() {
     fixture.run_cli("node label edge-2 canary=true").await;
     fixture.expect(0, b"candidate", "secret set secret--bank/one --stages canary=true --soak 1h").await;
     fixture.stop_control_plane().await;
-    fixture.run_hvac("check_logins(); check_reads()").await;
+    fixture.run_hvac("check_logins(); check_reads(); check_mounts(); check_fast_path()").await;
+    let run = fixture.programs.node_with("vault", NODE_VAULT).await;
+    assert_eq!(run.code, 0, "{}", run.stderr);
 
     fixture.fleet.stop("edge-1").await;
     fixture.fleet.start_node("edge-1").await;
@@ -192,6 +208,59 @@ async fn vault_client_reads_during_control_plane_outage() {
     fixture.fleet.launch("edge-1");
     fixture.fleet.until_health("edge-1", "/livez", 200).await;
     fixture.run_hvac("check_unready_edge()").await;
+}
+
+/// Checks what the import into the account `copy` has kept, and how recorded mounts are served.
+async fn check_copy_and_mounts(fixture: &Fixture) {
+    let copied = fixture.run_cli("-a copy secret show secret--shop/a_x2D_x2D_x2Db").await;
+    assert_eq!([&copied["version"], &copied["json_object"]], [&json!(2), &json!(true)]);
+    assert_eq!(fixture.run_cli("account show copy").await["vault_mounts"], json!({ "secret": 2 }));
+
+    // An Admin may not compare values with another token's, but must not make the numbers drift.
+    let admin = text(&fixture.run_cli("token create sync --grant admin@copy").await, "token");
+    let address = fixture.fleet.address("control-1");
+    let ca = fixture.programs.home().join("ca.pem");
+    fixture.expect(0, admin.as_bytes(), &format!("context add sync --control {address} --ca {}", ca.display())).await;
+    let rows =
+        fixture.run_cli("-c sync -a copy secret import --from-vault secret --scope containers --update --wait").await;
+    assert!(rows.as_array().unwrap().iter().all(|row| row["changed"] == 0), "{rows}");
+
+    fixture.run_cli("account create third").await;
+    let import = "-a third secret import --scope containers --from-vault";
+    assert!(
+        fixture
+            .expect(2, b"", &format!("{import} secret --exclude secret/bank/one --exclude secret/bank/oneTYPO"))
+            .await
+            .stderr
+            .contains("matches nothing")
+    );
+    assert_eq!(fixture.run_cli(&format!("{import} secret/bank/one")).await[0]["new"], 1);
+    let rows =
+        fixture.run_cli(&format!("{import} secret --exclude secret/bank --exclude */prod/ --exclude *.key")).await;
+    assert_eq!(rows, json!([{"store": "secret--shop", "path": "secret/shop", "new": 1, "existing": 0, "changed": 0}]));
+
+    let client = fixture.fleet.operator().client;
+    let record = async |account: &str, path: &str, force| {
+        let mount = Some(v1::VaultMount { path: path.to_owned(), kv_version: 1 });
+        let request = v1::SetVaultMountRequest { account: account.to_owned(), mount, force, ..Default::default() };
+        client.set_vault_mount(request).await.map(drop).map_err(|error| error.error.reason)
+    };
+    for name in ["legacy", "pinned"] {
+        fixture.run_cli(&format!("store create {name}")).await;
+        fixture.run_cli(&format!("secret create {name}/key --scope containers")).await;
+    }
+    record(Fleet::ACCOUNT, "pinned", false).await.unwrap();
+    fixture.run_cli("bind container/shop --store pinned").await;
+    fixture.run_cli("bind container/shop LEGACY=legacy/key").await;
+    assert_eq!(record(Fleet::ACCOUNT, "legacy", false).await.unwrap_err(), "vault_mount_in_use");
+    assert_eq!(record(Fleet::ACCOUNT, "sys/mounts", true).await.unwrap_err(), "invalid_vault_mount");
+    record(Fleet::ACCOUNT, "legacy", true).await.unwrap();
+
+    // Another account's mount of the same name must not affect this one's readers.
+    record("third", "secret", false).await.unwrap();
+    assert!(
+        fixture.expect(0, b"", &format!("{import} secret/bank --update --dry-run")).await.stderr.contains("version 2")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,19 +289,25 @@ async fn heavy_import_from_vault_preserves_what_clients_read() {
 
     fixture.run_hvac(&format!("fill_vault('{url}')")).await;
     fixture.set_import_source(&url, "root");
-    fixture.run_cli("quota set --stores 20").await;
+    fixture.run_cli("quota set --stores 30").await;
     let import = |mount: &str| format!("secret import --scope containers --from-vault {mount}");
     let problems = fixture.expect(2, b"", &import("huge")).await.stderr;
     assert!(problems.contains("shorten it") && problems.contains("split it"), "{problems}");
     fixture.expect(2, b"", &import("cubbyhole")).await;
+    assert_eq!(fixture.run_cli(&import("huge --exclude huge/n*")).await[0]["new"], 1);
+    check_import_keeps_metadata(&mut fixture, &url).await;
 
-    for mount in ["secret", "team/old/"] {
+    for mount in ["secret", "team/old/", "legacy"] {
         fixture.run_cli(&import(mount)).await;
         for row in fixture.run_cli(&(import(mount) + " --update")).await.as_array().unwrap() {
             assert_eq!([&row["new"], &row["changed"]], [0, 0]);
             fixture.run_cli(&format!("bind container/shop --store {}", text(row, "store"))).await;
         }
     }
+
+    // The agent's template must survive a password with a quote in it.
+    fixture.expect(2, br#"{"password":"ab"c"}"#, "secret set legacy--app/db").await;
+    fixture.expect(0, b"ab\"c", "secret set legacy--app/db --field password").await;
 
     fixture.stop_control_plane().await;
     fixture.run_hvac(&format!("compare_with_vault('{url}')")).await;
@@ -242,4 +317,43 @@ async fn heavy_import_from_vault_preserves_what_clients_read() {
     let run =
         fixture.programs.shell(&Wrangler::Old.call(), b"", &format!("bash {script:?} {:?}", tools.join("../.."))).await;
     assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
+}
+
+async fn check_import_keeps_metadata(fixture: &mut Fixture, url: &str) {
+    let import = |rest: &str| format!("secret import --scope containers --from-vault {rest}");
+    let warnings = fixture.expect(0, b"", &import("timed --dry-run")).await.stderr;
+    assert!(warnings.contains(r#"Vault deletes "timed/app/guest""#), "{warnings}");
+
+    // This token may read only `guest`, and list only the mount's directories.
+    fixture.set_import_source(url, "narrow");
+    assert!(fixture.expect(4, b"", &import("timed")).await.stderr.contains("--exclude"));
+    fixture.run_cli(&import("timed --exclude timed/app/closed --dry-run")).await;
+    fixture.run_cli(&import("timed/app/guest")).await;
+    let guest = fixture.run_cli("secret show timed--app/guest").await;
+    assert!(guest["expires"].is_string() && guest["version"] == 3, "{guest}");
+
+    // A secret as 0.2.0 imported it is left alone until `--json-object`.
+    fixture.set_import_source(url, "root");
+    fixture.expect(0, br#"{"password":"3"}"#, "secret create timed--app/closed --scope containers").await;
+    for (option, version, is_marked) in [("", 1, false), (" --json-object", 3, true)] {
+        let warnings = fixture.expect(0, b"", &import(&format!("timed --update{option}"))).await.stderr;
+        assert!(
+            warnings.contains(if is_marked { "secret destroy" } else { "must not pin them: closed" }),
+            "{warnings}"
+        );
+        let closed = fixture.run_cli("secret show timed--app/closed").await;
+        assert_eq!([&closed["version"], &closed["json_object"]], [&json!(version), &json!(is_marked)]);
+    }
+
+    fixture.run_hvac(&format!("remove_expiry('{url}')")).await;
+    assert!(fixture.expect(0, b"", &import("timed --update")).await.stderr.contains("--expires never"));
+    fixture.expect(2, b"", &import("secret/shop --exclude secret/shop* --dry-run")).await;
+
+    // After Vault has upgraded a mount, its readers keep the old version until the operator agrees.
+    fixture.run_cli(&import("upgraded")).await;
+    fixture.run_cli("bind container/other --store upgraded--app").await;
+    fixture.run_hvac(&format!("upgrade_mount('{url}')")).await;
+    assert!(fixture.expect(5, b"", &import("upgraded --update")).await.stderr.contains("--change-kv-version"));
+    fixture.run_cli(&import("upgraded --update --change-kv-version")).await;
+    assert_eq!(fixture.run_cli("account show").await["vault_mounts"]["upgraded"], 2);
 }

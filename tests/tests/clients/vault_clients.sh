@@ -6,8 +6,9 @@ export PATH=$1/ecosystem/files/bin:$PATH PYTHONPATH=$1/python-ansible:$1/python-
 vault status
 vault write -address "$OTHER_EDGE" -field token auth/jwt/login role=shop jwt=@jwt | vault login -
 [[ $(vault kv get -field password secret/shop/prod/db) == hunter2 && $(vault kv get -field password team/old/top) == hunter2 ]]
-[[ $(vault kv list secret/shop) == *prod/* && $(vault kv metadata get -mount secret top) == *"Version 1"* ]]
+[[ $(vault kv list secret/shop) == *prod/* && $(vault kv metadata get -mount secret top) == *"Version 2"* ]]
 [[ $(vault kv get secret/shop/none 2>&1) == "No value found"* ]]
+[[ $(vault secrets list) == *legacy/* && $(vault token capabilities secret/data/shop/prod/db) == read ]]
 rm .vault-token
 
 cat >agent.hcl <<'END'
@@ -19,9 +20,13 @@ template {
   contents    = "{{ with secret \"secret/shop/prod/db\" }}{{ .Data.data.password }}{{ end }} {{ secrets \"secret/shop/prod\" }}"
   destination = "rendered"
 }
+template {
+  contents    = "{{ with secret \"legacy/app/db\" }}{{ .Data.user }} {{ .Data.password }}{{ end }}"
+  destination = "legacy"
+}
 END
 timeout 60 vault agent -config agent.hcl
-[[ $(<rendered) == "hunter2 [db]" ]]
+[[ $(<rendered) == "hunter2 [db]" && $(<legacy) == 'shop ab"c' ]]
 
 lookup="lookup('community.hashi_vault.vault_kv2_get', 'shop/prod/db', auth_method='approle', role_id='shop', secret_id='$(<token)')"
 python3 -m ansible adhoc localhost -m debug -a "{\"msg\": \"{{ $lookup.secret.password }}\"}" | grep '"msg": "hunter2"'

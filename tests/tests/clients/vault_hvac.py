@@ -1,6 +1,7 @@
 """The steps of vault.rs that use hvac."""
 
 import os
+import time
 from pathlib import Path
 
 import hvac
@@ -62,12 +63,43 @@ def check_reads() -> None:
     for line in ["GET secret/data/shop/workers/key", "GET secret/metadata/shop/workers/key", "LIST secret/metadata/shop/workers"]:
         assert "scope containers" in expect(403, line)
     assert "key domain" in expect(403, "GET europe/data/key")
-    for line in ["POST secret/data/shop/a", "DELETE secret/data/shop/a", "GET secret/shop/a", "GET sys/mounts", "POST auth/token/create"]:
+    for line in ["POST secret/data/shop/a", "DELETE secret/data/shop/a", "GET secret/shop/a", "GET sys/policy", "POST auth/token/create"]:
         expect(405, line)
     for header in ["X-Vault-Namespace", "X-Vault-Wrap-TTL"]:
         expect(200, "GET secret/data/bank/one", **{header: ""})
         expect(400, "GET secret/data/bank/one", **{header: "60"})
     assert client.sys.read_health_status().status_code == 200 and not client.sys.is_sealed()
+
+
+def check_mounts() -> None:
+    for client in [connect(), connect(OTHER_EDGE)]:
+        versions = {path: mount["options"]["version"] for path, mount in client.sys.list_mounted_secrets_engines()["data"].items()}
+        assert versions == {"europe/": "2", "legacy/": "1", "pinned/": "2", "secret/": "2", "team/old/": "1"}, versions
+        assert client.secrets.kv.v1.read_secret("key", "legacy")["data"] == {"value": "text"}
+        assert client.sys.is_initialized()
+    assert "legacy/" in expect(200, "GET sys/internal/ui/mounts")
+    expect(403, "GET sys/mounts", "")
+    allowed = {
+        "secret/data/shop/new": ["read"],
+        "secret/metadata/shop/prod": ["list", "read"],
+        "secret/metadata/": ["list"],
+        "secret/data/bank/two": ["deny"],
+        "legacy/key": ["read"],
+        "sys/policy": ["deny"],
+    }
+    assert connect().sys.get_capabilities(list(allowed))["data"] == allowed
+
+
+def check_fast_path() -> None:
+    """A request with a `Content-Length` goes through the HTTP server, and must get the same response."""
+    for path in ["secret/data/shop/prod/db", "secret/data/shop/a---b?version=1", "secret/data/bank/one", "legacy/key"]:
+        for token in [TOKEN, f"role.shop.{JWT}"]:
+            slow, fast = (
+                requests.get(f"{EDGE}/v1/{path}", headers={"X-Vault-Token": token, **extra}, verify="ca.pem")
+                for extra in [{"Content-Length": "0"}, {}]
+            )
+            del slow.headers["date"], fast.headers["date"]
+            assert (slow.status_code, slow.headers, slow.text) == (200, fast.headers, fast.text), (slow.headers, fast.headers)
 
 
 def check_restarted_edge() -> None:
@@ -89,9 +121,20 @@ FIELDS = {"password": "hunter2", "big": 2**70, "ratio": 0.1, "on": False, "none"
 def fill_vault(url: str) -> None:
     vault = connect(url, "root")
     kv = vault.secrets.kv
-    for mount in ["team/old", "huge"]:
+    for mount in ["team/old", "huge", "legacy", "upgraded"]:
         vault.sys.enable_secrets_engine("kv", mount)
     kv.v1.create_or_update_secret("n" * 300, {"a": "b" * 70_000}, mount_point="huge")
+    for mount in ["huge", "legacy", "upgraded"]:
+        kv.v1.create_or_update_secret("app/db", {"user": "shop", "password": "old"}, mount_point=mount)
+    vault.sys.enable_secrets_engine("kv", "timed", options={"version": "2"})
+    wait_for_versioning(vault, "timed")
+    kv.update_metadata("app/guest", delete_version_after="24h", mount_point="timed")
+    for password in "123":
+        for path in ["app/guest", "app/closed"]:
+            kv.create_or_update_secret(path, {"password": password}, mount_point="timed")
+    rules = {"timed/metadata/": "list", "timed/metadata/app/": "list", "timed/data/app/guest": "read"}
+    vault.sys.create_or_update_policy("narrow", {"path": {path: {"capabilities": [right]} for path, right in rules.items()}})
+    vault.auth.token.create(id="narrow", policies=["narrow"])
     for path in [*PATHS, "shop/deleted", "shop/destroyed"]:
         kv.create_or_update_secret(path, {"password": "old"})
         kv.create_or_update_secret(path, {**FIELDS, "path": path})
@@ -99,6 +142,28 @@ def fill_vault(url: str) -> None:
     kv.delete_secret_versions("shop/prod/db", [1])
     kv.delete_latest_version_of_secret("shop/deleted")
     kv.destroy_secret_versions("shop/destroyed", [2])
+
+
+def wait_for_versioning(vault: hvac.Client, mount: str) -> None:
+    for _ in range(300):
+        try:
+            vault.secrets.kv.read_configuration(mount)
+            return
+        except hvac.exceptions.VaultError:
+            time.sleep(0.1)
+    raise AssertionError(f"Vault did not upgrade {mount}")
+
+
+def remove_expiry(url: str) -> None:
+    kv = connect(url, "root").secrets.kv
+    kv.update_metadata("app/guest", delete_version_after="0s", mount_point="timed")
+    kv.create_or_update_secret("app/guest", {"password": "4"}, mount_point="timed")
+
+
+def upgrade_mount(url: str) -> None:
+    vault = connect(url, "root")
+    vault.sys.tune_mount_configuration("upgraded", options={"version": "2"})
+    wait_for_versioning(vault, "upgraded")
 
 
 def compare_with_vault(url: str) -> None:
@@ -116,3 +181,5 @@ def compare_with_vault(url: str) -> None:
             compared += 1
     assert compared == len(PATHS)
     expect(404, "GET secret/data/shop/deleted")
+    assert read(vault, "top", 2) == read(edge, "top", 2)
+    expect(404, "GET secret/data/top?version=1")

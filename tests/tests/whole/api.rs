@@ -8,6 +8,7 @@ mod dashboard;
 mod empty_values;
 mod encodings;
 mod environments;
+mod fields;
 mod matrix;
 mod pods;
 mod relays_page;

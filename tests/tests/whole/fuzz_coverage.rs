@@ -51,6 +51,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ),
     ("control/src/operations/browse.rs", "fields of a decoded message, each checked by its type"),
     ("control/src/operations/secrets.rs", "fields of a decoded message, each checked by its type"),
+    ("control/src/operations/secrets/fields.rs", "a value that it hands to `import_file`, which has a target"),
     ("control/src/operations/audit/export.rs", "entries that it hands to `AuditEntry::decode`, which has a target"),
     ("bench/src/machine.rs", "the kernel's mount table, split only with standard string methods"),
     ("bench_compare/src/https.rs", "the output of wrk, in a tool that is not shipped"),

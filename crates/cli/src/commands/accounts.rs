@@ -1,5 +1,7 @@
 //! Runs `account` and `quota`.
 
+use std::collections::BTreeMap;
+
 use cli_core::{AccountCommand, Failure, QuotaCommand, Session, fetch_all_pages};
 use display::{format_duration, format_time};
 use serde::Serialize;
@@ -17,12 +19,22 @@ struct AccountRow {
     name: String,
     created: String,
     default_domain: String,
+    /// The KV version of each recorded Vault mount. Only `account show` has them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    vault_mounts: BTreeMap<String, u32>,
 }
 
 impl From<v1::Account> for AccountRow {
     fn from(account: v1::Account) -> Self {
         let default_domain = domains::or_global(account.default_domain);
-        Self { id: account.id, name: account.name, created: format_time(account.created_ms), default_domain }
+        let vault_mounts = account.vault_mounts.into_iter().map(|mount| (mount.path, mount.kv_version)).collect();
+        Self {
+            id: account.id,
+            name: account.name,
+            created: format_time(account.created_ms),
+            default_domain,
+            vault_mounts,
+        }
     }
 }
 
@@ -31,6 +43,9 @@ impl AccountRow {
         let mut fields = vec![("id", self.id.clone()), ("name", self.name.clone()), ("created", self.created.clone())];
         if !domains::are_global(self.domains()) {
             fields.push(("default domain", self.default_domain.clone()));
+        }
+        for (path, version) in &self.vault_mounts {
+            fields.push(("Vault mount", format!("{path} (KV version {version})")));
         }
         session.out.record(self, &fields)
     }

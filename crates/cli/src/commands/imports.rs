@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, path::Path};
 use cli_core::{Context, Contexts, Failure, ImportArgs, Output, Session, value};
 use client::Client;
 use display::{format_scopes, non_empty, or_dash, some_or_dash};
-use import_file::{Entry, locked};
+use import_file::{Entry, fields::Fields, locked};
 use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
@@ -59,7 +59,7 @@ impl Action {
 pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArgs) -> Result<(), Failure> {
     super::rollouts::require_plan_support(client, &arguments.staging.plan).await?;
     if let Some(directory) = &arguments.from_vault {
-        return vault::import_mount(session, client, &arguments, directory.trim_matches('/')).await;
+        return vault::import_mount(session, client, &arguments, directory).await;
     }
 
     if !arguments.from_file.is_empty() {
@@ -371,6 +371,15 @@ async fn review_updates(
         ));
     }
 
+    // The server checks this too, but not in a dry run, and not before the first part of a large import.
+    for Entry { name, value, .. } in existing.iter().filter(|entry| stored[&entry.name].json_object) {
+        if let Err(problem) = Fields::parse(value) {
+            return Err(Failure::usage(format!(
+                "nothing was written, because {name} is marked as a JSON object, but its new value {problem}"
+            )));
+        }
+    }
+
     let in_rollout: Vec<&str> = existing
         .iter()
         .filter(|entry| stored[&entry.name].staged_version != 0)
@@ -454,6 +463,7 @@ pub(super) fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret 
         scopes: entry.scopes.map_or_else(|| arguments.scopes.clone(), to_request_scopes),
         comment: entry.comment.unwrap_or_else(|| arguments.comment.clone()),
         allow_empty: entry.value.is_empty(),
+        ..Default::default()
     }
 }
 
@@ -468,6 +478,7 @@ fn new_value(entry: &Entry, current: &v1::Secret) -> v1::NewValue {
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),
         allow_empty: entry.value.is_empty(),
+        ..Default::default()
     }
 }
 

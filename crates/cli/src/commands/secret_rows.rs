@@ -24,6 +24,7 @@ pub(super) struct SecretRow {
     rollout: Option<String>,
     plan_exempt: bool,
     plain: bool,
+    json_object: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     pub(super) created: String,
@@ -62,6 +63,7 @@ impl From<v1::Secret> for SecretRow {
             rollout: display::non_empty(secret.rollout),
             plan_exempt: secret.plan_exempt,
             plain: secret.plain,
+            json_object: secret.json_object,
             value: None,
             created: format_time(secret.created_ms),
             modified: format_time(secret.modified_ms),
@@ -91,6 +93,7 @@ impl SecretRow {
 
         // Few secrets have these fields, so omit them when unset.
         fields.extend(self.plain.then(|| ("type", "plain variable".to_owned())));
+        fields.extend(self.json_object.then(|| ("type", "JSON object".to_owned())));
         fields.extend(self.value.clone().map(|value| ("value", value)));
         fields.extend(
             self.candidate

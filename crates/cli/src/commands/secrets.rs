@@ -2,13 +2,14 @@
 
 use std::io::IsTerminal;
 
-use cli_core::{Failure, SecretCommand, Session, arguments, value};
+use cli_core::{Failure, FieldArgs, SecretCommand, Session, arguments, value};
 use client::{Client, ClientError};
 use display::{format_time, or_dash, some_or_dash};
 use runtime::RealClock;
 use serde::Serialize;
 use types::to_millis;
-use wire::{v1, v1::secret_edit::Edit};
+use wire::{ErrorKind, v1, v1::secret_edit::Edit};
+use zeroize::Zeroizing;
 
 use super::{
     deletion, fetch, imports, readers, rollouts,
@@ -32,7 +33,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
         SecretCommand::Rotate { secret, leaked, wait } => {
             super::rotators::rotate(session, &client, &secret, leaked, wait).await
         }
-        SecretCommand::Create { secret, scopes, comment, expires, rotate_every, plain, value, wait } => {
+        SecretCommand::Create { secret, scopes, comment, expires, rotate_every, plain, json_object, value, wait } => {
             let v1::SecretRef { account, store, secret: name } = session.secret(&secret)?;
             if store.is_empty() {
                 return Err(Failure::usage("a new secret needs a store and a name: STORE/NAME"));
@@ -43,7 +44,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |message| {
                     session.out.say(message)
                 })?;
-            let item = v1::NewSecret { name, value: value.to_vec(), scopes, comment, ..Default::default() };
+            let item =
+                v1::NewSecret { name, value: value.to_vec(), scopes, comment, json_object, ..Default::default() };
             let store = Some(v1::StoreRef { account, store });
 
             if plain {
@@ -53,9 +55,13 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let request = v1::CreateSecretsRequest { store, secrets: vec![item], reminder, ..Default::default() };
             let reply = client.create_secrets(request).await?;
             let created = reply.secrets.into_iter().next().unwrap_or_default();
+            if json_object && !created.json_object {
+                return Err(fetch::reject_old_node("mark the secret, which it has created, as a JSON object"));
+            }
             print_when_live(session, &client, created, wait, reply.receipt).await
         }
-        SecretCommand::Set { secret, cas, scopes, comment, plain, value, staging, wait } => {
+        SecretCommand::Set { secret, cas, scopes, comment, plain, field, value, staging, wait } => {
+            let kind = WriteKind::choose(plain, field)?;
             let reference = session.secret(&secret)?;
             let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
             if let Some(list) = &scopes {
@@ -69,13 +75,21 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 return Err(explain_missing(&client, &reference, error).await);
             }
 
-            let value = value::read_or_generate(
-                &value,
-                &format!("new value of {secret}"),
-                session.global.timeout,
-                |message| session.out.say(message),
-            )?;
-            rollouts::warn_of_siblings(session, &client, &reference).await;
+            let value = match &kind {
+                WriteKind::RemoveField(_) => Zeroizing::default(),
+                kind => {
+                    let part =
+                        if let WriteKind::SetField(field) = kind { format!("{field} in ") } else { String::new() };
+                    let prompt = format!("new value of {part}{secret}");
+                    value::read_or_generate(&value, &prompt, session.global.timeout, |message| {
+                        session.out.say(message)
+                    })?
+                }
+            };
+            // Without `--cas`, the server rejects a field write that would end the rollout of other secrets.
+            if cas.is_some() || matches!(kind, WriteKind::Secret | WriteKind::Variable) {
+                rollouts::warn_of_siblings(session, &client, &reference).await;
+            }
 
             let secret = Some(reference);
             let value = value.to_vec();
@@ -92,9 +106,19 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 plan,
                 ..Default::default()
             };
-            set_value(session, &client, request, plain, wait).await
+            set_value(session, &client, request, kind, wait).await
         }
-        SecretCommand::Edit { secret, scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
+        SecretCommand::Edit {
+            secret,
+            scopes,
+            add_scopes,
+            remove_scopes,
+            comment,
+            expires,
+            rotate_every,
+            json_object,
+            wait,
+        } => {
             let list = |scopes: Vec<String>| (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
             let expires_ms = expires
                 .as_deref()
@@ -109,8 +133,12 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let scopes = list(scopes);
             let request =
                 v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
-            let scope_edits = [list(remove_scopes).map(Edit::RemoveScopes), list(add_scopes).map(Edit::AddScopes)];
-            let reply = edit_secret(session, &client, request, scope_edits.into_iter().flatten().collect()).await?;
+            let newer_edits = [
+                list(remove_scopes).map(Edit::RemoveScopes),
+                list(add_scopes).map(Edit::AddScopes),
+                json_object.map(Edit::JsonObject),
+            ];
+            let reply = edit_secret(session, &client, request, newer_edits.into_iter().flatten().collect()).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted, plain } => {
@@ -168,16 +196,54 @@ async fn create_variable(
     print_when_live(session, client, reply.created.pop().unwrap_or_default(), wait, reply.receipt).await
 }
 
+/// What `secret set` writes.
+enum WriteKind {
+    Secret,
+    Variable,
+    SetField(String),
+    RemoveField(String),
+}
+
+impl WriteKind {
+    fn choose(plain: bool, arguments: FieldArgs) -> Result<Self, Failure> {
+        Ok(match (arguments.field, arguments.remove_field) {
+            // This is the syntax of `vault kv patch`. It would add a field with the value in its name.
+            (Some(field), _) if field.contains('=') => {
+                return Err(Failure::usage(
+                    "--field takes only a name: pipe the value in, or use --file or --generate",
+                ));
+            }
+            (Some(field), _) => Self::SetField(field),
+            (None, Some(field)) => Self::RemoveField(field),
+            (None, None) if plain => Self::Variable,
+            (None, None) => Self::Secret,
+        })
+    }
+}
+
 /// Writes a new value, and reports on its rollout if it starts one.
 async fn set_value(
     session: &Session,
     client: &Client,
     request: v1::SetValueRequest,
-    plain: bool,
+    kind: WriteKind,
     wait: bool,
 ) -> Result<(), Failure> {
     let reference = request.secret.clone().unwrap_or_default();
-    let reply = if plain { set_variable(client, request).await } else { client.set_value(request).await };
+    let remove = matches!(kind, WriteKind::RemoveField(_));
+    let reply = match kind {
+        WriteKind::Secret => client.set_value(request).await,
+        WriteKind::Variable => set_variable(client, request).await,
+        WriteKind::SetField(field) | WriteKind::RemoveField(field) => {
+            let request = v1::SetFieldRequest { write: Some(request), field, remove, ..Default::default() };
+            match client.set_field(request).await {
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    return Err(fetch::reject_old_node("change a single field"));
+                }
+                reply => reply,
+            }
+        }
+    };
     let reply = match reply {
         Ok(reply) => reply,
         Err(error) => return Err(explain_missing(client, &reference, error).await),
@@ -365,27 +431,26 @@ fn parse_rotation(text: &str) -> Result<u64, Failure> {
     }
 }
 
-/// Sends the edits in `request` together with `scope_edits`, which add or remove individual scopes.
+/// Sends the edits in `request` together with `newer_edits`, for which it has no fields.
 async fn edit_secret(
     session: &Session,
     client: &Client,
     request: v1::EditSecretRequest,
-    scope_edits: Vec<Edit>,
+    newer_edits: Vec<Edit>,
 ) -> Result<v1::EditSecretReply, Failure> {
     let mut change = v1::ChangeSecretRequest::from(request.clone());
-    change.edits.extend(scope_edits.iter().cloned().map(Into::into));
-    if request.scopes.is_some() || !scope_edits.is_empty() {
+    change.edits.extend(newer_edits.iter().cloned().map(Into::into));
+    let edits_scopes = newer_edits.iter().any(|edit| !matches!(edit, Edit::JsonObject(_)));
+    if request.scopes.is_some() || edits_scopes {
         usage::warn_of_edits(session, client, change.secret.clone(), change.edits.clone()).await?;
     }
 
-    if scope_edits.is_empty() {
+    if newer_edits.is_empty() {
         // Prefer `edit_secret`, because older control nodes support it too.
         return Ok(client.edit_secret(request).await?);
     }
-    client
-        .change_secret(change)
-        .await
-        .map_err(|error| fetch::explain_old_node(error, "add or remove individual scopes"))
+    let action = if edits_scopes { "add or remove individual scopes" } else { "mark a secret as a JSON object" };
+    client.change_secret(change).await.map_err(|error| fetch::explain_old_node(error, action))
 }
 
 /// Prints a secret after a write. With `wait`, it first waits until the change is live at every edge, so that the

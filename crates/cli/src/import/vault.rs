@@ -1,7 +1,7 @@
 //! Reads a KV mount from Vault, with the variables of Vault's own CLI. The token goes only to `VAULT_ADDR`: no redirect
 //! is followed.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use cli_core::Failure;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -14,7 +14,7 @@ use runtime::{
     http::{PooledClient, describe_error, pooled_client},
     text_variable,
 };
-use types::{prefixes, vault_path, with_causes};
+use types::{UnixMillis, prefixes, vault_path, with_causes};
 use wire::ErrorKind;
 use zeroize::Zeroizing;
 
@@ -37,12 +37,36 @@ pub(crate) struct Vault {
     timeout: Duration,
 }
 
+#[derive(Default)]
 pub(crate) struct VaultSecret {
     /// The secret's path in Vault, including the mount.
     pub(crate) path: String,
     /// None if the current version is deleted or destroyed.
     pub(crate) value: Option<Zeroizing<Vec<u8>>>,
     pub(crate) version: Option<u64>,
+    /// When the current version was written.
+    pub(crate) written: Option<UnixMillis>,
+    /// When Vault will delete the current version.
+    pub(crate) expires: Option<UnixMillis>,
+}
+
+/// What an import reads: `path` is a directory, or else a secret.
+pub(crate) struct Selection<'a> {
+    pub(crate) path: &'a str,
+    /// True if the path was written with a trailing slash.
+    pub(crate) is_directory: bool,
+    pub(crate) exclude: &'a [String],
+}
+
+impl Selection<'_> {
+    /// Lists the patterns that match this path, or a directory above it.
+    pub(crate) fn list_exclusions(&self, path: &str) -> impl Iterator<Item = &String> {
+        self.exclude.iter().filter(move |pattern| {
+            let pattern = pattern.trim_start_matches('/');
+            let directories = path.match_indices('/').flat_map(|(index, _)| [&path[..index], &path[..=index]]);
+            directories.chain([path]).any(|path| types::matches_pattern(pattern, path))
+        })
+    }
 }
 
 impl Vault {
@@ -91,23 +115,78 @@ impl Vault {
         })
     }
 
-    /// Reads every secret below `directory`, sorted by path.
+    /// Reads the selected secrets, sorted by path.
     pub(crate) async fn read_all(
         &self,
         mount: &Mount,
-        directory: &str,
+        selection: &Selection<'_>,
         progress: &ProgressBar,
+        warn: impl Fn(&str),
     ) -> Result<Vec<VaultSecret>, Failure> {
-        // List all paths breadth-first, before reading any secret.
-        let mut directories = vec![format!("{directory}/")];
+        let listed = self.list_all(mount, selection, progress).await;
+        let lists_nothing = match &listed {
+            Ok(paths) => paths.is_empty(),
+            Err(failure) => failure.kind() == Some(ErrorKind::Denied) && self.denies_listing(mount, selection).await,
+        };
+        let may_be_secret = !selection.is_directory
+            && selection.path != mount.path
+            && selection.list_exclusions(selection.path).next().is_none();
+
+        if lists_nothing
+            && may_be_secret
+            && let Ok(secret @ VaultSecret { value: Some(_), .. }) = self.read(mount, selection.path.to_owned()).await
+        {
+            if listed.is_err() {
+                warn(&format!(
+                    "importing only the secret {:?}: the token may not list a directory of that name",
+                    secret.path
+                ));
+            }
+            return Ok(vec![secret]);
+        }
+
+        let paths = listed?;
+        let total = paths.len();
+        let reads = stream::iter(paths).enumerate().map(|(index, path)| {
+            progress.set_message(format!("reading secret {} of {total} from Vault", index + 1));
+            self.read(mount, path)
+        });
+        reads.buffered(CONCURRENT_REQUESTS).try_collect().await
+    }
+
+    /// Whether the token may not list the selected path itself. A token for one secret often may only read it.
+    async fn denies_listing(&self, mount: &Mount, selection: &Selection<'_>) -> bool {
+        let listed = self.list(mount, format!("{}/", selection.path)).await;
+        listed.is_err_and(|failure| failure.kind() == Some(ErrorKind::Denied))
+    }
+
+    /// Lists the paths below the selected one, breadth-first. Excluded directories are not listed.
+    async fn list_all(
+        &self,
+        mount: &Mount,
+        selection: &Selection<'_>,
+        progress: &ProgressBar,
+    ) -> Result<Vec<String>, Failure> {
+        let mut directories = vec![format!("{}/", selection.path)];
         let mut paths = Vec::new();
+        let mut unused: BTreeSet<&String> = selection.exclude.iter().collect();
+
         while !directories.is_empty() {
             let mut lists = stream::iter(std::mem::take(&mut directories))
                 .map(|directory| self.list(mount, directory))
                 .buffered(CONCURRENT_REQUESTS);
             while let Some(listed) = lists.try_next().await? {
                 for path in listed {
-                    if path.ends_with('/') { directories.push(path) } else { paths.push(path) }
+                    let exclusions: Vec<_> = selection.list_exclusions(&path).collect();
+                    if !exclusions.is_empty() {
+                        // A pattern below an excluded directory cannot be checked.
+                        let is_below = |pattern: &str| path.ends_with('/') && pattern.starts_with(&path);
+                        unused.retain(|pattern| !exclusions.contains(pattern) && !is_below(pattern));
+                    } else if path.ends_with('/') {
+                        directories.push(path);
+                    } else {
+                        paths.push(path);
+                    }
                 }
                 if paths.len() + directories.len() > PATHS_MAX {
                     return Err(Failure::usage(format!(
@@ -118,13 +197,16 @@ impl Vault {
             }
         }
 
+        // A misspelt pattern would import what was meant to stay out.
+        if let Some(pattern) = unused.first() {
+            return Err(Failure::usage(format!(
+                "--exclude {pattern:?} matches nothing, so nothing was written. A pattern begins with the mount, \
+                 as in {}/NAME",
+                selection.path
+            )));
+        }
         paths.sort();
-        let total = paths.len();
-        let reads = stream::iter(paths).enumerate().map(|(index, path)| {
-            progress.set_message(format!("reading secret {} of {total} from Vault", index + 1));
-            self.read(mount, path)
-        });
-        reads.buffered(CONCURRENT_REQUESTS).try_collect().await
+        Ok(paths)
     }
 
     async fn list(&self, mount: &Mount, directory: String) -> Result<Vec<String>, Failure> {
@@ -143,12 +225,22 @@ impl Vault {
 
     async fn read(&self, mount: &Mount, path: String) -> Result<VaultSecret, Failure> {
         let Some(response) = self.get(&api_path(mount, "data", &path), "").await? else {
-            return Ok(VaultSecret { path, value: None, version: None });
+            return Ok(VaultSecret { path, ..VaultSecret::default() });
         };
 
-        let (fields, version) =
-            vault::read_secret(&response, mount.is_versioned).ok_or_else(|| reject_response(&path))?;
-        Ok(VaultSecret { path, value: Some(Zeroizing::new(fields.into())), version })
+        let secret = vault::read_secret(&response, mount.is_versioned).ok_or_else(|| reject_response(&path))?;
+        let parse = |time: Option<String>| {
+            time.as_deref().map(runtime::parse_time).transpose().map_err(|_| reject_response(&path))
+        };
+        let written = parse(secret.created_time)?;
+        let expires = parse(secret.deletion_time)?;
+        Ok(VaultSecret {
+            path,
+            value: Some(Zeroizing::new(secret.fields.into())),
+            version: secret.version,
+            written,
+            expires,
+        })
     }
 
     /// Returns `None` if Vault has nothing at this path.
@@ -176,9 +268,11 @@ impl Vault {
 
             // The first request (to `sys/`) is not retried, so that a misconfiguration fails fast.
             if kind != ErrorKind::Unavailable || attempt == ATTEMPTS_MAX || path.starts_with("sys/") {
+                let is_skippable = kind == ErrorKind::Denied && !path.starts_with("sys/");
+                let advice = if is_skippable { ". To leave a path out, add `--exclude MOUNT/PATH`" } else { "" };
                 return Err(Failure::with_kind(
                     kind,
-                    format!("cannot read {path:?} from {}: {cause}\n  nothing was written", self.address),
+                    format!("cannot read {path:?} from {}: {cause}\n  nothing was written{advice}", self.address),
                 ));
             }
 

@@ -101,6 +101,23 @@ const ADVICE: &[(&[&str], &str)] = &[
          create a secret.",
     ),
     (&["store_not_empty", "store_in_use", "secret_in_use", "nodes_lack_certificate"], "Add --force to proceed anyway."),
+    (
+        &["value_not_json_object"],
+        "Correct the value. In an existing secret, `cinnabar secret set STORE/{secret} --field NAME` changes one field, \
+         and `cinnabar secret edit STORE/{secret} --json-object=false` allows any value.",
+    ),
+    (
+        &["version_not_json_object"],
+        "Write a JSON object with `cinnabar secret set STORE/{secret}`, or do without the mark (`--json-object=false`).",
+    ),
+    (&["field_write_beside_candidate"], "Promote or drop the candidate first, or confirm with `--cas {current}`."),
+    (&["secret_not_json_object"], "Mark it with `cinnabar secret edit STORE/{secret} --json-object`."),
+    (
+        &["field_write_ends_rollout"],
+        "Wait for the rollout with `cinnabar rollout show STORE/{secret} --wait`, abort it, or confirm with \
+         `--cas {staged}`.",
+    ),
+    (&["vault_mount_in_use"], "If those clients expect the new KV version, add --change-kv-version."),
     (&["deleted_store_name_taken"], "Add `--name NAME` to the command."),
     (&["secret_not_deleted"], "Delete it with `cinnabar secret delete STORE/{secret}`."),
     (&["no_version"], "`cinnabar secret versions STORE/{secret}` lists the versions."),

@@ -32,6 +32,9 @@ pub enum SecretCommand {
         /// Create a plain variable, which anyone with a role in the store can read. This cannot be changed later
         #[arg(long, conflicts_with_all = ["expires", "rotate_every"])]
         plain: bool,
+        /// Mark the secret as a JSON object, so that every other value is rejected and `secret set --field` works
+        #[arg(long, conflicts_with_all = ["plain", "generate"])]
+        json_object: bool,
         #[command(flatten)]
         value: SourceArgs,
         /// Wait until the secret is live at every edge
@@ -59,6 +62,8 @@ pub enum SecretCommand {
         #[arg(long)]
         plain: bool,
         #[command(flatten)]
+        field: FieldArgs,
+        #[command(flatten)]
         value: SourceArgs,
         #[command(flatten)]
         staging: StagingArgs,
@@ -67,9 +72,9 @@ pub enum SecretCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Change a secret's scopes, comment or reminders. To change its value, use `secret set`
+    /// Change a secret's scopes, comment, reminders or type. To change its value, use `secret set`
     #[command(group = ArgGroup::new("change")
-        .args(["scopes", "add_scopes", "remove_scopes", "comment", "expires", "rotate_every"])
+        .args(["scopes", "add_scopes", "remove_scopes", "comment", "expires", "rotate_every", "json_object"])
         .required(true)
         .multiple(true))]
     Edit {
@@ -95,6 +100,9 @@ pub enum SecretCommand {
         /// Set a rotation reminder with this interval, such as 90d. `never` removes it
         #[arg(long, value_name = "D")]
         rotate_every: Option<String>,
+        /// Mark the secret as a JSON object, as in `secret create`. `--json-object=false` removes the mark
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        json_object: Option<bool>,
         /// Wait until the change is live at every edge
         #[arg(long)]
         wait: bool,
@@ -226,6 +234,16 @@ pub enum SecretCommand {
     },
 }
 
+#[derive(Debug, Clone, Args)]
+pub struct FieldArgs {
+    /// Set only this field of a JSON object, to a string. The other fields are kept, and every write creates a version
+    #[arg(long, value_name = "NAME", conflicts_with = "plain")]
+    pub field: Option<String>,
+    /// Remove this field of a JSON object. It succeeds whether or not the field exists
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["plain", "field", "file", "raw", "generate"])]
+    pub remove_field: Option<String>,
+}
+
 /// Alternatives to reading the value from stdin or a hidden prompt.
 #[derive(Debug, Clone, Args)]
 pub struct SourceArgs {
@@ -281,8 +299,8 @@ pub struct ImportArgs {
     /// references
     #[arg(long)]
     pub yes: bool,
-    /// Copy this KV mount, or a directory in it, from the Vault at `VAULT_ADDR`. Its directories become stores, so
-    /// specify no store or file
+    /// Copy this KV mount, or a directory or secret in it, from the Vault at `VAULT_ADDR`. Its directories become
+    /// stores, so specify no store or file
     #[arg(long, value_name = "MOUNT", requires = "scopes")]
     #[arg(conflicts_with_all = [
         "store", "file", "from_file", "from_api", "FileArgs", "plain", "comment", "stages"
@@ -291,6 +309,15 @@ pub struct ImportArgs {
     /// Create a store for each Vault directory this many levels below the mount. The default is 1
     #[arg(long, value_name = "N", conflicts_with = "store")]
     pub depth: Option<u8>,
+    /// Leave out this Vault secret or directory, such as `secret/app/truststore`. `*` matches any text. Can be repeated
+    #[arg(long, value_name = "PATTERN", conflicts_with = "store")]
+    pub exclude: Vec<String>,
+    /// Record the mount's KV version even if that changes the responses to clients of bound stores
+    #[arg(long, conflicts_with = "store")]
+    pub change_kv_version: bool,
+    /// With --from-vault and --update, also mark existing secrets as JSON objects. New ones are always marked
+    #[arg(long, conflicts_with = "store", requires = "update")]
+    pub json_object: bool,
     /// Read names, scopes and comments from this Secrets Store API, such as https://HOST/client/v4. The API never
     /// returns values
     #[arg(long, value_name = "URL", requires_all = ["from_account", "from_store"])]

@@ -95,6 +95,12 @@ pub(crate) struct PlannedCommand {
     pub(crate) modifiers: Vec<Modifier>,
 }
 
+impl From<CommandBody> for PlannedCommand {
+    fn from(body: CommandBody) -> Self {
+        Self { body, modifiers: Vec::new() }
+    }
+}
+
 /// What an operation records about its call, for the audit log and for the response.
 #[derive(Default)]
 pub(crate) struct Trace {

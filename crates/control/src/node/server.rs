@@ -234,6 +234,7 @@ impl Control {
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
             sorted: SortCache::default(),
             scope_edits: Semaphore::new(1),
+            field_queues: std::array::from_fn(|_| Semaphore::new(1)),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
             backups: Backups::new(config.snapshots.every.duration()),

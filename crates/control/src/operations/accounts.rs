@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
-use state::{AccountEdit, CommandBody, CommandKind, Feature, GrantScope, LimitsEdit, ReplyBody, Right, State};
-use types::{AccountId, KeyDomain};
+use state::{
+    AccountEdit, CommandBody, CommandKind, Feature, GrantScope, LimitsEdit, ReplyBody, Right, State,
+    limits::VAULT_MOUNT_BYTES_MAX,
+};
+use types::{AccountId, KeyDomain, vault_path::KvVersion};
 use wire::{
     parse::{self, AccountTarget},
     v1,
@@ -92,7 +95,51 @@ pub(crate) static SHOW: Operation<v1::ShowAccountRequest, v1::Account> =
 
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, ApiError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
-    core.read(&call, |state, caller| show_account(state, resolve::account(state, caller, target.as_ref())?)).await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let id = resolve::account(state, caller, target.as_ref())?;
+
+    let mut account = show_account(state, id)?;
+    // Mounts reveal the names of stores.
+    if caller.may(Right::ReadMetadata, GrantScope::Account(id)) {
+        for (path, version) in state.vault_mounts(id)?.unwrap_or_default().mounts {
+            account.vault_mounts.push(v1::VaultMount { path, kv_version: version.number() });
+        }
+    }
+    Ok(account)
+}
+
+pub(crate) static SET_VAULT_MOUNT: Operation<v1::SetVaultMountRequest, v1::SetVaultMountReply> =
+    Operation::change("accounts.set_vault_mount", Need::Of(CommandKind::SetVaultMount.right()), &set_vault_mount);
+
+async fn set_vault_mount(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::SetVaultMountRequest,
+) -> Result<v1::SetVaultMountReply, ApiError> {
+    let target = AccountTarget::parse_optional("account", message.account)?;
+    let v1::VaultMount { path, kv_version } = parse::required("mount", message.mount)?;
+    let version = KvVersion::from_number(kv_version);
+    if version.is_none() && kv_version != 0 {
+        return Err(parse::FieldError::new("mount.kv_version", "must be 1 or 2, or 0 to remove the mount").into());
+    }
+    if path.len() > VAULT_MOUNT_BYTES_MAX {
+        let problem = format_args!("has more than {VAULT_MOUNT_BYTES_MAX} bytes");
+        return Err(parse::FieldError::too_large("mount.path", problem).into());
+    }
+
+    let plan = |state: &State, caller: &Caller| {
+        let account = resolve::account(state, caller, target.as_ref())?;
+        caller.require(GrantScope::Account(account))?;
+        write::require_feature(state, Feature::VaultImports, "recording a Vault mount")?;
+        Ok(CommandBody::SetVaultMount { account, path: path.clone(), version, force: message.force })
+    };
+
+    if message.dry_run {
+        core.read(&call, |state, caller| write::rehearse_command(&core, state, caller, &plan(state, caller)?)).await?;
+        return Ok(v1::SetVaultMountReply { receipt: None });
+    }
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    Ok(v1::SetVaultMountReply { receipt: Some(reply.position.into()) })
 }
 
 pub(crate) static EDIT: Operation<v1::EditAccountRequest, v1::EditAccountReply> =

@@ -25,7 +25,7 @@ pub(crate) use self::inspect::{LIST, SHOW};
 use super::{
     outcome,
     resolve::{self, parse_required},
-    secrets::{NewItem, check_count},
+    secrets::{Declarations, NewItem, check_count},
     write,
 };
 use crate::{
@@ -90,6 +90,7 @@ async fn create(
             new_dek: None,
         };
 
+        let mut declarations = Declarations::default();
         if !items.is_empty() {
             let domain = if existing.is_some() {
                 state.domain_of_store(store)?
@@ -97,11 +98,13 @@ async fn create(
                 state.default_domain(consumer.account)?
             };
             let key = SealingKey::choose(&core, state, consumer.account, &domain, items.len())?;
-            new.secrets =
-                items.iter().map(|item| item.seal(&core, state, &key, store, writer)).collect::<Result<_, _>>()?;
+            new.secrets = items
+                .iter()
+                .map(|item| item.seal(&core, state, &key, store, writer, &mut declarations))
+                .collect::<Result<_, _>>()?;
             new.new_dek = key.new_dek;
         }
-        Ok(CommandBody::CreateApp(Box::new(new)))
+        Ok(declarations.attach_to(CommandBody::CreateApp(Box::new(new))))
     };
     let (consumer, reply) = write::commit(&core, &call, find, plan).await?;
 

@@ -23,7 +23,7 @@ use super::{
     resolve,
     resolve::{ResolvedSecret, parse_required},
     rollouts::show_rollout,
-    secrets::find_writable_secret,
+    secrets::{Declarations, find_writable_secret},
     write,
 };
 use crate::{
@@ -185,10 +185,11 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
 
     let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, &target);
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
+        let mut declarations = Declarations::default();
         let shorten = |error: &str| escape_invisible(error).chars().take(ERROR_CHARACTERS_MAX).collect();
         let step = match &step {
             Step::Begin(user) => RotatorStep::Begin { user: parse_user(user)? },
-            Step::Publish(publish) => plan_publish(&core, state, secret, publish)?,
+            Step::Publish(publish) => plan_publish(&core, state, secret, publish, &mut declarations)?,
             Step::Abandon(abandon) => {
                 RotatorStep::Abandon { user: parse_user(&abandon.user)?, error: shorten(&abandon.error) }
             }
@@ -198,7 +199,9 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
             Step::Survey(survey) => plan_survey(&core, state, secret, survey)?,
             Step::CheckError(error) => RotatorStep::ReportCheck { error: shorten(error) },
         };
-        Ok(CommandBody::StepRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, step })
+        let body =
+            CommandBody::StepRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, step };
+        Ok(declarations.attach_to(body))
     };
 
     // Plan on the newest state: a stale node would not wait for an edge that has just joined.
@@ -211,6 +214,7 @@ fn plan_publish(
     state: &State,
     secret: &ResolvedSecret,
     publish: &v1::PublishUser,
+    declarations: &mut Declarations,
 ) -> Result<RotatorStep, ApiError> {
     check_group_size(publish.values.len())?;
 
@@ -222,6 +226,7 @@ fn plan_publish(
         let (id, record) = resolve::secret_in_store(state, store, &IdOrName::parse("secret", new.secret.clone())?)?;
         let value_id = ValueId::from_bytes(core.entropy.id());
         let location = SecretLocation { store: store.id, secret: id, name: &record.name };
+        declarations.check_value(state, location, &new.value)?;
         values.push((id, key.seal(core, location, value_id, &new.value)?));
     }
 

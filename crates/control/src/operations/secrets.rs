@@ -4,13 +4,15 @@
 //! operation ends.
 
 mod copies;
+mod declarations;
 pub(crate) mod deleted;
 pub(crate) mod edits;
+mod fields;
 mod together;
 pub(super) mod value_ids;
 mod variables;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use state::{
     CommandBody, CommandKind, Feature, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder,
@@ -28,8 +30,10 @@ use zeroize::Zeroizing;
 
 pub(crate) use self::{
     copies::{COPY_ACROSS, DUPLICATE},
+    declarations::Declarations,
     deleted::{DESTROY, LIST_DELETED, UNDELETE},
     edits::{CHANGE, CHANGE_AS_PREVIEWED, EDIT},
+    fields::SET_FIELD,
     together::SET_VALUES,
     variables::{READ_VARIABLES, SET_VARIABLES},
 };
@@ -43,7 +47,7 @@ use super::{
 };
 use crate::{
     api::{
-        call::Call,
+        call::{Call, PlannedCommand},
         caller::Caller,
         operation::{KeyUse, Need, Operation},
     },
@@ -56,7 +60,7 @@ use crate::{
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
         show,
-        write::{commit, commit_command, commit_confirmed},
+        write::{authorize_command, commit, commit_confirmed, rehearse_command},
     },
 };
 
@@ -66,15 +70,27 @@ pub(super) struct NewItem {
     scopes: SecretScopes,
     comment: Comment,
     value: Zeroizing<Vec<u8>>,
+    is_json_object: bool,
+    /// The requested number of the first version, or 0.
+    version: u32,
 }
 
 impl NewItem {
     /// Parses the list in the request's `field`.
     pub(super) fn parse_all(field: &str, messages: Vec<v1::NewSecret>) -> Result<Vec<Self>, FieldError> {
-        let parse = |(index, message)| {
+        let parse = |(index, message): (usize, v1::NewSecret)| {
+            let is_json_object = message.json_object;
+            let version = message.version;
             let (parsed, value) =
                 parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{index}]")))?;
-            Ok(Self { name: parsed.name, scopes: parsed.scopes, comment: parsed.comment, value: Zeroizing::new(value) })
+            Ok(Self {
+                name: parsed.name,
+                scopes: parsed.scopes,
+                comment: parsed.comment,
+                value: Zeroizing::new(value),
+                is_json_object,
+                version,
+            })
         };
         messages.into_iter().enumerate().map(parse).collect()
     }
@@ -87,11 +103,17 @@ impl NewItem {
         key: &SealingKey,
         store: StoreId,
         writer: Principal,
+        declarations: &mut Declarations,
     ) -> Result<NewSecret, ApiError> {
         let id = SecretId::from_bytes(core.entropy.id());
         let value_id = value_ids::generate(core, state, id, writer);
         let location = SecretLocation { store, secret: id, name: &self.name };
         let value = key.seal(core, location, value_id, &self.value)?;
+
+        if self.is_json_object {
+            declarations.declare_json_object(location, &self.value)?;
+        }
+        declarations.request_version(id, self.version);
 
         Ok(NewSecret {
             id,
@@ -109,7 +131,9 @@ impl NewItem {
         id: SecretId,
         written: Position,
     ) -> Result<v1::Secret, ApiError> {
-        let requested = show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment };
+        let version = Version::new(self.version.max(1).into());
+        let requested =
+            show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment, version };
         show::created(core, store, &requested, written)
     }
 }
@@ -202,18 +226,21 @@ async fn create(
     let find = |state: &State, caller: &Caller| find_writable_store(state, caller, &target);
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, items.len())?;
-        let items =
-            items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<Vec<_>, _>>()?;
+        let mut declarations = Declarations::default();
+        let items = items
+            .iter()
+            .map(|item| item.seal(&core, state, &key, store.id, writer, &mut declarations))
+            .collect::<Result<Vec<_>, _>>()?;
 
         let account = store.account;
         let store = store.id;
         let new_dek = key.new_dek;
-        Ok(if reminder == Reminder::default() {
+        Ok(declarations.attach_to(if reminder == Reminder::default() {
             CommandBody::CreateSecrets { account, store, items, new_dek }
         } else {
             let reminders = vec![reminder; items.len()];
             CommandBody::CreateWithReminders { account, store, items, new_dek, reminders }
-        })
+        }))
     };
 
     let (store, reply) = match commit(&core, &call, find, plan).await {
@@ -244,10 +271,11 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     let _permit = legacy::secret_edits::acquire_scope_edit_permit(&core, &call, &write.metadata_edits).await?;
 
     let find = |state: &State, caller: &Caller| write.find_target(&core, state, caller);
-    let plan = |state: &State, writer: Principal, target: &ValueTarget| write.plan(&core, state, writer, target);
+    let plan =
+        |state: &State, writer: Principal, target: &ValueTarget| write.plan(&core, state, writer, target, &write.value);
     // If the value looks unchanged, compare it again on the newest state. This node might have missed a newer value,
-    // which this write must replace.
-    let needs_newest = |target: &ValueTarget| target.same_as.is_some();
+    // which this write must replace. It might also have missed that a mark was removed.
+    let needs_newest = |target: &ValueTarget| target.same_as.is_some() || target.is_json_object;
     let (target, reply) = commit_confirmed(&core, &call, find, needs_newest, plan).await?;
 
     write.build_response(&core, &call, target, &reply)
@@ -273,6 +301,7 @@ struct ValueTarget {
     secret: ResolvedSecret,
     /// The version that already has the new value, if any.
     same_as: Option<Version>,
+    is_json_object: bool,
 }
 
 impl ValueWrite {
@@ -305,17 +334,18 @@ impl ValueWrite {
         } else {
             None
         };
-        Ok(ValueTarget { secret, same_as })
+        Ok(ValueTarget { is_json_object: state.is_json_object(secret.store.id, secret.id), secret, same_as })
     }
 
-    /// Seals the value and builds the command.
+    /// Seals `plaintext` and builds the command.
     fn plan(
         &self,
         core: &Core,
         state: &State,
         writer: Principal,
         target: &ValueTarget,
-    ) -> Result<CommandBody, ApiError> {
+        plaintext: &[u8],
+    ) -> Result<PlannedCommand, ApiError> {
         let found = &target.secret;
         let same_as = target.same_as;
 
@@ -325,7 +355,7 @@ impl ValueWrite {
         //   otherwise store the version of a concurrent write as its outcome.
         let stores_outcomes = state.supports(Feature::RequestOutcomes)?;
         if same_as == Some(found.record.current) && state.staged(found.id)?.is_none() && !stores_outcomes {
-            return edits::make_command(state, found, &self.metadata_edits);
+            return Ok(edits::make_command(state, found, &self.metadata_edits)?.into());
         }
 
         let account = found.store.account;
@@ -339,7 +369,9 @@ impl ValueWrite {
         let key = SealingKey::for_store(core, state, account, store, 1)?;
         let value_id = value_ids::generate(core, state, secret, writer);
         let location = SecretLocation { store, secret, name: &found.record.name };
-        let value = key.seal(core, location, value_id, &self.value)?;
+        let mut declarations = Declarations::default();
+        declarations.check_value(state, location, plaintext)?;
+        let value = key.seal(core, location, value_id, plaintext)?;
 
         // An empty plan means "skip the rollout". Drop it at feature levels without rollouts, where every value becomes
         // current immediately anyway.
@@ -347,21 +379,14 @@ impl ValueWrite {
         let rollout_plan = self.rollout_plan.as_ref().filter(|plan| has_rollouts || !plan.stages.is_empty());
 
         // Only the multi-value commands can carry a plan or `same_as`.
-        if same_as.is_some() || rollout_plan.is_some() {
+        let new_dek = key.new_dek;
+        let body = if same_as.is_some() || rollout_plan.is_some() {
             let new = NewValue { secret, value, same_as, expect, scopes, comment };
-            return Ok(together::make_command(&found.store, vec![new], Vec::new(), key.new_dek, rollout_plan));
-        }
-        Ok(CommandBody::SetValue {
-            account,
-            store,
-            secret,
-            value,
-            expect,
-            stage,
-            scopes,
-            comment,
-            new_dek: key.new_dek,
-        })
+            together::make_command(&found.store, vec![new], Vec::new(), new_dek, rollout_plan)
+        } else {
+            CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek }
+        };
+        Ok(declarations.attach_to(body))
     }
 
     fn build_response(
@@ -546,15 +571,37 @@ async fn delete(
     check_count("secrets", message.secrets.len(), "is empty: specify the secrets to delete")?;
     let secrets = parse_secret_refs(message.secrets)?;
 
-    let plan = |state: &State, caller: &Caller| {
+    let find = |state: &State, caller: &Caller| {
         let store = find_writable_store(state, caller, &target)?;
-        let secrets =
+        let secrets: Vec<_> =
             secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<_, _>>()?;
-        Ok(CommandBody::DeleteSecrets { account: store.account, store: store.id, secrets, force: message.force })
+        let is_bound = !message.force && secrets.iter().any(|secret| state.is_bound(*secret));
+        let drain_end = if is_bound { state.find_drain_end(&secrets)? } else { None };
+
+        let body =
+            CommandBody::DeleteSecrets { account: store.account, store: store.id, secrets, force: message.force };
+        authorize_command(&core, state, caller, &body)?;
+        if let Some(end) = drain_end {
+            // Reject it before it is proposed. `apply` would store its rejection, and replay that to the retry.
+            let wait = end.since(core.now()) + DRAIN_MARGIN;
+            rehearse_command(&core, state, caller, &body).map_err(|error| error.with_retry_after(wait))?;
+        }
+        Ok(Deletion { body, is_bound })
     };
 
-    let (_, reply) = commit_command(&core, &call, plan).await?;
+    // A stale node may have missed the deployment that replaced the last version with a binding.
+    let plan = |_: &State, _: Principal, deletion: &Deletion| Ok(deletion.body.clone());
+    let (_, reply) = commit_confirmed(&core, &call, find, |deletion| deletion.is_bound, plan).await?;
     Ok(v1::DeleteSecretsReply { receipt: Some(reply.position.into()) })
+}
+
+/// Added to the wait for a replaced Worker version, because the retry may reach a node whose clock is behind.
+const DRAIN_MARGIN: Duration = Duration::from_secs(1);
+
+struct Deletion {
+    body: CommandBody,
+    /// Whether bindings may prevent the deletion.
+    is_bound: bool,
 }
 
 pub(crate) static DELETE_AS_PREVIEWED: Operation<v1::DeleteAsPreviewedRequest, v1::DeleteSecretsReply> =

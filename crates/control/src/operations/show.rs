@@ -22,6 +22,7 @@ pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> R
         name: record.name.to_string(),
         created_ms: record.created.get(),
         default_domain,
+        vault_mounts: Vec::new(),
     })
 }
 
@@ -139,6 +140,7 @@ fn common_fields(
         previous_version: record.previous.map_or(0, Version::get),
         candidate_version: record.candidate.map_or(0, Version::get),
         plain: state.is_plain(id),
+        json_object: state.is_json_object(record.store, id),
         plan_exempt: state.is_plan_exempt(id),
         staged_version: staged.map_or(0, |staged| staged.version.get()),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
@@ -240,7 +242,7 @@ pub(crate) fn created(
 ) -> Result<v1::Secret, ApiError> {
     let state = core.consensus.local_state();
     if state.position() >= written {
-        return secret_at_version(core, store, new.id, written, Version::new(1));
+        return secret_at_version(core, store, new.id, written, new.version);
     }
 
     let store_scopes = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
@@ -253,6 +255,7 @@ pub(crate) struct RequestedSecret<'a> {
     pub(crate) name: &'a SecretName,
     pub(crate) scopes: SecretScopes,
     pub(crate) comment: &'a Comment,
+    pub(crate) version: Version,
 }
 
 impl RequestedSecret<'_> {
@@ -267,7 +270,7 @@ impl RequestedSecret<'_> {
             created_ms: now.get(),
             modified_ms: now.get(),
             status: v1::SecretStatus::Pending.into(),
-            current_version: 1,
+            current_version: self.version.get(),
             ..v1::Secret::default()
         }
     }
@@ -362,8 +365,13 @@ mod tests {
     fn unapplied_secret_is_described_from_its_request() {
         let name = "DB".parse().unwrap();
         let comment = Comment::new("of the shop").unwrap();
-        let new =
-            |scopes| RequestedSecret { id: SecretId::from_bytes([1; 16]), name: &name, scopes, comment: &comment };
+        let new = |scopes| RequestedSecret {
+            id: SecretId::from_bytes([1; 16]),
+            name: &name,
+            scopes,
+            comment: &comment,
+            version: Version::new(1),
+        };
         let store = StoreId::from_bytes([2; 16]);
 
         let shown = new(SecretScopes::OfStore).to_message(store, ScopeSet::WORKERS, UnixMillis::new(7));

@@ -11,7 +11,8 @@
 //! **Invariants**
 //! 1. A command never contains plaintext.
 //! 2. No check here is final. `apply` checks permissions, names, quotas and preconditions again, in log order.
-//! 3. If the data key was replaced before the command was applied, the command is planned again under the new key.
+//! 3. If the data key, or a value that the plan has read, was replaced before the command was applied, the command is
+//!    planned again.
 //! 4. A retry is detected before its target is resolved, because the first attempt may have deleted the target.
 //! 5. A stale local state never causes a `NotFound` error. If `apply` does not find the target, its name is resolved
 //!    once more in the newest state, where it may refer to something else.
@@ -59,29 +60,29 @@ struct FoundTarget<T> {
 }
 
 /// Commits a write. See the module documentation for the steps.
-pub(crate) async fn commit<T: Send>(
+pub(crate) async fn commit<T: Send, P: Into<PlannedCommand>>(
     core: &Core,
     call: &Call,
     find: impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync,
-    plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, ApiError> + Send + Sync,
+    plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
     commit_confirmed(core, call, find, |_| false, plan).await
 }
 
 /// Like [`commit`], but if `needs_newest` returns true for a target found in the local state, the target is resolved
 /// again in the newest state.
-pub(crate) async fn commit_confirmed<T: Send>(
+pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
     core: &Core,
     call: &Call,
     find: impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync,
     needs_newest: fn(&T) -> bool,
-    plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, ApiError> + Send + Sync,
+    plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
     if let Some(interception) = &call.interception {
         let state = &interception.state;
         let planned = Caller::identify(state, call, core.now()).and_then(|caller| {
-            let body = plan(state, caller.principal(), &find(state, &caller)?)?;
-            Ok(PlannedCommand { body, modifiers: call.modifiers.clone() })
+            let PlannedCommand { body, modifiers } = plan(state, caller.principal(), &find(state, &caller)?)?.into();
+            Ok(PlannedCommand { body, modifiers: [call.modifiers.clone(), modifiers].concat() })
         });
         *interception.planned.lock() = Some(planned);
         // End the operation here. Nobody sees this error.
@@ -104,14 +105,14 @@ pub(crate) async fn commit_confirmed<T: Send>(
         };
 
         // Step 3: plan. Then drop the state, which would otherwise keep overwritten records in memory.
-        let body = plan(&state, principal, &target)?;
+        let planned: PlannedCommand = plan(&state, principal, &target)?.into();
         drop(state);
 
         // Step 4: propose.
-        match core.propose(call, principal, body).await {
+        match core.propose(call, principal, planned).await {
             Ok(reply) => return Ok((Some(target), reply)),
-            // The data key was replaced: plan again (invariant 3).
-            Err(error) if error.kind == ErrorKind::Reseal => {}
+            // The plan is outdated (invariant 3).
+            Err(error) if error.kind == ErrorKind::Reseal => freshness = Freshness::Newest,
             // The local state may have been stale: resolve the name again (invariant 5).
             Err(error) if error.kind == ErrorKind::NotFound && freshness == Freshness::LocalFirst => {
                 freshness = Freshness::Newest;
@@ -122,7 +123,7 @@ pub(crate) async fn commit_confirmed<T: Send>(
 
     Err(ApiError::new(
         ErrorKind::Reseal,
-        "the account's data key was rotated repeatedly while the value was being encrypted: try again",
+        "the secret or the account's data key changed repeatedly while the value was being encrypted: try again",
     ))
 }
 
@@ -265,10 +266,11 @@ impl Core {
         &'a self,
         call: &'a Call,
         principal: Principal,
-        body: CommandBody,
+        planned: impl Into<PlannedCommand>,
     ) -> BoxFuture<'a, Result<Reply, ApiError>> {
+        let PlannedCommand { body, modifiers } = planned.into();
         Box::pin(async move {
-            let mut modifiers = call.modifiers.clone();
+            let mut modifiers = [call.modifiers.clone(), modifiers].concat();
             modifiers.extend(call.read_expected_effects()?);
             let state = self.state_at_level_for(&body, &modifiers).await?;
             let request = call.sent.as_ref().map(|sent| self.make_request_key(&state, sent));

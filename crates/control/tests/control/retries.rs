@@ -115,6 +115,11 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
         CopySecretsRequest { source: store("default"), target: "default", secrets: ["A".to_owned()], name: "ACROSS" }
     );
 
+    send!(client, sent, create_secrets, create(vec![v1::NewSecret { json_object: true, ..item("JSON", "{}") }]));
+    send!(client, sent, set_field, SetFieldRequest { write: set("JSON", "text"), field: "a" });
+    let mount = v1::VaultMount { path: "old".into(), kv_version: 1 };
+    send!(client, sent, set_vault_mount, SetVaultMountRequest { mount: mount });
+
     let write =
         v1::SetValuesRequest { store: store("default"), create: vec![item("PORT", "80")], ..Default::default() };
     send!(client, sent, set_variables, SetVariablesRequest { write: write, plain: ["PORT".to_owned()] });

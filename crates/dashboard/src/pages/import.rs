@@ -323,7 +323,14 @@ pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: 
             None => {
                 let scopes = scopes.unwrap_or_default();
                 let comment = comment.unwrap_or_default();
-                message.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment, allow_empty });
+                message.create.push(v1::NewSecret {
+                    name,
+                    value: value.to_vec(),
+                    scopes,
+                    comment,
+                    allow_empty,
+                    ..Default::default()
+                });
             }
             Some(&PreviewedSecret { id, version }) if updates => {
                 let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
@@ -334,6 +341,7 @@ pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: 
                     comment,
                     scopes,
                     allow_empty,
+                    ..Default::default()
                 });
             }
             Some(_) => {}

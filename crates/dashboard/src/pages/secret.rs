@@ -53,6 +53,9 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         ("Changed", ui::when(secret.modified_ms)),
         ("Last read", ui::day_of_read(secret.last_read_ms)),
     ];
+    if secret.json_object {
+        facts.push(("Type", html! { "JSON object" }));
+    }
     if secret.expires_ms != 0 {
         facts.push(("Expires", ui::when(secret.expires_ms)));
     }

@@ -130,6 +130,7 @@ pub(crate) async fn show_value(request: &PageRequest) -> PageResult {
 
     let lead = html! {
         "It replaces version " (secret.current_version) ". You can roll back afterwards."
+        @if secret.json_object { " It must be a JSON object with all fields." }
         @if secret.staged_version != 0 { " It also aborts the rollout of version " (secret.staged_version) "." }
     };
     let page =

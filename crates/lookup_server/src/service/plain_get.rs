@@ -32,28 +32,38 @@ const HEADERS_MAX: usize = 24;
 /// A request with any of these headers goes to the HTTP server, because they change how it is parsed or handled.
 const SPECIAL_HEADERS: [&str; 5] = ["content-length", "transfer-encoding", "expect", "upgrade", "if-none-match"];
 
-/// A request that needs nothing but a lookup.
-struct PlainGet<'a> {
-    path: &'a str,
-    authorization: Option<&'a [u8]>,
-    kind: Option<&'a [u8]>,
-    instance: Option<&'a [u8]>,
+/// A `GET` without a body.
+pub(crate) struct PlainGet<'a> {
+    /// The path and the query.
+    pub(super) target: &'a str,
+    headers: &'a [Header<'a>],
     /// The length of the whole request.
     bytes: usize,
 }
 
+/// An API that has a fast path.
+pub(crate) trait PlainResponder: Send + Sync {
+    /// Appends a successful response to `out`, and passes its token to `on_success`. Returns `None`, and counts no
+    /// denial, if the HTTP server must handle the request.
+    fn write_response(
+        &self,
+        request: &PlainGet<'_>,
+        on_success: &dyn Fn(Option<&[u8]>),
+        connection: &ProvenPeer,
+        out: &mut Vec<u8>,
+    ) -> Option<()>;
+}
+
 impl Service {
-    /// Serves a connection from which `first` has already been read. `on_success` gets the `authorization` header of
-    /// each successful request.
+    /// Serves a connection from which `first` has already been read.
     ///
     /// Returns the unhandled bytes if the HTTP server must take over, or `None` if the connection is closed.
     pub(crate) async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         first: &[u8],
         io: &mut S,
-        connection: &ProvenPeer,
         limits: FrameLimits,
-        on_success: impl Fn(Option<&[u8]>),
+        respond: impl Fn(&PlainGet<'_>, &mut Vec<u8>) -> Option<()>,
     ) -> Option<BytesMut> {
         let clock = self.lookup.serving().clock();
         // At half its maximum age, hand the connection to the HTTP server, which notifies the client before closing it.
@@ -73,13 +83,12 @@ impl Service {
             };
 
             while !received.is_empty() {
-                let Some(request) = PlainGet::read(&received) else { return Some(received) };
-                if clock.monotonic() >= hand_over_at {
+                let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+                let Some(request) = PlainGet::read(&received, &mut headers) else { return Some(received) };
+                if clock.monotonic() >= hand_over_at || respond(&request, &mut out).is_none() {
                     return Some(received);
                 }
-                let Some(()) = self.write_response(&request, connection, &mut out) else { return Some(received) };
 
-                on_success(request.authorization);
                 let used = request.bytes;
                 self.flush(io, &mut out, limits.write_timeout).await.ok()?;
                 received[..used].zeroize();
@@ -90,14 +99,15 @@ impl Service {
 
     /// Returns `None`, and counts no denial, if the request is not allowed or its value is on disk.
     fn authorize_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Authorized> {
-        let UrlTarget { account: None, consumer, wanted, freshness, .. } = parse_path(request.path).ok()? else {
+        if request.target.contains('?') || request.header("accept").is_some_and(wants_json) {
+            return None;
+        }
+        let UrlTarget { account: None, consumer, wanted, freshness, .. } = parse_path(request.target).ok()? else {
             return None;
         };
 
-        let mut credential =
-            Credential::from_authorization(connection.clone(), request.authorization.unwrap_or_default());
-        credential.kind = request.kind.map(ReaderKind::from_name).unwrap_or_default();
-        credential.instance = request.instance.and_then(Origin::parse_instance);
+        let authorization = request.header("authorization").unwrap_or_default();
+        let credential = request.add_marks(Credential::from_authorization(connection.clone(), authorization));
         let caller = credential.verify_caller(&self.authenticator, consumer).ok()?;
 
         let wanted = wanted?;
@@ -111,7 +121,23 @@ impl Service {
         self.lookup.try_authorize(&query)?.ok()
     }
 
-    fn write_response(&self, request: &PlainGet<'_>, connection: &ProvenPeer, out: &mut Vec<u8>) -> Option<()> {
+    /// Writes the headers that every response has, and the empty line before the body.
+    pub(super) fn finish_head(&self, out: &mut Vec<u8>, content_type: &str, length: usize) -> Option<()> {
+        let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
+        write!(out, "content-type: {content_type}\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n")
+            .ok()?;
+        write!(out, "content-length: {length}\r\ndate: {date}\r\n\r\n").ok()
+    }
+}
+
+impl PlainResponder for Service {
+    fn write_response(
+        &self,
+        request: &PlainGet<'_>,
+        on_success: &dyn Fn(Option<&[u8]>),
+        connection: &ProvenPeer,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
         let authorized = self.authorize_plain_get(request, connection)?;
 
         let mut found = v1::Found::default();
@@ -120,7 +146,6 @@ impl Service {
         let version = found.version;
         let position = found.position?;
         let length = authorized.value_bytes();
-        let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
 
         write!(out, "HTTP/1.1 200 OK\r\netag: \"{tag:016x}\"\r\ncinnabar-version: {version}\r\n").ok()?;
         write!(out, "cinnabar-position: {}\r\n", types::Position::from(position)).ok()?;
@@ -130,24 +155,22 @@ impl Service {
         if let Some(age) = found.age_ms {
             write!(out, "cinnabar-age-ms: {age}\r\n").ok()?;
         }
-        out.extend_from_slice(
-            b"content-type: application/octet-stream\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n",
-        );
-        write!(out, "content-length: {length}\r\ndate: {date}\r\n\r\n").ok()?;
+        self.finish_head(out, "application/octet-stream", length)?;
 
         let head = out.len();
         out.resize(head + length, 0);
-        self.lookup.decrypt_into(&authorized, &mut out[head..]).ok()
+        self.lookup.decrypt_into(&authorized, &mut out[head..]).ok()?;
+        on_success(request.header("authorization"));
+        Some(())
     }
 }
 
 impl<'a> PlainGet<'a> {
     /// Parses a plain `GET`. Returns `None` for any other kind of request, and for an incomplete one.
-    fn read(received: &'a [u8]) -> Option<Self> {
-        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-        let mut request = Request::new(&mut headers);
+    fn read(received: &'a [u8], headers: &'a mut [Header<'a>]) -> Option<Self> {
+        let mut request = Request::new(headers);
         let Ok(Status::Complete(bytes)) = request.parse(received) else { return None };
-        let path = request.path.filter(|path| path.starts_with("/v1/") && !path.contains(['?', '#']))?;
+        let target = request.path.filter(|path| path.starts_with("/v1/") && !path.contains('#'))?;
         if request.method != Some("GET") || request.version != Some(1) {
             return None;
         }
@@ -158,22 +181,22 @@ impl<'a> PlainGet<'a> {
             let is_special = SPECIAL_HEADERS.into_iter().any(is_named)
                 || (is_named("connection") && !value.eq_ignore_ascii_case(b"keep-alive"))
                 || (is_named("content-type") && value.starts_with(b"application/grpc"))
-                || (is_named("accept") && wants_json(value))
                 || (is_named("authorization") && (value.is_empty() || authorization.replace(value).is_some()));
             if is_special {
                 return None;
             }
         }
+        Some(Self { target, headers: request.headers, bytes })
+    }
 
-        let find = |name: &str| {
-            request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
-        };
-        Some(Self {
-            path,
-            authorization,
-            kind: find(wire::READER_METADATA),
-            instance: find(wire::INSTANCE_METADATA),
-            bytes,
-        })
+    pub(super) fn header(&self, name: &str) -> Option<&'a [u8]> {
+        self.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
+    }
+
+    /// Adds the kind and instance that the client reports for itself.
+    pub(super) fn add_marks(&self, mut credential: Credential) -> Credential {
+        credential.kind = self.header(wire::READER_METADATA).map(ReaderKind::from_name).unwrap_or_default();
+        credential.instance = self.header(wire::INSTANCE_METADATA).and_then(Origin::parse_instance);
+        credential
     }
 }

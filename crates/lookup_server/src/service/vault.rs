@@ -7,6 +7,8 @@
 //! 2. Only a ready edge returns 404, and only for a path that the caller could read. Clients delete their copy when
 //!    they get it. After a start, the edge first tries to catch up.
 
+mod fast_path;
+mod mounts;
 mod request;
 mod response;
 
@@ -14,15 +16,17 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{Router, extract::Request};
 use http::{Response, StatusCode, request::Parts};
-use lookup::{Caller, LookupError, Tree, VersionChoice};
+use lookup::{Authorized, Caller, Lookup, LookupError, Tree, VersionChoice};
 use runtime::{config::VaultMounts, health::Readiness, listen::Peer};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
+use zeroize::Zeroizing;
 
 use self::response::{Lease, wrap_data};
 pub use self::{
-    request::{KvRead, Login, Route},
+    mounts::Mounts,
+    request::{KvRead, KvRequest, Login, Route, parse_capability_paths},
     response::Rejection,
 };
 use super::{
@@ -38,7 +42,7 @@ const BODIES_MAX: usize = 4096;
 /// time it returns 404, because Spring applications cannot start on a 503 and the control plane may be down.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct VaultApi {
+pub(crate) struct VaultApi {
     service: Service,
     readiness: Readiness,
     mounts: VaultMounts,
@@ -46,14 +50,17 @@ struct VaultApi {
     started: Duration,
 }
 
-pub(crate) fn build_router(service: Service, readiness: Readiness, mounts: VaultMounts) -> Router {
-    let started = service.lookup.serving().clock().monotonic();
-    let api = Arc::new(VaultApi { service, readiness, mounts, bodies: Semaphore::new(BODIES_MAX), started });
-    Router::new().fallback(move |request: Request| async move { api.respond(request).await })
-}
-
 impl VaultApi {
-    async fn respond(&self, request: Request) -> Response<Body> {
+    pub(crate) fn new(service: Service, readiness: Readiness, mounts: VaultMounts) -> Arc<Self> {
+        let started = service.lookup.serving().clock().monotonic();
+        Arc::new(Self { service, readiness, mounts, bodies: Semaphore::new(BODIES_MAX), started })
+    }
+
+    pub(crate) fn build_router(self: Arc<Self>) -> Router {
+        Router::new().fallback(move |request: Request| async move { self.respond(request).await })
+    }
+
+    async fn respond(self: &Arc<Self>, request: Request) -> Response<Body> {
         // Time out before tonic does, because its timeout would return an empty response with status 200.
         let timeout = self.service.lookup.serving().clock().sleep(self.service.choose_time_limit(request.headers()));
         // Check this before the lookup. Otherwise the edge could catch up in between, and return an outdated 404.
@@ -86,15 +93,14 @@ impl VaultApi {
         self.readiness.is_ready() && !self.service.stop.is_cancelled()
     }
 
-    async fn handle_request(&self, request: Request) -> Result<Response<Body>, Rejection> {
+    async fn handle_request(self: &Arc<Self>, request: Request) -> Result<Response<Body>, Rejection> {
         let (head, body) = request.into_parts();
         let health = || response::encode_health(self.is_ready(), self.service.lookup.serving().now());
         let authenticate = || Ok::<_, Rejection>(self.authenticate(&head, &Login::from_headers(&head.headers))?);
         request::check_headers(&head.headers)?;
 
-        // If both the route and the token are invalid, report the token, so that the client logs in again. An expired
-        // token often causes the wrong route: the client fails to query the mount's KV version, and then guesses it.
-        let route = Route::parse(&head.method, &head.uri, &self.mounts).or_else(|rejection| {
+        // If both the route and the token are invalid, report the token, so that the client logs in again.
+        let route = Route::parse(&head.method, &head.uri).or_else(|rejection| {
             if head.headers.contains_key("x-vault-token") { authenticate().and(Err(rejection)) } else { Err(rejection) }
         });
 
@@ -103,6 +109,7 @@ impl VaultApi {
                 return Ok(build_response(if self.is_ready() { active } else { sealed }, &health()));
             }
             Route::SealStatus => return Ok(build_response(StatusCode::OK, &health())),
+            Route::Init => return Ok(build_response(StatusCode::OK, &json!({ "initialized": true }))),
             Route::Leader => return Ok(build_response(StatusCode::OK, &json!({ "ha_enabled": false }))),
             // An edge cannot revoke. Clients call this on exit, and some fail on any status but 204.
             Route::RevokeSelf => {
@@ -115,31 +122,112 @@ impl VaultApi {
             Route::Login => self.log_in(&head, body).await.map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::RenewSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::LookupSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_lookup()))?,
-            // Report every mount as existing, because after an error Spring would fall back to KV version 1.
-            Route::Mount { path, version } => (
-                authenticate()?.0,
-                wrap_data(json!({ "path": path, "type": "kv", "options": { "version": version.to_string() } })),
-            ),
-            Route::Kv(read, path) => {
-                let (caller, _) = authenticate()?;
-                (caller.clone(), self.service.lookup.with_tree(caller, move |tree| read_kv(tree, &read, &path)).await?)
+            Route::MountOf(path) => {
+                self.describe(&head, move |mounts, _| wrap_data(mounts.describe_mount_of(&path))).await?
+            }
+            Route::Mounts => {
+                self.describe(&head, |mounts, tree| response::wrap_and_repeat(mounts.describe_bound(tree))).await?
+            }
+            Route::VisibleMounts => {
+                let describe = |mounts: Mounts<'_>, tree: &Tree<'_>| {
+                    wrap_data(json!({ "secret": mounts.describe_bound(tree), "auth": {} }))
+                };
+                self.describe(&head, describe).await?
+            }
+            Route::Capabilities => {
+                authenticate()?;
+                let paths = parse_capability_paths(&self.read_body(body).await??)?;
+                self.describe(&head, move |mounts, tree| encode_capabilities(mounts, tree, paths)).await?
+            }
+            Route::Kv(request) => {
+                let (caller, text) = self.read_kv(&head, request).await?;
+                return self.send(&caller, text);
             }
         };
-
-        let permit = self.service.acquire_reply_permit(&caller, text.len())?;
-        Ok(json_response(StatusCode::OK, held_body(text.into(), permit)))
+        self.send(&caller, Zeroizing::new(text))
     }
 
-    async fn log_in(&self, head: &Parts, body: axum::body::Body) -> Result<(Caller, Lease), Rejection> {
+    fn send(&self, caller: &Caller, text: Zeroizing<String>) -> Result<Response<Body>, Rejection> {
+        let permit = self.service.acquire_reply_permit(caller, text.len())?;
+        Ok(json_response(StatusCode::OK, held_body(bytes::Bytes::from_owner(text), permit)))
+    }
+
+    fn mounts_of<'a>(&'a self, tree: &'a Tree<'_>) -> Mounts<'a> {
+        Mounts { configured: &self.mounts, recorded: tree.recorded_mounts() }
+    }
+
+    /// Authenticates the caller, and describes something of its mounts and bindings.
+    async fn describe(
+        self: &Arc<Self>,
+        head: &Parts,
+        encode: impl FnOnce(Mounts<'_>, &Tree<'_>) -> String + Send + 'static,
+    ) -> Result<(Caller, String), LookupError> {
+        let (caller, _) = self.authenticate(head, &Login::from_headers(&head.headers))?;
+        let api = Arc::clone(self);
+        let text =
+            self.service.lookup.with_tree(caller.clone(), move |tree| Ok(encode(api.mounts_of(tree), tree))).await?;
+        Ok((caller, text))
+    }
+
+    async fn read_kv(
+        self: &Arc<Self>,
+        head: &Parts,
+        request: KvRequest,
+    ) -> Result<(Caller, Zeroizing<String>), Rejection> {
+        let login = Login::from_headers(&head.headers);
+        if let Some(found) = self.try_read(Credential::from_head(&head.headers, &head.extensions), &login, &request) {
+            keep_slot(head, &login);
+            return Ok(found);
+        }
+
+        let (caller, _) = self.authenticate(head, &login)?;
+        let api = Arc::clone(self);
+        let read = move |tree: &Tree<'_>| match request.resolve(api.mounts_of(tree)) {
+            Ok((read, path)) => encode_kv(&api.service.lookup, tree, &read, &path).map(Ok),
+            Err(rejection) => Ok(Err(rejection)),
+        };
+        let text = self.service.lookup.with_tree(caller.clone(), read).await??;
+        Ok((caller, text))
+    }
+
+    /// Reads a value on this thread. Returns `None`, and counts no denial, for any request that needs more: a list, a
+    /// value on disk, a consumer whose bindings are not cached, or an error.
+    fn try_read(
+        &self,
+        credential: Credential,
+        login: &Login,
+        request: &KvRequest,
+    ) -> Option<(Caller, Zeroizing<String>)> {
+        let lookup = &self.service.lookup;
+        let credential = credential.with_token(&login.secret);
+        let caller = credential.verify_caller(&self.service.authenticator, None).ok()?;
+        let caller = self.apply_role(&credential, login, caller).ok()?;
+
+        let text = lookup.with_cached_tree(&caller, |tree| {
+            let (read, path) = request.resolve(self.mounts_of(tree)).ok()?;
+            let which = match read {
+                KvRead::Unversioned => VersionChoice::Current,
+                KvRead::Data(which) => which,
+                KvRead::Metadata | KvRead::List => return None,
+            };
+            decrypt_and_encode(lookup, &read, &tree.try_authorize(&path, which)?).ok()
+        })?;
+        Some((caller, text))
+    }
+
+    /// The outer error means that this edge is busy, and the inner one that the body is bad.
+    async fn read_body(&self, body: axum::body::Body) -> Result<Result<bytes::Bytes, Rejection>, LookupError> {
         let _permit = self.bodies.try_acquire().map_err(|_| LookupError::Busy {
             what: "concurrent logins",
             whose: "on this edge",
             max: BODIES_MAX,
         })?;
+        let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
+        Ok(body.map_err(|_| Rejection::invalid("the request is too long or incomplete")))
+    }
 
-        let body = axum::body::to_bytes(body, BODY_BYTES_MAX)
-            .await
-            .map_err(|_| Rejection::invalid("the login is too long or incomplete"));
+    async fn log_in(&self, head: &Parts, body: axum::body::Body) -> Result<(Caller, Lease), Rejection> {
+        let body = self.read_body(body).await?;
         let origin = Credential::from_head(&head.headers, &head.extensions).origin();
         let login = body
             .and_then(|body| Login::from_body(&body))
@@ -153,20 +241,15 @@ impl VaultApi {
         let credential = Credential::from_head(&head.headers, &head.extensions).with_token(&login.secret);
         let verified =
             self.verify_login(&credential, login).map_err(|error| self.service.reject(&credential, error))?;
-        if let Some(peer) = head.extensions.get::<Peer>() {
-            peer.keep_slot_of(Some(login.secret.as_bytes()));
-        }
+        keep_slot(head, login);
         Ok(verified)
     }
 
     fn verify_login(&self, credential: &Credential, login: &Login) -> Result<(Caller, Lease), LookupError> {
         let Service { lookup, authenticator, .. } = &self.service;
-        let mut caller = credential.verify_caller(authenticator, None)?;
+        let caller = credential.verify_caller(authenticator, None)?;
         lookup.identify_if_serving(&caller)?;
-        if let Some(rule) = &login.rule {
-            caller = credential
-                .verify_caller(authenticator, Some(caller.find_consumer_of_rule(lookup.serving(), rule.as_str())?))?;
-        }
+        let caller = self.apply_role(credential, login, caller)?;
 
         let (consumer, expires) = lookup.whoami(&caller)?;
         if login.role_id.as_ref().is_some_and(|name| name != consumer.name.as_str() && *name != consumer.to_string()) {
@@ -174,17 +257,50 @@ impl VaultApi {
         }
         Ok((caller, Lease { token: login.to_token(), consumer, expires, now: lookup.serving().now() }))
     }
+
+    /// If the login names a role, makes the caller act as the consumer of that issuer rule.
+    fn apply_role(&self, credential: &Credential, login: &Login, caller: Caller) -> Result<Caller, LookupError> {
+        let Some(rule) = &login.rule else { return Ok(caller) };
+        let consumer = caller.find_consumer_of_rule(self.service.lookup.serving(), rule.as_str())?;
+        credential.verify_caller(&self.service.authenticator, Some(consumer))
+    }
 }
 
-fn read_kv(tree: &Tree<'_>, read: &KvRead, path: &str) -> Result<String, LookupError> {
-    Ok(match read {
-        KvRead::Unversioned => {
-            wrap_data(response::encode_fields(tree.read(path, VersionChoice::Current)?.value.expose()))
-        }
-        KvRead::Data(which) => wrap_data(response::encode_data(&tree.read(path, *which)?, &tree.read_history(path)?)),
-        KvRead::Metadata => wrap_data(response::encode_metadata(&tree.read_history(path)?)),
-        KvRead::List => wrap_data(json!({ "keys": tree.list(path)? })),
-    })
+/// Marks the connection as authenticated, so that it is not closed to make room for others.
+fn keep_slot(head: &Parts, login: &Login) {
+    if let Some(peer) = head.extensions.get::<Peer>() {
+        peer.keep_slot_of(Some(login.secret.as_bytes()));
+    }
+}
+
+fn encode_kv(lookup: &Lookup, tree: &Tree<'_>, read: &KvRead, path: &str) -> Result<Zeroizing<String>, LookupError> {
+    match read {
+        KvRead::Unversioned => decrypt_and_encode(lookup, read, &tree.authorize(path, VersionChoice::Current)?),
+        KvRead::Data(which) => decrypt_and_encode(lookup, read, &tree.authorize(path, *which)?),
+        KvRead::Metadata => Ok(wrap_data(response::encode_metadata(&tree.read_history(path)?)).into()),
+        KvRead::List => Ok(wrap_data(json!({ "keys": tree.list(path)? })).into()),
+    }
+}
+
+fn decrypt_and_encode(
+    lookup: &Lookup,
+    read: &KvRead,
+    authorized: &Authorized,
+) -> Result<Zeroizing<String>, LookupError> {
+    let version = if matches!(read, KvRead::Data(_)) { Some(authorized.version()) } else { None };
+    Ok(response::encode_read(lookup.decrypt(authorized)?.value.expose(), version))
+}
+
+fn encode_capabilities(mounts: Mounts<'_>, tree: &Tree<'_>, paths: Vec<String>) -> String {
+    let mut fields = Map::new();
+    if let [only] = &paths[..] {
+        fields.insert("capabilities".to_owned(), json!(mounts.list_capabilities(tree, only)));
+    }
+    for path in paths {
+        let capabilities = json!(mounts.list_capabilities(tree, &path));
+        fields.insert(path, capabilities);
+    }
+    response::wrap_and_repeat(fields)
 }
 
 fn build_response(status: StatusCode, body: &Value) -> Response<Body> {

@@ -94,7 +94,7 @@ pub struct EdgeListen {
     pub vault: Option<SocketAddr>,
 }
 
-/// Mounts of `listen.vault`. The first segment of any other path counts as a mount of KV version 2.
+/// Mounts of `listen.vault`. They take precedence over those that an import has recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct VaultMounts {

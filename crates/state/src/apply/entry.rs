@@ -389,6 +389,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::SetQuota { account, .. }
         | CommandBody::EditQuota { account, .. }
         | CommandBody::EditWorkerLimits { account, .. }
+        | CommandBody::SetVaultMount { account, .. }
         | CommandBody::ChangeAccount { account, .. }
         | CommandBody::StepRollout { account, .. }
         | CommandBody::DecideRollout { account, .. }

@@ -242,6 +242,7 @@ fn list_target_scopes(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantS
         },
         CommandBody::CreateStore { account, .. }
         | CommandBody::CreateStoreInDomain { account, .. }
+        | CommandBody::SetVaultMount { account, .. }
         | CommandBody::MintDek { account, .. }
         | CommandBody::UploadWorker { account, .. }
         | CommandBody::DeployWorker { account, .. }

@@ -6,11 +6,14 @@ pub(super) mod cascade;
 pub(super) mod copies;
 pub(super) mod deleted;
 pub(super) mod edits;
+pub(super) mod json_objects;
 pub(super) mod preconditions;
 pub(super) mod readers;
 pub(super) mod reminders;
+mod secret_ref;
 pub(super) mod stores;
 pub(super) mod variables;
+pub(super) mod vault_mounts;
 
 use std::collections::BTreeSet;
 
@@ -19,6 +22,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
+pub(crate) use self::secret_ref::SecretRef;
 use super::{
     Halt, Verdict, View, apps,
     keys::deks,
@@ -26,24 +30,11 @@ use super::{
     rollouts::{self, dropped},
 };
 use crate::{
-    Feature, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput, SecretEdit,
-    Stage, key,
+    Feature, Modifier, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput,
+    SecretEdit, Stage, key,
     limits::{DROPPED_MAX, ITEMS_MAX, VERSIONS_MAX},
     record::{RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
 };
-
-#[derive(Clone, Copy)]
-pub(crate) struct SecretRef {
-    pub(crate) account: AccountId,
-    pub(crate) store: StoreId,
-    pub(crate) secret: SecretId,
-}
-
-impl SecretRef {
-    pub(crate) const fn key(self) -> key::Secret {
-        key::Secret { store: self.store, secret: self.secret }
-    }
-}
 
 /// Creates secrets, each with its reminder.
 pub(crate) fn create_with_reminders(
@@ -125,7 +116,7 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
     }
 
     store_value(view, at, &item.value)?;
-    let version = Version::new(1);
+    let version = raise_version(view, item.id, Version::new(1));
     let record = SecretRecord {
         account,
         store,
@@ -145,8 +136,19 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
     view.put(at.key(), &record);
     view.put(by_name, &item.id);
     variables::mark_if_declared(view, item);
+    json_objects::mark_if_declared(view, at, &item.name)?;
     authors::note_newest(view, item.id, &record)?;
     Ok(version)
+}
+
+/// Returns the number of a new version: `next`, unless the command asks for a higher one. An import does, so that a
+/// client that pins a version gets the value that it got from Vault.
+fn raise_version(view: &View<'_>, secret: SecretId, next: Version) -> Version {
+    let requested = view.modifiers.iter().find_map(|modifier| match modifier {
+        Modifier::VersionsFrom(versions) => versions.get(&secret),
+        _ => None,
+    });
+    requested.map_or(next, |number| next.max(Version::new(u64::from(*number))))
 }
 
 /// Stores a sealed value, if its data key is accepted and its id is new.
@@ -263,6 +265,7 @@ pub(crate) fn set_values(
         } else {
             let is_staged = plan.is_some() && (has_own_plan || !view.state.is_plan_exempt(new.secret));
             let stage = if is_staged { Stage::Candidate } else { Stage::Current };
+            json_objects::check_merge(view, at, new.expect, if is_staged { plan.as_ref() } else { None })?;
             let version = set_value(view, at, &new.value, new.expect, stage, &edits)?;
             if is_staged {
                 staged.push((new.secret, version));
@@ -321,12 +324,14 @@ pub(crate) fn set_value_by_default_plan(
         && stage == Stage::Current
         && !view.state.is_plan_exempt(at.secret)
     {
+        json_objects::check_merge(view, at, expect, Some(&plan))?;
         let version = set_value(view, at, value, expect, Stage::Candidate, edits)?;
         let values = vec![(at.secret, version)];
         let rollout = rollouts::start(view, at.account, at.store, values.clone(), plan)?;
         return Ok(ReplyBody::RolloutStarted { rollout, values, created: Vec::new(), modified: true });
     }
 
+    json_objects::check_merge(view, at, expect, None)?;
     let version = set_value(view, at, value, expect, stage, edits)?;
     Ok(ReplyBody::ValueSet { version })
 }
@@ -343,6 +348,8 @@ pub(crate) fn set_value(
     let mut record = find_secret(view, at)?;
     variables::check_declaration(view, at.secret, &record.name)?;
     check_replaced_version(view, at, &record, expect)?;
+    json_objects::check_declaration(view, at, &record)?;
+    json_objects::inherit_origin(view, at, &record, value)?;
 
     // A new value ends the secret's running rollout.
     let replaced = record.candidate;
@@ -355,7 +362,8 @@ pub(crate) fn set_value(
     store_value(view, at, value)?;
 
     // Append the version, and make it the current version or the candidate.
-    let version = record.newest.next().ok_or(Halt::Broken { what: "a version number overflowed" })?;
+    let next = record.newest.next().ok_or(Halt::Broken { what: "a version number overflowed" })?;
+    let version = raise_version(view, at.secret, next);
     record.newest = version;
     record.versions.push(VersionEntry { version, value_id: value.value_id, created: view.time });
 
@@ -496,6 +504,8 @@ pub(crate) fn move_pointer(
             drop_candidate(view, at, &mut record)?;
         }
     }
+
+    json_objects::check_served_versions(view, at, &record)?;
 
     let moved =
         ReplyBody::PointersMoved { current: record.current, previous: record.previous, candidate: record.candidate };

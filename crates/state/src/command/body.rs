@@ -429,6 +429,8 @@ pub enum CommandBody {
     NameCluster { name: Option<types::ClusterName> },
     /// Records the Kubernetes Node of each edge that was admitted without one being recorded. Not audited.
     NoteKubernetesNodes { issuer: IssuerName, edges: BTreeMap<NodeId, String> },
+    /// Records a Vault mount's KV version, or forgets the mount. With `force`, even if that affects its readers.
+    SetVaultMount { account: AccountId, path: String, version: Option<types::vault_path::KvVersion>, force: bool },
 }
 
 impl CommandBody {
@@ -446,6 +448,7 @@ impl CommandBody {
             | Self::StepRotator { step: RotatorStep::Watch(..) | RotatorStep::Lock { .. }, .. } => {
                 Feature::ReversibleRetirement
             }
+            Self::ChangeSecret { edits, .. } if edits.iter().any(SecretEdit::is_about_json) => Feature::JsonObjects,
             Self::EditIssuer { edits, .. } if edits.iter().any(IssuerEdit::changes_urls) => Feature::IssuerUrls,
             Self::DecideRollout { decision: RolloutDecision::PromoteUntried(_), .. } => Feature::UntriedFiles,
             Self::SetValuesByPlan { plan, .. }

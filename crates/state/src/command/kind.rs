@@ -189,6 +189,7 @@ kinds! {
     UndeleteApp = 153, "undelete-app", level 10, needs ManageConsumers;
     NameCluster = 154, "name-cluster", level 10, needs Housekeep;
     NoteKubernetesNodes = 155, "note-kubernetes-nodes", level 10, needs Housekeep;
+    SetVaultMount = 156, "set-vault-mount", level 10, needs ManageStores;
 }
 
 impl CommandKind {

@@ -2,10 +2,10 @@
 //! field, so a new option becomes a modifier. The command keeps its handler, its permissions and its action in the
 //! audit log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::{FeatureLevel, PrincipalName, SecretName};
+use types::{FeatureLevel, PrincipalName, SecretId, SecretName, Version};
 
 use super::access::{IssuerEdit, RuleMatch};
 use crate::Feature;
@@ -37,6 +37,12 @@ pub enum Modifier {
     /// The command must overwrite exactly what its [rehearsal](crate::Rehearsal) did, or change nothing.
     /// It always comes after a command's other modifiers.
     ExpectEffects(u64),
+    /// The proposer has checked that the values for these secrets are JSON objects. New secrets are marked as such.
+    JsonObjects(BTreeSet<SecretId>),
+    /// The command's only value is a copy of this version with one field changed.
+    MergedFrom(Version),
+    /// The new versions of these secrets get at least these numbers.
+    VersionsFrom(BTreeMap<SecretId, u32>),
 }
 
 impl Modifier {
@@ -49,6 +55,8 @@ impl Modifier {
             Self::UseReadGrants => Feature::TokenReadGrants.level(),
             Self::ProtectSharedValues => Feature::Apps.level(),
             Self::Replace | Self::ExpectEffects(_) => Feature::Previews.level(),
+            Self::JsonObjects(_) | Self::MergedFrom(_) => Feature::JsonObjects.level(),
+            Self::VersionsFrom(_) => Feature::VaultImports.level(),
             _ => Feature::Modifiers.level(),
         }
     }

@@ -3,8 +3,10 @@
 //! [`CommandBody::ChangeSecret`](crate::CommandBody::ChangeSecret) carries a list of edits, so a new option needs only
 //! a new variant instead of a new command. Older commands have one field per option, which `apply` converts to edits.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
-use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
+use types::{Comment, ScopeSet, SecretScopes, UnixMillis, Version};
 
 /// One change to a secret's metadata. Variants are encoded by index, so add new ones at the end. Older nodes cannot
 /// decode a new variant, so propose it only once its feature level is enabled.
@@ -24,9 +26,20 @@ pub enum SecretEdit {
     SetRotation(Option<u64>),
     /// Sets whether writes ignore the store's default rollout plan. Since feature level 9.
     SetPlanExempt(bool),
+    /// Marks the secret as a JSON object. The proposer has decrypted all versions up to `checked`, and lists those that
+    /// are something else. Since feature level 10.
+    MarkJsonObject {
+        checked: Version,
+        non_objects: BTreeSet<Version>,
+    },
+    UnmarkJsonObject,
 }
 
 impl SecretEdit {
+    pub const fn is_about_json(&self) -> bool {
+        matches!(self, Self::MarkJsonObject { .. } | Self::UnmarkJsonObject)
+    }
+
     /// Converts an older command's optional fields to edits. `None` leaves a field unchanged.
     pub fn from_fields(scopes: Option<SecretScopes>, comment: Option<&Comment>) -> Vec<Self> {
         scopes.map(Self::SetScopes).into_iter().chain(comment.cloned().map(Self::SetComment)).collect()

@@ -183,6 +183,8 @@ keyspaces! {
     0x31 => OtherUrls { issuer: IssuerName }: record::OtherUrlsRecord,
     /// The name that stands in for the cluster's id in audiences.
     0x32 => ClusterName: record::ClusterNameRecord,
+    /// The Vault mounts that were imported into an account.
+    0x33 => VaultMounts { account: AccountId }: record::VaultMountsRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operator tokens by hash.
@@ -274,6 +276,8 @@ keyspaces! {
     0xab => JoinTokenRemoval { token: TokenId }: u64,
     /// The edges that the leader removes by itself.
     0xac => AutoRemoval { node: NodeId }: record::AutoRemoval,
+    /// The secrets that are marked as JSON objects. A deleted secret keeps this while it can be undeleted.
+    0xad => JsonObject { store: StoreId, secret: SecretId }: record::JsonObjectRecord,
     /// The settings of key rotation, one record.
     0xb0 => KeySettings: record::KeySettingsRecord,
     /// The rotation of KEKs that is in progress, one record.

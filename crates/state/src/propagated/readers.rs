@@ -14,8 +14,8 @@ use crate::{
         AccountRecord, AppRecord, BindingRecord, BindingTarget, ClusterNameRecord, ConsumerRecord, ConsumerTokenRecord,
         DekRecord, DomainSet, DroppedRecord, GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState,
         NodeRecord, OtherUrlsRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SelectionRecord, SettingsRecord,
-        SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord,
-        WorkerServingRecord, WorkerVersionRecord,
+        SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, VaultMountsRecord,
+        WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -127,6 +127,7 @@ impl Propagated {
         kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord =
             key::KekEpoch { domain: domain.clone(), epoch };
         account(account: AccountId) -> AccountRecord = key::Account { account };
+        vault_mounts(account: AccountId) -> VaultMountsRecord = key::VaultMounts { account };
         /// A wrapped data key.
         dek(account: AccountId, dek: DekId) -> DekRecord = key::Dek { account, dek };
         /// A sealed value. Reading it may block on disk I/O if [`Propagated::value_is_large`].

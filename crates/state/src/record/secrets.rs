@@ -1,9 +1,11 @@
 //! Accounts, stores, secrets and their sealed values.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 use types::{
     AccountId, AccountName, Comment, DekId, KeyDomain, PrincipalName, SealedValue, SecretId, SecretName, SecretScopes,
-    StoreId, StoreName, UnixMillis, ValueId, Version,
+    StoreId, StoreName, UnixMillis, ValueId, Version, vault_path::KvVersion,
 };
 
 use crate::format::stored;
@@ -126,3 +128,18 @@ impl AuthorsRecord {
         self.runs.iter().rfind(|(first, _)| *first <= version)
     }
 }
+
+/// Marks a secret as a JSON object. Control only, since feature level 10.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JsonObjectRecord {
+    /// The versions from before the mark that are not JSON objects. They cannot become current again.
+    pub non_objects: BTreeSet<Version>,
+}
+stored!(JsonObjectRecord, "a JSON object mark");
+
+/// The KV version of each Vault mount that was imported into an account. Propagated, since feature level 10.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VaultMountsRecord {
+    pub mounts: BTreeMap<String, KvVersion>,
+}
+stored!(VaultMountsRecord, "a record of Vault mounts");

@@ -129,6 +129,12 @@ reasons! {
     118 UndeleteWindowTooLong { max_days: u64 }: InvalidArgument, "the undelete window cannot exceed {max_days} days";
     119 UndeleteLimitTooLarge { max_secrets: u32, max_bytes: u64 }: InvalidArgument,
         "the undelete limits cannot exceed {max_secrets} secrets and {max_bytes} bytes";
+    120 VaultMountInUse { mount: String, store: StoreName }: Precondition,
+        "changing how edges serve the mount {mount} would break Vault clients that read the bound store {store}";
+    121 TooManyVaultMounts { max: usize }: QuotaExceeded,
+        "the Vault mount limit has been reached ({max}, the most that an account supports)";
+    122 InvalidVaultMount { max: usize }: InvalidArgument,
+        "a mount must be a path of at most {max} bytes, without empty segments, and outside sys/ and auth/";
 
     // Secrets.
     200 NoSecret { secret: SecretId }: NotFound, "no secret {secret} in this store";
@@ -200,6 +206,19 @@ reasons! {
          of its own";
     240 UserLocked { user: String }: Precondition,
         "that version's user, {user}, is locked, and no rotator has unlocked it yet";
+    241 ValueNotJsonObject { secret: SecretName, problem: String }: InvalidArgument,
+        "{secret} is marked as a JSON object, but the new value {problem}";
+    242 VersionNotJsonObject { secret: SecretName, version: Version }: Precondition,
+        "version {version} of {secret} is not a JSON object, so it cannot be served while the secret is marked as one";
+    243 SecretNotJsonObject { secret: SecretName }: Precondition,
+        "{secret} is not marked as a JSON object, so it has no fields";
+    244 SecretNotMarkable { secret: SecretName, cause: &'static str }: Precondition,
+        "{secret} cannot be marked as a JSON object: {cause}";
+    245 SecretChangedMeanwhile { secret: SecretName }: Reseal, "{secret} changed while this write was being prepared";
+    246 FieldWriteEndsRollout { secret: SecretName, staged: Version }: Precondition,
+        "version {staged} of {secret} is being rolled out, and this write would ship its changes in another way";
+    247 FieldWriteBesideCandidate { secret: SecretName, candidate: Version, current: Version }: Precondition,
+        "{secret} has the candidate version {candidate}, whose promotion would undo this change to version {current}";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";

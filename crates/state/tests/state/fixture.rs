@@ -205,7 +205,10 @@ impl Fixture {
 
     /// Applies a command in the form that a log would deliver, and lets the follower accept the change set.
     pub(crate) fn apply(&mut self, principal: Principal, request: Option<RequestKey>, body: CommandBody) -> Applied {
-        let command = self.command(principal, request, body);
+        self.apply_command(&self.command(principal, request, body))
+    }
+
+    pub(crate) fn apply_command(&mut self, command: &Command) -> Applied {
         let command = Command::decode(&command.encode()).unwrap();
         let index = LogIndex::new(self.log.len() as u64 + 1);
         let applied = self.state.apply(index, &command).unwrap();

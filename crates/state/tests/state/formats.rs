@@ -184,6 +184,8 @@ prop_compose! {
             Keyspace::DeletedApp => TypedKey::DeletedApp { consumer },
             Keyspace::OtherUrls => TypedKey::OtherUrls { issuer: rule.issuer },
             Keyspace::ClusterName => TypedKey::ClusterName,
+            Keyspace::VaultMounts => TypedKey::VaultMounts { account },
+            Keyspace::JsonObject => TypedKey::JsonObject { store, secret },
             Keyspace::JoinTokenRemoval => TypedKey::JoinTokenRemoval { token },
             Keyspace::AutoRemoval => TypedKey::AutoRemoval { node: NodeId::new(large) },
             Keyspace::RotatorDetails => TypedKey::RotatorDetails { secret },

@@ -5,6 +5,7 @@
 
 mod dropped;
 mod evidence;
+mod json_objects;
 mod rotators;
 
 use std::collections::BTreeSet;

@@ -78,11 +78,10 @@ fn scope_list_accepts_only_known_names_and_keywords() {
 #[test]
 fn new_secret_errors_name_the_field_and_never_the_value() {
     let good = || v1::NewSecret {
-        allow_empty: false,
         name: "A".into(),
         value: b"canary".to_vec(),
         scopes: vec!["workers".into()],
-        comment: String::new(),
+        ..Default::default()
     };
     assert_eq!(new_secret(good()).unwrap().1, b"canary");
     let empty = v1::NewSecret { value: vec![], ..good() };

@@ -86,6 +86,10 @@ fn accounts() -> Vec<Call> {
             v1::SetQuotaRequest { account: tenant.account.clone(), secrets_max: Some(100), ..Default::default() }
                 .encode_to_vec()
         }),
+        call("Accounts.SetVaultMount", |tenant, _| {
+            let mount = Some(v1::VaultMount { path: "old".into(), kv_version: 1 });
+            v1::SetVaultMountRequest { account: tenant.account.clone(), mount, ..Default::default() }.encode_to_vec()
+        }),
         call("Accounts.Edit", |tenant, _| {
             let default_domain = Some("global".into());
             v1::EditAccountRequest { account: tenant.account.clone(), default_domain, ..Default::default() }
@@ -242,6 +246,10 @@ fn environments() -> Vec<Call> {
             v1::SetValueRequest { secret: tenant.secret(), value: b"v".to_vec(), ..Default::default() }
                 .with_plain("KEPT".into())
                 .encode_to_vec()
+        }),
+        call("Secrets.SetField", |tenant, _| {
+            let write = Some(v1::SetValueRequest { secret: tenant.secret(), ..Default::default() });
+            v1::SetFieldRequest { write, field: "a".into(), remove: true, ..Default::default() }.encode_to_vec()
         }),
         call("Secrets.ReadVariables", |tenant, _| {
             v1::ReadVariablesRequest { store: tenant.store(), variables: vec![TAKEN.into()] }.encode_to_vec()

@@ -3,20 +3,26 @@
 //! Writing an unchanged value creates no new version. `--update` can therefore resume an import, or verify a finished
 //! one without reading any value back.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod mount;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, UNIX_EPOCH},
+};
 
 use cli_core::{Failure, ImportArgs, Session};
 use client::{Client, ClientError};
-use display::some_or_dash;
+use display::{format_time, some_or_dash};
 use import_file::{Entry, vault::Mount};
 use serde::Serialize;
-use types::{Comment, SecretName, VALUE_BYTES_MAX, vault_path, vault_path::strip_directory};
-use wire::{ErrorKind, v1};
+use types::{Comment, Position, SecretName, UnixMillis, VALUE_BYTES_MAX, vault_path, vault_path::strip_directory};
+use wire::{ErrorKind, v1, v1::secret_edit::Edit};
 
-use super::{check_import, new_secret, new_value, write};
+use self::mount::MountPlan;
+use super::{NAMES_SHOWN, check_import, new_secret, new_value, write};
 use crate::{
     commands::{fetch, rollouts},
-    import::vault::{Vault, VaultSecret},
+    import::vault::{Selection, Vault, VaultSecret},
 };
 
 #[derive(Default)]
@@ -24,6 +30,24 @@ struct StorePlan {
     existing: Option<v1::Store>,
     stored: BTreeMap<String, v1::Secret>,
     entries: Vec<Entry>,
+    /// By the entry's name.
+    metadata: BTreeMap<String, VaultMetadata>,
+}
+
+struct VaultMetadata {
+    /// `None` in KV version 1.
+    version: Option<u64>,
+    expires: Option<UnixMillis>,
+}
+
+/// What all stores of an import share.
+struct Import<'a> {
+    session: &'a Session,
+    client: &'a Client,
+    arguments: &'a ImportArgs,
+    account: &'a str,
+    /// False if the cluster is too old to mark secrets and to keep version numbers.
+    keeps_metadata: bool,
 }
 
 #[derive(Serialize)]
@@ -40,44 +64,53 @@ pub(super) async fn import_mount(
     session: &Session,
     client: &Client,
     arguments: &ImportArgs,
-    directory: &str,
+    path: &str,
 ) -> Result<(), Failure> {
     check_import(arguments, &[])?;
-    if !vault_path::is_valid(directory) {
-        return Err(Failure::usage("--from-vault takes a mount or a directory, such as secret or secret/shop"));
+    let selection =
+        Selection { path: path.trim_matches('/'), is_directory: path.ends_with('/'), exclude: &arguments.exclude };
+    if !vault_path::is_valid(selection.path) {
+        return Err(Failure::usage("--from-vault takes a mount, a directory or a secret, such as secret/shop"));
     }
     let vault = Vault::from_environment(session.global.timeout)?;
 
     let account = session.account()?;
-    let account = client.show_account(v1::ShowAccountRequest { account }).await?.id;
-    check_permissions(client, &account).await?;
+    let account = client.show_account(v1::ShowAccountRequest { account }).await?;
+    check_permissions(client, &account.id).await?;
 
-    let mount = vault.find_mount(directory).await?;
+    let mount = vault.find_mount(selection.path).await?;
     let progress = session.out.show_spinner("listing the secrets in Vault".to_owned());
-    let secrets = vault.read_all(&mount, directory, &progress).await;
+    let secrets =
+        vault.read_all(&mount, &selection, &progress, |message| progress.suspend(|| session.out.warn(message))).await;
     progress.finish_and_clear();
 
     let mut plans = group_by_store(session, &mount, arguments.depth.unwrap_or(1), secrets?)?;
-    compare_with_cluster(session, client, &account, directory, &mut plans).await?;
+    compare_with_cluster(session, client, &account.id, &selection, &mut plans).await?;
+    let is_repeated = plans.values().any(|plan| !plan.stored.is_empty());
+    let mount_plan = MountPlan::check(session, client, arguments, &account, &mount, is_repeated).await?;
     warn_of_extra_steps(session, arguments, &plans);
 
     let mut rows: Vec<_> = plans.iter().map(|(store, plan)| plan.summarize(store)).collect();
     if arguments.dry_run {
         print_stores(session, &rows)?;
     }
-    let quota = client.show_quota(v1::ShowQuotaRequest { account: account.clone() }).await?;
+    let quota = client.show_quota(v1::ShowQuotaRequest { account: account.id.clone() }).await?;
     check_plans(&quota, arguments, &plans, &rows)?;
 
     let mut last_writes = BTreeMap::new();
     if arguments.dry_run {
         session.out.say("nothing was written: this was a dry run");
     } else {
+        // Record the mount first, so that no edge ever serves its secrets with another KV version.
+        let keeps_metadata = !matches!(mount_plan, MountPlan::Unsupported);
+        mount_plan.record(client).await?;
+
+        let import = Import { session, client, arguments, account: &account.id, keeps_metadata };
         let total = rows.len();
         for (index, (plan, row)) in plans.into_values().zip(&mut rows).enumerate() {
             session.out.say(&format!("writing store {} of {total}: {}", index + 1, row.store));
             let domain = plan.existing.as_ref().map(|store| store.domain.clone());
-            let receipt =
-                write_store(session, client, arguments, &account, plan, row).await.map_err(add_resume_hint)?;
+            let receipt = import.write_store(plan, row).await.map_err(add_resume_hint)?;
             last_writes.insert(domain, (session.store(&row.store)?, receipt));
         }
         print_stores(session, &rows)?;
@@ -114,6 +147,20 @@ impl StorePlan {
         self.entries.iter().filter_map(|entry| self.stored.get(&entry.name))
     }
 
+    /// Removes the entries whose Vault version is current here under the same number, and returns their secrets. The
+    /// comment identifies that version, even if the secret was deleted in Vault and created again.
+    fn take_up_to_date(&mut self) -> Vec<v1::Secret> {
+        let is_up_to_date = |entry: &mut Entry| {
+            self.stored.get(&entry.name).is_some_and(|stored| {
+                self.metadata[&entry.name].version == Some(stored.current_version)
+                    && stored.staged_version == 0
+                    && entry.comment.as_ref() == Some(&stored.comment)
+            })
+        };
+        let taken: Vec<_> = self.entries.extract_if(.., is_up_to_date).collect();
+        taken.iter().map(|entry| self.stored[&entry.name].clone()).collect()
+    }
+
     fn summarize(&self, store: &str) -> StoreRow {
         let existing = self.list_existing().count();
         StoreRow {
@@ -134,7 +181,7 @@ fn group_by_store(
 ) -> Result<BTreeMap<String, StorePlan>, Failure> {
     let mut plans = BTreeMap::<_, StorePlan>::new();
     let mut problems = Vec::new();
-    for VaultSecret { path, value, version } in secrets {
+    for VaultSecret { path, value, version, written, expires } in secrets {
         let Some(value) = value else {
             session.out.warn(&format!("skipped {path:?}: its current version is deleted"));
             continue;
@@ -148,26 +195,49 @@ fn group_by_store(
 
         if store.len().max(name.len()) > SecretName::BYTES_MAX {
             problems.push(format!(
-                "{path:?} needs a name of more than {} bytes: shorten it, or change --depth",
+                "{path:?} needs a name of more than {} bytes: shorten it, change --depth, or add --exclude {path:?}",
                 SecretName::BYTES_MAX
             ));
         }
         if value.len() > VALUE_BYTES_MAX {
-            problems.push(format!("{path:?} has {} bytes (limit {VALUE_BYTES_MAX}): split it", value.len()));
+            problems.push(format!(
+                "{path:?} has {} bytes (limit {VALUE_BYTES_MAX}): split it, or add --exclude {path:?}",
+                value.len()
+            ));
         }
 
-        let comment =
-            format!("from Vault: {path}{}", version.map(|version| format!(", version {version}")).unwrap_or_default());
+        let mut comment = format!("from Vault: {path}");
+        comment.extend(version.map(|version| format!(", version {version}")));
+        comment.extend(written.map(|time| format!(", written {}", format_exact_time(time))));
         let comment = Some(comment).filter(|comment| Comment::new(comment.as_str()).is_ok());
-        plans.entry(store).or_default().entries.push(Entry { name, value, scopes: None, comment, line: 0 });
+
+        if let Some(expires) = expires {
+            session.out.warn(&format!(
+                "Vault deletes {path:?} at {}. Cinnabar sets an expiry reminder, and serves the value until you \
+                 delete it",
+                format_time(expires.get())
+            ));
+        }
+
+        let plan = plans.entry(store).or_default();
+        plan.metadata.insert(name.clone(), VaultMetadata { version, expires });
+        plan.entries.push(Entry { name, value, scopes: None, comment, line: 0 });
     }
 
     if plans.is_empty() {
         problems.push(
-            "Vault has no secrets below this path. Specify a mount or directory, without data/ or metadata/".to_owned(),
+            "Vault has no secrets at or below this path, or all are deleted or excluded. A path has no data/ or \
+             metadata/"
+                .to_owned(),
         );
     }
     reject_problems(ErrorKind::InvalidArgument, &problems).map(|()| plans)
+}
+
+fn format_exact_time(time: UnixMillis) -> impl std::fmt::Display {
+    // `humantime` cannot format a year after 9999.
+    const LAST_MILLIS: u64 = 253_402_300_799_999;
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.get().min(LAST_MILLIS)))
 }
 
 /// Adds the existing stores and secrets to the plans, and warns about secrets that are not in Vault.
@@ -175,9 +245,13 @@ async fn compare_with_cluster(
     session: &Session,
     client: &Client,
     account: &str,
-    directory: &str,
+    selection: &Selection<'_>,
     plans: &mut BTreeMap<String, StorePlan>,
 ) -> Result<(), Failure> {
+    let is_selected = |path: &str| {
+        strip_directory(path, selection.path).is_some_and(|rest| !rest.is_empty())
+            && selection.list_exclusions(path).next().is_none()
+    };
     let join = |store: &str, name: &str| format!("{}/{}", vault_path::from_name(store), vault_path::from_name(name));
     let planned: BTreeMap<_, _> = plans
         .iter()
@@ -186,8 +260,7 @@ async fn compare_with_cluster(
 
     let mut problems = BTreeSet::new();
     for store in fetch::stores(client, account).await? {
-        let path = vault_path::from_name(&store.name);
-        if strip_directory(&path, directory).or(strip_directory(directory, &path)).is_none() {
+        if !vault_path::overlap(&vault_path::from_name(&store.name), selection.path) {
             continue;
         }
 
@@ -202,9 +275,7 @@ async fn compare_with_cluster(
                 )]),
                 Some(_) if *plain => problems
                     .extend([format!("{store}/{name} is a plain variable, and would reveal the secret: delete it")]),
-                None if strip_directory(&path, directory).is_some_and(|rest| !rest.is_empty()) => {
-                    session.out.warn(&format!("kept {store}/{name}, which is not in Vault"))
-                }
+                None if is_selected(&path) => session.out.warn(&format!("kept {store}/{name}, which is not in Vault")),
                 _ => {}
             }
         }
@@ -306,53 +377,141 @@ fn reject_problems(kind: ErrorKind, problems: &[String]) -> Result<(), Failure> 
     }
 }
 
-async fn write_store(
-    session: &Session,
-    client: &Client,
-    arguments: &ImportArgs,
-    account: &str,
-    plan: StorePlan,
-    row: &mut StoreRow,
-) -> Result<Option<v1::Receipt>, Failure> {
-    let (store, inherits) = prepare_store(client, account, &row.store, &plan, &arguments.scopes).await?;
+impl Import<'_> {
+    async fn write_store(&self, mut plan: StorePlan, row: &mut StoreRow) -> Result<Option<v1::Receipt>, Failure> {
+        let Self { session, client, arguments, .. } = *self;
+        let (store, inherits) = prepare_store(client, self.account, &row.store, &plan, &arguments.scopes).await?;
+        let scopes = if inherits { Vec::new() } else { arguments.scopes.clone() };
 
-    let (existing, new): (Vec<_>, Vec<_>) =
-        plan.entries.into_iter().partition(|entry| plan.stored.contains_key(&entry.name));
-    let scopes = if inherits { Vec::new() } else { arguments.scopes.clone() };
-    let new =
-        new.into_iter().map(|entry| v1::NewSecret { scopes: scopes.clone(), ..new_secret(entry, arguments) }).collect();
-
-    let mut calls = write::split_into_calls(
-        &store,
-        new,
-        existing.iter().map(|entry| new_value(entry, &plan.stored[&entry.name])).collect(),
-    );
-    write::add_plan(&mut calls, &arguments.staging)?;
-    write::warn_if_split(session, &calls);
-
-    let is_changed = |secret: &&v1::Secret| {
-        plan.stored.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace())
-    };
-    let mut receipt = None;
-    for mut call in calls {
-        if call.values.is_empty() {
-            call.plan = None;
+        // Skip what is up to date. The server compares values only for their writer, so another token's write would
+        // add a version, and the numbers would no longer be Vault's.
+        let mut receipt = None;
+        row.changed = Some(0);
+        for secret in plan.take_up_to_date() {
+            self.copy_metadata(&store, &secret, &plan).await?;
+            let position = receipt.and_then(|receipt: v1::Receipt| receipt.position).into_iter().chain(secret.changed);
+            receipt = Some(v1::Receipt { position: position.max_by_key(|position| Position::from(*position)) });
         }
-        let reply = client.set_values(call).await?;
-
-        for secret in reply.secrets.iter().filter(is_changed) {
-            session.out.say(&format!("  changed {}", secret.name));
+        if plan.entries.is_empty() {
+            return Ok(receipt);
         }
-        *row.changed.get_or_insert(0) += reply.secrets.iter().filter(is_changed).count();
 
-        if let Some(rollout) = reply.rollout
-            && let Some(secret) = reply.secrets.iter().max_by_key(|secret| secret.staged_version)
-        {
-            rollouts::report_or_follow(session, client, rollout, secret, arguments.wait).await?;
+        let mut calls = self.build_calls(&store, &mut plan, &scopes);
+        write::add_plan(&mut calls, &arguments.staging)?;
+        write::warn_if_split(session, &calls);
+
+        let is_changed = |secret: &&v1::Secret| {
+            plan.stored.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace())
+        };
+        for mut call in calls {
+            if call.values.is_empty() {
+                call.plan = None;
+            }
+            let reply = client.set_values(call).await?;
+
+            for secret in reply.secrets.iter().filter(is_changed) {
+                session.out.say(&format!("  changed {}", secret.name));
+                warn_of_leftovers(session, secret, &plan);
+            }
+            *row.changed.get_or_insert(0) += reply.secrets.iter().filter(is_changed).count();
+
+            for secret in reply.created.iter().chain(&reply.secrets) {
+                self.copy_metadata(&store, secret, &plan).await?;
+            }
+            self.warn_of_other_numbers(&reply.secrets, &plan);
+
+            if let Some(rollout) = reply.rollout
+                && let Some(secret) = reply.secrets.iter().max_by_key(|secret| secret.staged_version)
+            {
+                rollouts::report_or_follow(session, client, rollout, secret, arguments.wait).await?;
+            }
+            receipt = reply.receipt;
         }
-        receipt = reply.receipt;
+        Ok(receipt)
     }
-    Ok(receipt)
+
+    /// Takes the entries out of the plan, and builds the calls that write them.
+    fn build_calls(&self, store: &v1::StoreRef, plan: &mut StorePlan, scopes: &[String]) -> Vec<v1::SetValuesRequest> {
+        let mut new = Vec::new();
+        let mut values = Vec::new();
+        for entry in std::mem::take(&mut plan.entries) {
+            let number = plan.metadata[&entry.name].version.and_then(|version| u32::try_from(version).ok());
+            let version = if self.keeps_metadata { number.unwrap_or(0) } else { 0 };
+
+            match plan.stored.get(&entry.name) {
+                // An unmarked secret may be from a release that numbered versions itself. Renumbering it would count as
+                // a change, and start a rollout.
+                Some(stored) if !stored.json_object && !self.arguments.json_object => {
+                    values.push(new_value(&entry, stored));
+                }
+                Some(stored) => values.push(v1::NewValue { version, ..new_value(&entry, stored) }),
+                None => new.push(v1::NewSecret {
+                    scopes: scopes.to_vec(),
+                    json_object: self.keeps_metadata,
+                    version,
+                    ..new_secret(entry, self.arguments)
+                }),
+            }
+        }
+        write::split_into_calls(store, new, values)
+    }
+
+    /// Sets a secret's expiry reminder, and marks it if that was requested.
+    async fn copy_metadata(&self, store: &v1::StoreRef, secret: &v1::Secret, plan: &StorePlan) -> Result<(), Failure> {
+        let mut edits = Vec::new();
+        if let Some(VaultMetadata { expires: Some(expires), .. }) = plan.metadata.get(&secret.name)
+            && expires.get() != secret.expires_ms
+        {
+            edits.push(Edit::ExpiresMs(expires.get()).into());
+        }
+        if self.arguments.json_object && !secret.json_object {
+            edits.push(Edit::JsonObject(true).into());
+        }
+
+        if !edits.is_empty() {
+            let v1::StoreRef { account, store } = store.clone();
+            let secret = Some(v1::SecretRef { account, store, secret: secret.id.clone() });
+            self.client.change_secret(v1::ChangeSecretRequest { secret, edits, ..Default::default() }).await?;
+        }
+        Ok(())
+    }
+
+    fn warn_of_other_numbers(&self, updated: &[v1::Secret], plan: &StorePlan) {
+        let differs = |secret: &&v1::Secret| {
+            let in_vault = plan.metadata.get(&secret.name).and_then(|metadata| metadata.version);
+            in_vault.is_some_and(|version| version != secret.version_to_replace())
+        };
+        let names: Vec<_> = updated.iter().filter(differs).map(|secret| secret.name.clone()).collect();
+        if !names.is_empty() {
+            self.session.out.warn(&format!(
+                "  these have other version numbers than in Vault, so clients must not pin them: {}",
+                types::join_first(&names, NAMES_SHOWN)
+            ));
+        }
+    }
+}
+
+/// Warns about what a changed secret keeps from earlier imports, although Vault does not have it.
+fn warn_of_leftovers(session: &Session, secret: &v1::Secret, plan: &StorePlan) {
+    let name = format!("{}/{}", secret.store_name, secret.name);
+    let (Some(before), Some(metadata)) = (plan.stored.get(&secret.name), plan.metadata.get(&secret.name)) else {
+        return;
+    };
+
+    if secret.expires_ms != 0 && metadata.expires.is_none() {
+        session.out.warn(&format!(
+            "  {name} keeps its expiry reminder, but this version does not expire in Vault. To remove it: `cinnabar \
+             secret edit {name} --expires never`"
+        ));
+    }
+
+    if !before.json_object && metadata.version == Some(secret.version_to_replace()) {
+        session.out.warn(&format!(
+            "  up to version {}, {name} may have other numbers than in Vault. So that no pin gets another value, \
+             remove each of those versions: `cinnabar secret destroy {name} --exact N`",
+            before.version_to_replace()
+        ));
+    }
 }
 
 /// Creates the store if needed, and sets its scopes to `scopes` if it has no secrets. Also returns whether new secrets
@@ -397,19 +556,8 @@ fn print_stores(session: &Session, rows: &[StoreRow]) -> Result<(), Failure> {
 }
 
 fn suggest_next_steps(session: &Session, mount: &Mount, rows: &[StoreRow]) {
-    if !mount.is_versioned || mount.path.contains('/') {
-        let version = 1 + u8::from(mount.is_versioned);
-        session.out.warn(&format!(
-            "each edge needs `kv{version}_mounts = [{:?}]` under [vault] in its configuration",
-            mount.path
-        ));
-    }
-
     if mount.is_versioned {
-        session.out.say(
-            "versions restart at 1, so remove pinned versions from clients. Older versions and custom_metadata \
-             are not copied",
-        );
+        session.out.say("older versions and custom_metadata are not copied, so clients cannot pin an older version");
     }
 
     if let Some(row) = rows.iter().rfind(|row| row.existing == 0) {

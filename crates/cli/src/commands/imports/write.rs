@@ -229,7 +229,7 @@ impl Writer<'_> {
         }
 
         let v1::StoreRef { account, store } = store.unwrap_or_default();
-        for v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty } in values {
+        for v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty, .. } in values {
             let secret = Some(v1::SecretRef { account: account.clone(), store: store.clone(), secret });
             let stage = rollouts::choose_stage(plan.as_ref());
             let plan = plan.clone();

@@ -50,7 +50,11 @@ pub(crate) fn make_command(
     for edit in edits {
         match edit {
             SecretEdit::SetScopes(new) => scopes = Some(*new),
-            SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_) | SecretEdit::SetPlanExempt(_) => {}
+            SecretEdit::AddScopes(_)
+            | SecretEdit::RemoveScopes(_)
+            | SecretEdit::SetPlanExempt(_)
+            | SecretEdit::MarkJsonObject { .. }
+            | SecretEdit::UnmarkJsonObject => {}
             SecretEdit::SetComment(new) => comment = Some(new.clone()),
             SecretEdit::SetExpiry(new) => reminder.expires = Some(*new),
             SecretEdit::SetRotation(new) => reminder.rotate_every_ms = Some(*new),

@@ -134,8 +134,14 @@ async fn store_value(
     }
 
     let comment = format!("{binding} of the worker {}", worker.name);
-    let new =
-        v1::NewSecret { name, value: value.to_vec(), scopes: vec!["workers".to_owned()], comment, allow_empty: true };
+    let new = v1::NewSecret {
+        name,
+        value: value.to_vec(),
+        scopes: vec!["workers".to_owned()],
+        comment,
+        allow_empty: true,
+        ..Default::default()
+    };
     let message = v1::CreateSecretsRequest {
         store: Some(v1::StoreRef { account, store }),
         secrets: vec![new],

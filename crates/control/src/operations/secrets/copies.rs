@@ -5,7 +5,7 @@ use std::sync::Arc;
 use state::{
     CommandBody, CommandKind, CopiedSecret, NewSecret, Principal, ReplyBody, Right, State, record::SecretRecord,
 };
-use types::{Comment, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, ValueId};
+use types::{Comment, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, ValueId, Version};
 use wire::{
     ErrorKind, parse,
     parse::{FieldError, IdOrName, SecretTarget, StoreTarget},
@@ -95,7 +95,7 @@ async fn duplicate(
 
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let (copy, _) = *secrets.first().ok_or_else(unexpected)?;
-    let copy = show::RequestedSecret { id: copy, name: &name, scopes, comment: &comment };
+    let copy = show::RequestedSecret { id: copy, name: &name, scopes, comment: &comment, version: Version::new(1) };
     let secret = source.map(|source| show::created(&core, source.store.id, &copy, reply.position)).transpose()?;
     Ok(v1::DuplicateSecretReply { secret, receipt: Some(reply.position.into()) })
 }

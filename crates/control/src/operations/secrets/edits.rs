@@ -2,10 +2,10 @@
 //!
 //! The edits go into the log as they are, and `apply` adds and removes scopes.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use state::{CommandBody, CommandKind, Feature, Modifier, Principal, Reminder, SecretEdit, State, limits::ITEMS_MAX};
-use types::{ScopeSet, SecretScopes, UnixMillis};
+use types::{ScopeSet, SecretScopes, UnixMillis, Version};
 use wire::{
     ErrorKind, parse,
     parse::{FieldError, SecretTarget},
@@ -13,12 +13,12 @@ use wire::{
     v1::secret_edit::Edit,
 };
 
-use super::find_writable_secret;
+use super::{fields, find_writable_secret};
 use crate::{
     api::{
         call::Call,
         caller::Caller,
-        operation::{Need, Operation},
+        operation::{KeyUse, Need, Operation},
     },
     cluster::hand_over::hand_to_leader,
     core::Core,
@@ -39,7 +39,8 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Re
 }
 
 pub(crate) static CHANGE: Operation<v1::ChangeSecretRequest, v1::EditSecretReply> =
-    Operation::change("secrets.change", Need::Of(CommandKind::ChangeSecret.right()), &change).open_to_hand_over();
+    Operation::change("secrets.change", Need::Of(CommandKind::ChangeSecret.right()), &change)
+        .with_keys(|message| choose_key_use(&message.edits));
 
 async fn change(
     core: Arc<Core>,
@@ -60,7 +61,14 @@ async fn change(
 }
 
 pub(crate) static CHANGE_AS_PREVIEWED: Operation<v1::ChangeAsPreviewedRequest, v1::EditSecretReply> =
-    Operation::change("secrets.change_as_previewed", Need::Of(CommandKind::ChangeSecret.right()), &change_as_previewed);
+    Operation::change("secrets.change_as_previewed", Need::Of(CommandKind::ChangeSecret.right()), &change_as_previewed)
+        .with_keys(|message| choose_key_use(&message.edits));
+
+/// Marking a secret as a JSON object decrypts its values.
+fn choose_key_use(edits: &[v1::SecretEdit]) -> KeyUse {
+    let marks = edits.iter().any(|edit| edit.edit == Some(Edit::JsonObject(true)));
+    if marks { KeyUse::COPIES_VALUE } else { KeyUse::default() }
+}
 
 async fn change_as_previewed(
     core: Arc<Core>,
@@ -85,7 +93,18 @@ async fn commit_edits(
 ) -> Result<v1::EditSecretReply, ApiError> {
     let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, target);
     let _permit = legacy::secret_edits::acquire_scope_edit_permit(core, call, edits).await?;
-    let plan = |state: &State, _: Principal, secret: &ResolvedSecret| make_command(state, secret, edits);
+    let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
+        let mut edits = edits.to_vec();
+        if let Some(last) = edits.extract_if(.., |edit| edit.is_about_json()).last() {
+            require_feature(state, Feature::JsonObjects, "marking a secret as a JSON object")?;
+            edits.push(if last == SecretEdit::UnmarkJsonObject {
+                last
+            } else {
+                fields::plan_mark(core, state, secret)?
+            });
+        }
+        make_command(state, secret, &edits)
+    };
     let (secret, reply) = commit(core, call, find, plan).await?;
 
     let secret = outcome::show_secret(core, call, &reply, secret.map(|secret| (secret.store.id, secret.id)), None)?;
@@ -110,6 +129,11 @@ fn parse_edit(message: v1::SecretEdit) -> Result<SecretEdit, FieldError> {
             SecretEdit::RemoveScopes(parse_non_empty_scopes("remove_scopes.scopes", &list)?)
         }
         Some(Edit::PlanExempt(is_exempt)) => SecretEdit::SetPlanExempt(is_exempt),
+        // `commit_edits` fills this in, once it has found the secret.
+        Some(Edit::JsonObject(true)) => {
+            SecretEdit::MarkJsonObject { checked: Version::default(), non_objects: BTreeSet::new() }
+        }
+        Some(Edit::JsonObject(false)) => SecretEdit::UnmarkJsonObject,
         Some(Edit::Comment(text)) => SecretEdit::SetComment(parse::name("comment", text)?),
         Some(Edit::ExpiresMs(ms)) => SecretEdit::SetExpiry(unless_zero(ms).map(UnixMillis::new)),
         Some(Edit::RotateEveryMs(ms)) => SecretEdit::SetRotation(unless_zero(ms)),

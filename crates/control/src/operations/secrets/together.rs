@@ -18,7 +18,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{NewItem, check_count, find_same_version, find_writable_store, value_ids};
+use super::{Declarations, NewItem, check_count, find_same_version, find_writable_store, value_ids};
 use crate::{
     api::{
         call::Call,
@@ -33,7 +33,7 @@ use crate::{
         resolve::{self, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
         show,
-        write::commit,
+        write::commit_confirmed,
     },
 };
 
@@ -44,6 +44,8 @@ struct RequestedValue {
     expect: Option<Version>,
     scopes: Option<SecretScopes>,
     comment: Option<Comment>,
+    /// The requested number of the new version, or 0.
+    version: u32,
 }
 
 /// The secret that a [`RequestedValue`] is for.
@@ -52,6 +54,7 @@ struct FoundSecret {
     name: SecretName,
     /// The version that already has the new value, if any.
     same_as: Option<Version>,
+    is_json_object: bool,
 }
 
 impl RequestedValue {
@@ -112,16 +115,28 @@ pub(super) async fn set_values(
 
     let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, requested.len() + items.len())?;
+
+        let mut declarations = Declarations::default();
+        for (new, found) in requested.iter().zip(found) {
+            let location = SecretLocation { store: store.id, secret: found.id, name: &found.name };
+            declarations.check_value(state, location, &new.value)?;
+            declarations.request_version(found.id, new.version);
+        }
+
         let values = requested
             .iter()
             .zip(found)
             .map(|(new, found)| new.seal(&core, state, &key, store.id, found, writer))
             .collect::<Result<_, _>>()?;
-        let create =
-            items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
-        Ok(make_command(store, values, create, key.new_dek, own_plan.as_ref()))
+        let create = items
+            .iter()
+            .map(|item| item.seal(&core, state, &key, store.id, writer, &mut declarations))
+            .collect::<Result<_, _>>()?;
+        Ok(declarations.attach_to(make_command(store, values, create, key.new_dek, own_plan.as_ref())))
     };
-    let (found, reply) = commit(&core, &call, find, plan).await?;
+    // A stale node may have missed that a mark was removed.
+    let needs_newest = |(_, found): &(ResolvedStore, Vec<FoundSecret>)| found.iter().any(|found| found.is_json_object);
+    let (found, reply) = commit_confirmed(&core, &call, find, needs_newest, plan).await?;
 
     let recalled = outcome::recall_secrets(&core, &call, &reply)?;
     let (values, created, rollout) = match reply.body {
@@ -185,6 +200,7 @@ fn parse_value(message: v1::NewValue) -> Result<RequestedValue, FieldError> {
         expect: message.expect_version.map(Version::new),
         scopes: message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?,
         comment: message.comment.map(|text| parse::name("comment", text)).transpose()?,
+        version: message.version,
     })
 }
 
@@ -209,6 +225,8 @@ fn find_secret(
     new: &RequestedValue,
 ) -> Result<FoundSecret, ApiError> {
     let (id, record) = resolve::secret_in_store(state, store, &new.secret)?;
-    let same_as = find_same_version(core, state, caller, store, id, &record, &new.value);
-    Ok(FoundSecret { id, name: record.name, same_as })
+    let needs_version = u64::from(new.version) > record.newest.get();
+    let same_as =
+        if needs_version { None } else { find_same_version(core, state, caller, store, id, &record, &new.value) };
+    Ok(FoundSecret { id, name: record.name, same_as, is_json_object: state.is_json_object(store.id, id) })
 }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::codegen::http::{Request, Response, StatusCode};
 
 use super::grpc::{Grpc, grpc};
-use crate::service::{FrameLimits, Service, ServiceOptions};
+use crate::service::{FrameLimits, PlainResponder, Service, ServiceOptions};
 
 struct Http {
     grpc: Grpc,
@@ -41,7 +41,12 @@ impl Http {
         caller.write_all(requests.as_bytes()).await.unwrap();
         caller.shutdown().await.unwrap();
 
-        let left = self.service.serve_plain_gets(&[], &mut server, &ProvenPeer::default(), limits, |_| ()).await;
+        let left = self
+            .service
+            .serve_plain_gets(&[], &mut server, limits, |request, out| {
+                self.service.write_response(request, &|_| (), &ProvenPeer::default(), out)
+            })
+            .await;
         drop(server);
         let mut responses = String::new();
         caller.read_to_string(&mut responses).await.unwrap();

@@ -3,14 +3,17 @@
 use http::{HeaderMap, Method, StatusCode, Uri};
 use lookup::VersionChoice;
 use percent_encoding::percent_decode_str;
-use runtime::config::VaultMounts;
 use serde::Deserialize;
-use types::{RuleName, Version, prefixes, vault_path::strip_directory};
+use types::{RuleName, Version, prefixes, vault_path::KvVersion};
 
-use super::response::Rejection;
+use super::{
+    mounts::{MountedPath, Mounts},
+    response::Rejection,
+};
 
 /// The maximum length of a request path. Two percent-encoded names of 255 bytes fit easily.
 const PATH_BYTES_MAX: usize = 4096;
+const CAPABILITY_PATHS_MAX: usize = 100;
 /// The prefix of the token that a JWT login with a role returns: `role.ROLE.JWT`.
 const ROLE_PREFIX: &str = "role.";
 
@@ -25,12 +28,23 @@ pub enum Route {
     RenewSelf,
     LookupSelf,
     RevokeSelf,
-    Mount {
-        path: String,
-        version: u8,
-    },
-    /// The path includes the mount, but not `data` or `metadata`.
-    Kv(KvRead, String),
+    Init,
+    /// The mount that contains this path.
+    MountOf(String),
+    /// `sys/mounts`.
+    Mounts,
+    /// `sys/internal/ui/mounts`, which has another envelope.
+    VisibleMounts,
+    Capabilities,
+    Kv(KvRequest),
+}
+
+/// A request below some mount. What it means depends on the mounts of the caller's account.
+pub struct KvRequest {
+    pub(super) path: String,
+    pub(super) lists: bool,
+    /// The unparsed parameter `version`.
+    pub(super) version: String,
 }
 
 pub enum KvRead {
@@ -41,7 +55,7 @@ pub enum KvRead {
 }
 
 impl Route {
-    pub fn parse(method: &Method, uri: &Uri, mounts: &VaultMounts) -> Result<Self, Rejection> {
+    pub fn parse(method: &Method, uri: &Uri) -> Result<Self, Rejection> {
         let query = |name: &str| {
             form_urlencoded::parse(uri.query()?.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value)
         };
@@ -58,6 +72,7 @@ impl Route {
             }
             ("GET", "v1/sys/seal-status") => return Ok(Self::SealStatus),
             ("GET", "v1/sys/leader") => return Ok(Self::Leader),
+            ("GET", "v1/sys/init") => return Ok(Self::Init),
             (_, path) if path.len() > PATH_BYTES_MAX => return Err(Rejection::invalid("the path is too long")),
             _ => {}
         }
@@ -74,17 +89,15 @@ impl Route {
             (_, ["v1", "auth", "token", "create", ..]) => {
                 Err(Rejection::unsupported("child tokens are not supported. In Terraform, set skip_child_token = true"))
             }
-            ("GET", ["v1", "sys", "internal", "ui", "mounts", path @ ..]) if !path.is_empty() => {
-                let path = path.join("/");
-                let (mount, version, _) = split_mount(&path, mounts);
-                Ok(Self::Mount { path: format!("{mount}/"), version })
-            }
+            ("GET", ["v1", "sys", "mounts"]) => Ok(Self::Mounts),
+            ("GET", ["v1", "sys", "internal", "ui", "mounts"]) => Ok(Self::VisibleMounts),
+            ("GET", ["v1", "sys", "internal", "ui", "mounts", path @ ..]) => Ok(Self::MountOf(path.join("/"))),
+            ("PUT" | "POST", ["v1", "sys", "capabilities-self"]) => Ok(Self::Capabilities),
             ("GET" | "LIST", ["v1", mount, ..]) if !["sys", "auth"].contains(mount) => {
                 let lists = method == "LIST"
                     || query("list").is_some_and(|flag| ["true", "t", "1"].contains(&flag.to_lowercase().as_str()));
-                let path = segments[1..].join("/");
-                let (mount, kv_version, rest) = split_mount(&path, mounts);
-                Self::parse_kv(mount, kv_version, rest, lists, &query("version").unwrap_or_default())
+                let version = query("version").unwrap_or_default().into_owned();
+                Ok(Self::Kv(KvRequest { path: segments[1..].join("/"), lists, version }))
             }
             _ => Err(Rejection::unsupported(
                 "Cinnabar serves only Vault's KV reads, with token, AppRole, JWT and Kubernetes logins. To write, \
@@ -92,11 +105,16 @@ impl Route {
             )),
         }
     }
+}
 
-    fn parse_kv(mount: &str, kv_version: u8, rest: &str, lists: bool, version: &str) -> Result<Self, Rejection> {
-        let (read, path) = match (kv_version, rest.split_once('/').unwrap_or((rest, "")), lists) {
-            (1, _, true) => (KvRead::List, rest),
-            (1, _, false) => (KvRead::Unversioned, rest),
+impl KvRequest {
+    /// Returns what to read, and its path, which includes the mount but not `data` or `metadata`.
+    pub fn resolve(&self, mounts: Mounts<'_>) -> Result<(KvRead, String), Rejection> {
+        let version = &self.version;
+        let MountedPath { mount, version: kv_version, rest } = mounts.split(&self.path);
+        let (read, path) = match (kv_version, rest.split_once('/').unwrap_or((rest, "")), self.lists) {
+            (KvVersion::One, _, true) => (KvRead::List, rest),
+            (KvVersion::One, _, false) => (KvRead::Unversioned, rest),
             (_, ("metadata", path), true) => (KvRead::List, path),
             (_, ("metadata", path), false) => (KvRead::Metadata, path),
             (_, ("data", path), false) => {
@@ -115,30 +133,57 @@ impl Route {
             _ => {
                 return Err(Rejection::unsupported(
                     "read MOUNT/data/PATH, or list MOUNT/metadata/PATH. A mount with KV version 1 or a slash must \
-                     be under [vault] in edge.toml",
+                     have been imported, or be under [vault] in edge.toml",
                 ));
             }
         };
 
-        Ok(Self::Kv(read, format!("{mount}/{path}").trim_end_matches('/').to_owned()))
+        Ok((read, format!("{mount}/{path}").trim_end_matches('/').to_owned()))
     }
 }
 
-/// Returns the mount, its KV version, and the path below it.
-fn split_mount<'a>(path: &'a str, mounts: &'a VaultMounts) -> (&'a str, u8, &'a str) {
-    let configured =
-        mounts.kv1_mounts.iter().map(|mount| (mount, 1)).chain(mounts.kv2_mounts.iter().map(|mount| (mount, 2)));
-    let matching =
-        configured.filter_map(|(mount, version)| Some((mount.as_str(), version, strip_directory(path, mount)?)));
-    let (first, rest) = path.split_once('/').unwrap_or((path, ""));
-    matching.max_by_key(|(mount, ..)| mount.len()).unwrap_or((first, 2, rest))
+/// Parses the API paths that `sys/capabilities-self` asks about.
+pub fn parse_capability_paths(body: &[u8]) -> Result<Vec<String>, Rejection> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Paths {
+        List(Vec<String>),
+        Joined(String),
+    }
+    #[derive(Deserialize)]
+    struct Fields {
+        path: Option<Paths>,
+        paths: Option<Paths>,
+    }
+
+    let paths = match serde_json::from_slice(body).map(|fields: Fields| fields.paths.or(fields.path)) {
+        Ok(Some(Paths::List(paths))) => paths,
+        Ok(Some(Paths::Joined(paths))) => paths.split(',').map(str::to_owned).collect(),
+        _ => Vec::new(),
+    };
+    if !(1..=CAPABILITY_PATHS_MAX).contains(&paths.len()) {
+        return Err(Rejection::invalid(format!("send JSON with 1 to {CAPABILITY_PATHS_MAX} paths as `paths`")));
+    }
+    Ok(paths)
+}
+
+/// The headers of a request, from the HTTP server or from the fast path.
+pub(super) trait Headers {
+    fn find(&self, name: &'static str) -> Option<&[u8]>;
+}
+
+impl Headers for HeaderMap {
+    fn find(&self, name: &'static str) -> Option<&[u8]> {
+        self.get(name).map(http::HeaderValue::as_bytes)
+    }
 }
 
 /// Rejects requests for response wrapping or a namespace. Ignoring those headers would return an unwrapped value, or
 /// one from another namespace.
-pub(super) fn check_headers(headers: &HeaderMap) -> Result<(), Rejection> {
-    let is_other_than =
-        |name, harmless: &[&str]| headers.get(name).is_some_and(|value| !harmless.iter().any(|text| value == text));
+pub(super) fn check_headers(headers: &impl Headers) -> Result<(), Rejection> {
+    let is_other_than = |name, harmless: &[&str]| {
+        headers.find(name).is_some_and(|value| !harmless.iter().any(|text| value == text.as_bytes()))
+    };
 
     if is_other_than("x-vault-wrap-ttl", &["", "0", "0s"]) {
         return Err(Rejection::invalid("response wrapping is not supported"));
@@ -191,8 +236,8 @@ impl Login {
         }
     }
 
-    pub(super) fn from_headers(headers: &HeaderMap) -> Self {
-        let read = |name| headers.get(name)?.to_str().ok().filter(|text| !text.is_empty());
+    pub(super) fn from_headers(headers: &impl Headers) -> Self {
+        let read = |name| std::str::from_utf8(headers.find(name)?).ok().filter(|text| !text.is_empty());
         let bearer =
             || read("authorization")?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         Self::from_token(read("x-vault-token").or_else(|| Some(bearer()?.1)).unwrap_or_default())

@@ -2,21 +2,25 @@
 //! applies.
 
 use std::{
-    fmt::Display,
+    fmt::{self, Display, Write},
     time::{Duration, UNIX_EPOCH},
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::StatusCode;
-use lookup::{History, LookupError, OpenedValue};
+use lookup::{History, LookupError};
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
-use types::{ConsumerRef, UnixMillis};
+use types::{ConsumerRef, UnixMillis, Version};
 use wire::ErrorKind;
+use zeroize::Zeroizing;
 
 /// The Vault version that this API reports. Clients use it to select features.
 const VERSION: &str = "1.15.0+cinnabar";
 const LEASE_SECONDS_MAX: u64 = 3600;
+/// The fields that are the same in every successful response.
+const ENVELOPE: &str =
+    r#""request_id":"","lease_id":"","renewable":false,"lease_duration":0,"wrap_info":null,"warnings":null"#;
 
 pub struct Rejection {
     pub status: StatusCode,
@@ -70,28 +74,50 @@ pub(super) fn wrap_data(data: impl Display) -> String {
 }
 
 fn wrap(data: impl Display, auth: &Value) -> String {
-    let fixed =
-        r#""request_id":"","lease_id":"","renewable":false,"lease_duration":0,"wrap_info":null,"warnings":null"#;
-    format!(r#"{{{fixed},"data":{data},"auth":{auth}}}"#)
+    format!(r#"{{{ENVELOPE},"data":{data},"auth":{auth}}}"#)
 }
 
-/// Encodes a value as Vault's JSON fields. A JSON object is passed through unchanged, so that large numbers keep their
+/// Like [`wrap_data`], but repeats the fields at the top level, where clients of the oldest `sys/` routes look.
+pub(super) fn wrap_and_repeat(fields: Map<String, Value>) -> String {
+    let data = Value::Object(fields.clone());
+    let mut response = fields;
+    response.extend(serde_json::from_str::<Map<_, _>>(&wrap_data(data)).unwrap_or_default());
+    Value::Object(response).to_string()
+}
+
+/// Displays a value as Vault's JSON fields. A JSON object is passed through unchanged, so that large numbers keep their
 /// digits.
-pub(super) fn encode_fields(value: &[u8]) -> String {
-    match std::str::from_utf8(value) {
-        Ok(text) if text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
-            text.to_owned()
+struct Fields<'a>(&'a [u8]);
+
+impl Display for Fields<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match std::str::from_utf8(self.0) {
+            Ok(text) if text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
+                f.write_str(text)
+            }
+            Ok(text) => write!(f, r#"{{"value":{}}}"#, Value::from(text)),
+            Err(_) => write!(f, r#"{{"base64":"{}"}}"#, BASE64_STANDARD.encode(self.0)),
         }
-        Ok(text) => json!({ "value": text }).to_string(),
-        Err(_) => json!({ "base64": BASE64_STANDARD.encode(value) }).to_string(),
     }
 }
 
-pub(super) fn encode_data(found: &OpenedValue, history: &History) -> String {
-    let mut metadata = describe_version(*history.versions.get(&found.version).unwrap_or(&history.created));
-    metadata["version"] = found.version.get().into();
-    metadata["custom_metadata"] = Value::Null;
-    format!(r#"{{"data":{},"metadata":{metadata}}}"#, encode_fields(found.value.expose()))
+/// Encodes the response to a read. KV version 2 also has the value's version, and when that was written.
+pub(super) fn encode_read(value: &[u8], version: Option<(Version, UnixMillis)>) -> Zeroizing<String> {
+    let mut text = Zeroizing::new(String::with_capacity(value.len() + 512));
+    let fields = Fields(value);
+
+    // Writing into memory cannot fail.
+    let _ = write!(text, r#"{{{ENVELOPE},"data":"#);
+    let _ = match version {
+        None => write!(text, "{fields}"),
+        Some((version, written)) => {
+            let time = format_time(written);
+            let fixed = r#""custom_metadata":null,"deletion_time":"","destroyed":false"#;
+            write!(text, r#"{{"data":{fields},"metadata":{{"created_time":"{time}",{fixed},"version":{version}}}}}"#)
+        }
+    };
+    text.push_str(r#","auth":null}"#);
+    text
 }
 
 pub(super) fn encode_metadata(History { current, created, versions }: &History) -> Value {

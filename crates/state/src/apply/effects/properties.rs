@@ -14,7 +14,7 @@ use crate::{
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 21] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 23] = [
     Keyspace::Secret,
     Keyspace::Reminder,
     Keyspace::Rotator,
@@ -36,6 +36,8 @@ pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 21] = [
     Keyspace::Settings,
     Keyspace::KeySettings,
     Keyspace::ClusterName,
+    Keyspace::JsonObject,
+    Keyspace::VaultMounts,
 ];
 
 #[derive(Clone, PartialEq, Eq)]
@@ -100,6 +102,8 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
     match key.clone() {
         TypedKey::Secret { store, secret } => describe_secret(view, store, secret),
         TypedKey::Reminder { store, secret } => describe_reminder(view, store, secret),
+        TypedKey::JsonObject { store, secret } => describe_json_mark(view, store, secret),
+        TypedKey::VaultMounts { account } => describe_vault_mounts(view, account),
         TypedKey::Rotator { store, secret } => describe_rotator(view, store, secret),
         TypedKey::StoreScopes { store } => {
             let scopes = view.read(key::StoreScopes { store })?.unwrap_or(ScopeSet::WORKERS);
@@ -160,6 +164,23 @@ fn describe_secret(view: &View<'_>, store: StoreId, secret: SecretId) -> Propert
         properties.push(Property { comment: Some(record.comment), ..length });
     }
     Ok(properties)
+}
+
+fn describe_json_mark(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {
+    match view.live_secret(store, secret)? {
+        Some(record) if view.has(key::JsonObject { store, secret }) => {
+            Ok(vec![name_secret(view, &record)?.text("json_object", true)])
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
+fn describe_vault_mounts(view: &View<'_>, account: AccountId) -> Properties {
+    let mounts = view.read(key::VaultMounts { account })?.unwrap_or_default().mounts;
+    let describe = |(path, version)| {
+        Object { scope: GrantScope::Account(account), name: format!("vault-mount {path}") }.text("kv_version", version)
+    };
+    Ok(mounts.into_iter().map(describe).collect())
 }
 
 fn describe_reminder(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {

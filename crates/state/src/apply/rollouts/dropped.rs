@@ -89,6 +89,7 @@ pub(crate) fn retry(
         let mut record = secrets::find_secret(view, at)?;
         secrets::drop_candidate(view, at, &mut record)?;
         record.candidate = Some(version);
+        secrets::json_objects::check_served_versions(view, at, &record)?;
         record.modified = view.time;
         view.put(at.key(), &record);
         view.delete(key::Dropped { secret, version });

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, SecretId, StoreId};
+use types::{AccountId, SecretId, StoreId, UnixMillis};
 
 use super::{
     SecretRef,
@@ -14,13 +14,13 @@ use super::{
     find_secret, readers, reminders,
 };
 use crate::{
-    JobId, List, Optional, Prefix, Reason, ReplyBody, TypedKey,
+    JobId, List, Optional, Prefix, Reason, RecordError, ReplyBody, State, TypedKey,
     apply::{
         Halt, Verdict, View, reject,
         rollouts::{self, dropped},
     },
     key,
-    limits::{ITEMS_MAX, STEP_CHANGES_MAX},
+    limits::{ITEMS_MAX, STEP_CHANGES_MAX, WORKER_DRAIN},
     record::{BoundTo, JobKind, JobRecord, RolloutEnd, SecretRecord, StoreRecord},
 };
 
@@ -130,6 +130,24 @@ fn find_blocking_bindings(view: &View<'_>, target: BoundTo) -> Result<Option<Blo
     }
     let (bindings, more) = List::first(&bound, NAMED_MAX);
     Ok(Some(BlockingBindings { bindings, more, draining: List::new(draining), standing_in: List::new(standing_in) }))
+}
+
+impl State {
+    pub fn is_bound(&self, secret: SecretId) -> bool {
+        self.keys(&Prefix::bound_by(BoundTo::Secret(secret))).next().is_some()
+    }
+
+    /// If only replaced worker versions are bound to these secrets, returns when the last of them will have drained.
+    pub fn find_drain_end(&self, secrets: &[SecretId]) -> Result<Option<UnixMillis>, RecordError> {
+        let mut end = None;
+        for (consumer, _) in secrets.iter().flat_map(|secret| self.bound_by(BoundTo::Secret(*secret))) {
+            match self.replaced_version(&consumer)? {
+                Some(replaced) if !replaced.is_still_served => end = end.max(Some(replaced.since.plus(WORKER_DRAIN))),
+                _ => return Ok(None),
+            }
+        }
+        Ok(end)
+    }
 }
 
 /// Runs the first step of a deletion now, and creates a background job if records remain.

@@ -5,7 +5,7 @@
 
 use types::{AccountId, ConsumerKind, Scope, StoreId, Version};
 
-use super::{SecretRef, find_secret};
+use super::{SecretRef, find_secret, json_objects};
 use crate::{
     CopiedSecret, Feature, GrantScope, NewDek, NewSecret, Reason, ReplyBody, Right,
     apply::{Halt, Identity, Verdict, View, gate, keys::domains, reject, secrets},
@@ -20,7 +20,7 @@ pub(crate) fn duplicate(
     copy: &NewSecret,
     new_dek: Option<&NewDek>,
 ) -> Verdict<ReplyBody> {
-    inherit(view, source, version, copy)?;
+    inherit(view, source, version, source.store, copy)?;
     secrets::create(view, source.account, source.store, std::slice::from_ref(copy), new_dek)
 }
 
@@ -40,7 +40,8 @@ pub(crate) fn copy_across(
     }
 
     for item in items {
-        let source = inherit(view, SecretRef { account, store: from, secret: item.source }, item.version, &item.copy)?;
+        let source = SecretRef { account, store: from, secret: item.source };
+        let source = inherit(view, source, item.version, store, &item.copy)?;
         let scopes = view.scopes_of(&source)?;
         if scopes.is_empty() {
             return reject(Reason::CopyNeedsScope { secret: source.name });
@@ -60,9 +61,15 @@ pub(crate) fn copy_across(
     secrets::create(view, account, store, &copies, new_dek)
 }
 
-/// Gives a copied secret two properties of its source: whether it is a plain variable, and the key domains in which its
-/// value was ever sealed. Returns the source's record.
-fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item: &NewSecret) -> Verdict<SecretRecord> {
+/// Gives a copied secret the properties of its source: whether it is a plain variable or a JSON object, and the key
+/// domains in which its value was ever sealed. Returns the source's record.
+fn inherit(
+    view: &mut View<'_>,
+    source: SecretRef,
+    source_version: Version,
+    store: StoreId,
+    item: &NewSecret,
+) -> Verdict<SecretRecord> {
     let record = find_secret(view, source)?;
     let Some(entry) = record.version(source_version) else {
         return reject(Reason::CopiedVersionGone { version: source_version, secret: record.name.clone() });
@@ -71,6 +78,7 @@ fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item
     if view.has(key::Plain { secret: source.secret }) {
         view.put(key::Plain { secret: item.id }, &());
     }
+    json_objects::inherit(view, source, source_version, SecretRef { store, secret: item.id, ..source })?;
 
     // Record the source's key domains for the copy, because a node that could decrypt the source knows the copy's value
     // too.

@@ -136,6 +136,7 @@ pub(crate) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretI
     if !view.has(key::Secret { store, secret }) && !view.has(key::Deleted { store, secret }) {
         view.delete(key::PlanExempt { secret });
         view.delete(key::Plain { secret });
+        view.delete(key::JsonObject { store, secret });
         view.delete(key::Authors { secret });
     }
 }

@@ -3,7 +3,7 @@
 
 use types::{SecretId, SecretScopes};
 
-use super::{SecretRef, check_scopes, find_secret, reminders};
+use super::{SecretRef, check_scopes, find_secret, json_objects, reminders};
 use crate::{
     List, Reason, Rejection, ReplyBody, SecretEdit, State,
     apply::{Halt, Verdict, View, backups, reject, verdict::split_rejection},
@@ -65,6 +65,10 @@ pub(crate) fn apply_edits(
             }
             SecretEdit::SetPlanExempt(true) => view.put(key::PlanExempt { secret: at.secret }, &()),
             SecretEdit::SetPlanExempt(false) => view.delete(key::PlanExempt { secret: at.secret }),
+            SecretEdit::MarkJsonObject { checked, non_objects } => {
+                json_objects::mark(view, at, record, *checked, non_objects)?;
+            }
+            SecretEdit::UnmarkJsonObject => json_objects::unmark(view, at),
             SecretEdit::SetRotation(every_ms) => {
                 reminders::check_interval(*every_ms)?;
                 reminders::edit(view, at, record, |reminder| reminder.rotate_every_ms = *every_ms)?;
@@ -91,6 +95,7 @@ impl State {
         let at = SecretRef { account: record.account, store: record.store, secret };
         let mut view = View::new(self, self.applied, self.time);
         let mut record = record.clone();
-        split_rejection(apply_edits(&mut view, at, &mut record, edits).map(|()| record.scopes))
+        let edits: Vec<_> = edits.iter().filter(|edit| !edit.is_about_json()).cloned().collect();
+        split_rejection(apply_edits(&mut view, at, &mut record, &edits).map(|()| record.scopes))
     }
 }
