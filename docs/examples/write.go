@@ -1,4 +1,4 @@
-// Usage: write STORE NAME. Creates a secret from the first line of stdin, and updates it with each further line.
+// Usage: write STORE NAME. Creates or updates a secret with each line of stdin.
 package main
 
 import (
@@ -47,7 +47,8 @@ func connect(addresses string) *grpc.ClientConn {
 		grpc.WithResolvers(nodes), grpc.WithTransportCredentials(tls), grpc.WithDefaultServiceConfig(config)))
 }
 
-// call retries for a minute. Every attempt has the same RequestId, so a write is applied once.
+// call retries for a minute. Every attempt has the same RequestId, so a write is applied once. It returns nil if the secret does not
+// exist.
 func call[Request, Reply any](method func(context.Context, Request, ...grpc.CallOption) (Reply, error), request Request) Reply {
 	for end := time.Now().Add(time.Minute); ; {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -66,6 +67,9 @@ func call[Request, Reply any](method func(context.Context, Request, ...grpc.Call
 				retry, delay = true, detail.RetryDelay.AsDuration()
 			}
 		}
+		if reason == "NO_SECRET" {
+			return reply
+		}
 		if !retry || time.Now().After(end) {
 			log.Fatalf("%s: %s", reason, status.Convert(err).Message())
 		}
@@ -77,19 +81,26 @@ func main() {
 	connection := connect(os.Getenv("CONTROL"))
 	secrets, receipts := pb.NewSecretsClient(connection), pb.NewReceiptsClient(connection)
 	store, lines := &pb.StoreRef{Store: os.Args[1]}, bufio.NewScanner(os.Stdin)
-
-	lines.Scan()
-	first := []*pb.NewSecret{{Name: os.Args[2], Value: must(lines.Bytes(), lines.Err())}}
-	created := call(secrets.Create, &pb.CreateSecretsRequest{Store: store, Secrets: first, RequestId: uuid.NewString()})
-	secret, version, receipt := &pb.SecretRef{Secret: created.Secrets[0].Id}, created.Secrets[0].CurrentVersion, created.Receipt
-	isStaged := false
+	secret := &pb.SecretRef{Store: os.Args[1], Secret: os.Args[2]}
+	var expected *uint64
+	var receipt *pb.Receipt
+	version, isStaged := uint64(0), false
 
 	for must(lines.Scan(), lines.Err()) {
-		update := &pb.SetValueRequest{Secret: secret, Value: lines.Bytes(), ExpectVersion: &version, RequestId: uuid.NewString()}
-		reply := call(secrets.SetValue, update)
-		version, receipt, isStaged = reply.Version, reply.Receipt, reply.Rollout != nil
+		update := &pb.SetValueRequest{Secret: secret, Value: lines.Bytes(), ExpectVersion: expected, RequestId: uuid.NewString()}
+		if reply := call(secrets.SetValue, update); reply != nil {
+			version, receipt, isStaged = reply.Version, reply.Receipt, reply.Rollout != nil
+		} else {
+			first := []*pb.NewSecret{{Name: secret.Secret, Value: lines.Bytes()}}
+			created := call(secrets.Create, &pb.CreateSecretsRequest{Store: store, Secrets: first, RequestId: uuid.NewString()})
+			version, receipt = created.Secrets[0].CurrentVersion, created.Receipt
+		}
+		expected = &version
 	}
 
+	if receipt == nil {
+		log.Fatal("stdin is empty")
+	}
 	if isStaged {
 		log.Fatalf("version %d is being rolled out in stages, so the old value is still in use", version)
 	}

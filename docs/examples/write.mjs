@@ -1,4 +1,4 @@
-// Usage: write.mjs STORE NAME. Creates a secret from the first line of stdin, and updates it with each further line.
+// Usage: write.mjs STORE NAME. Creates or updates a secret with each line of stdin.
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
@@ -27,7 +27,7 @@ metadata.set("authorization", `Bearer ${readFileSync(TOKEN_FILE, "utf8").trim()}
 const temporary = [grpc.status.UNAVAILABLE, grpc.status.DEADLINE_EXCEEDED, grpc.status.ABORTED, grpc.status.CANCELLED];
 
 /**
- * Retries for a minute. Every attempt has the same request_id, so a write is applied once.
+ * Retries for a minute. Every attempt has the same request_id, so a write is applied once. Returns null if the secret does not exist.
  * @param {Record<string, Function>} service
  * @param {string} method
  * @param {object} request
@@ -40,6 +40,7 @@ async function call(service, method, request) {
         } catch (thrown) {
             const error = /** @type {grpc.ServiceError} */ (thrown);
             const detail = api.ErrorDetail.deserialize(error.metadata.get("cinnabar-error-bin")[0] ?? Buffer.alloc(0));
+            if (detail.reason === "no_secret") return null;
             if (!(temporary.includes(error.code) || detail.kind === "ERROR_KIND_BUSY") || Date.now() > end) {
                 console.error(`${detail.reason || grpc.status[error.code]}: ${error.details}`);
                 process.exit(1);
@@ -50,18 +51,24 @@ async function call(service, method, request) {
 }
 
 const store = { store: process.argv[2] };
-const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
+const name = process.argv[3];
+let last = null;
 
-// A string in place of a Buffer would be decoded as Base64.
-const first = { name: process.argv[3], value: Buffer.from((await lines.next()).value ?? "") };
-const created = await call(secrets, "Create", { store, secrets: [first], request_id: randomUUID() });
-const secret = { secret: created.secrets[0].id };
-let last = { version: created.secrets[0].current_version, receipt: created.receipt, rollout: null };
-
-for await (const line of lines) {
-    last = await call(secrets, "SetValue", { secret, value: Buffer.from(line), expect_version: last.version, request_id: randomUUID() });
+for await (const line of createInterface({ input: process.stdin })) {
+    // A string in place of a Buffer would be decoded as Base64.
+    const value = Buffer.from(line);
+    const update = { secret: { ...store, secret: name }, value, expect_version: last?.version, request_id: randomUUID() };
+    last = await call(secrets, "SetValue", update);
+    if (!last) {
+        const created = await call(secrets, "Create", { store, secrets: [{ name, value }], request_id: randomUUID() });
+        last = { version: created.secrets[0].current_version, receipt: created.receipt };
+    }
 }
 
+if (!last) {
+    console.error("stdin is empty");
+    process.exit(1);
+}
 if (last.rollout) {
     console.error(`version ${last.version} is being rolled out in stages, so the old value is still in use`);
     process.exit(1);

@@ -1,4 +1,4 @@
-"""Usage: write.py STORE NAME. Creates a secret from the first line of stdin, and updates it with each further line."""
+"""Usage: write.py STORE NAME. Creates or updates a secret with each line of stdin."""
 
 import os
 import sys
@@ -31,6 +31,10 @@ def connect(addresses: str) -> grpc.Channel:
     return grpc.secure_channel(target, grpc.composite_channel_credentials(tls, token), options)
 
 
+class MissingSecret(Exception):
+    """The store has no secret of this name."""
+
+
 def call(method: Callable[..., Reply], request: object) -> Reply:
     """Retries for a minute. Every attempt has the same request_id, so a write is applied once."""
     end = time.monotonic() + 60
@@ -42,6 +46,8 @@ def call(method: Callable[..., Reply], request: object) -> Reply:
             for detail in status.details if status else []:
                 detail.Unpack(info)
                 detail.Unpack(retry)
+            if info.reason == "NO_SECRET":
+                raise MissingSecret from error
             if not (retry.HasField("retry_delay") or error.code() in LOST) or time.monotonic() > end:
                 sys.exit(f"{info.reason or error.code().name}: {error.details()}")
             time.sleep(max(retry.retry_delay.ToMilliseconds() / 1000, 0.2))
@@ -50,18 +56,21 @@ def call(method: Callable[..., Reply], request: object) -> Reply:
 channel = connect(os.environ["CONTROL"])
 secrets, receipts = secrets_pb2_grpc.SecretsStub(channel), receipts_pb2_grpc.ReceiptsStub(channel)
 store = common_pb2.StoreRef(store=sys.argv[1])
-values = (line.rstrip(b"\r\n") for line in sys.stdin.buffer)
+secret = common_pb2.SecretRef(store=sys.argv[1], secret=sys.argv[2])
+version, is_staged = None, False
 
-new = secrets_pb2.NewSecret(name=sys.argv[2], value=next(values, b""))
-created = call(secrets.Create, secrets_pb2.CreateSecretsRequest(store=store, secrets=[new], request_id=str(uuid.uuid4())))
-secret, version, receipt = common_pb2.SecretRef(secret=created.secrets[0].id), created.secrets[0].current_version, created.receipt
-is_staged = False
+for value in (line.rstrip(b"\r\n") for line in sys.stdin.buffer):
+    try:
+        update = secrets_pb2.SetValueRequest(secret=secret, value=value, expect_version=version, request_id=str(uuid.uuid4()))
+        reply = call(secrets.SetValue, update)
+        version, receipt, is_staged = reply.version, reply.receipt, reply.HasField("rollout")
+    except MissingSecret:
+        new = secrets_pb2.NewSecret(name=secret.secret, value=value)
+        reply = call(secrets.Create, secrets_pb2.CreateSecretsRequest(store=store, secrets=[new], request_id=str(uuid.uuid4())))
+        version, receipt = reply.secrets[0].current_version, reply.receipt
 
-for value in values:
-    update = secrets_pb2.SetValueRequest(secret=secret, value=value, expect_version=version, request_id=str(uuid.uuid4()))
-    reply = call(secrets.SetValue, update)
-    version, receipt, is_staged = reply.version, reply.receipt, reply.HasField("rollout")
-
+if version is None:
+    sys.exit("stdin is empty")
 if is_staged:
     sys.exit(f"version {version} is being rolled out in stages, so the old value is still in use")
 for _ in range(6):

@@ -1,4 +1,4 @@
-//! Usage: `write STORE NAME`. Creates a secret from the first line of stdin, and updates it with each further line.
+//! Usage: `write STORE NAME`. Creates or updates a secret with each line of stdin.
 #![allow(clippy::print_stdout, reason = "this is a command")]
 
 use std::{env, error::Error, fs, io, time::Duration};
@@ -21,28 +21,33 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // The client sets request ids, retries and fails over by itself.
     let config = Config::tls(env::var("CONTROL")?.split(','), tls).token(token).timeout(Duration::from_secs(60));
     let client = Client::new(config.retries(Retries { attempts_max: 100, ..Default::default() }))?;
+    let secret = Some(v1::SecretRef { store: store.clone(), secret: name.clone(), ..Default::default() });
     let store = Some(v1::StoreRef { store, ..Default::default() });
-    let mut lines = io::stdin().lines();
-
-    let first = v1::NewSecret { name, value: lines.next().ok_or("stdin is empty")??.into(), ..Default::default() };
-    let create = v1::CreateSecretsRequest { store: store.clone(), secrets: vec![first], ..Default::default() };
-    let created = client.create_secrets(create).await.map_err(describe_error)?;
-    let secret = Some(v1::SecretRef { secret: created.secrets[0].id.clone(), ..Default::default() });
-    let mut version = created.secrets[0].current_version;
-    let mut receipt = created.receipt;
+    let mut version = None;
+    let mut receipt = None;
     let mut rollout = None;
 
-    for line in lines {
+    for line in io::stdin().lines() {
+        let value = line?.into_bytes();
         let update = v1::SetValueRequest {
             secret: secret.clone(),
-            value: line?.into(),
-            expect_version: Some(version),
+            value: value.clone(),
+            expect_version: version,
             ..Default::default()
         };
-        let reply = client.set_value(update).await.map_err(describe_error)?;
-        (version, receipt, rollout) = (reply.version, reply.receipt, reply.rollout);
+        match client.set_value(update).await {
+            Ok(reply) => (version, receipt, rollout) = (Some(reply.version), reply.receipt, reply.rollout),
+            Err(failed) if failed.error.reason == "no_secret" => {
+                let secrets = vec![v1::NewSecret { name: name.clone(), value, ..Default::default() }];
+                let create = v1::CreateSecretsRequest { store: store.clone(), secrets, ..Default::default() };
+                let created = client.create_secrets(create).await.map_err(describe_error)?;
+                (version, receipt) = (Some(created.secrets[0].current_version), created.receipt);
+            }
+            Err(failed) => return Err(describe_error(failed).into()),
+        }
     }
 
+    let version = version.ok_or("stdin is empty")?;
     if rollout.is_some() {
         return Err(format!("version {version} is being rolled out in stages, so the old value is still in use").into());
     }

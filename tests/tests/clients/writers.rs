@@ -112,8 +112,11 @@ async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands
         let found = fleet.reader("edge-1").get_at(&name, operator.bind(&name, &name).await).await.unwrap();
         assert_eq!(found.value, format!("value {WRITES}").as_bytes());
 
-        let again = run_script(programs, 1, &format!("{command} default {name}")).await;
-        assert!(again.stderr.to_lowercase().contains("secret_exists"), "{again:?}");
+        // A second run updates the secret, and an error names its reason.
+        let again = run_script(programs, 0, &format!("{command} default {name}")).await;
+        assert!(again.stdout.contains(&format!("version {} is live", WRITES + 1)), "{again:?}");
+        let empty = run_script(programs, 1, &format!("echo | {command} default {name}")).await;
+        assert!(empty.stderr.to_lowercase().contains("empty"), "{empty:?}");
     }
 
     // With a default rollout plan, the examples must report that the new version is not live yet.
