@@ -208,7 +208,7 @@ fn build_standard_details(error: &PublicError) -> ErrorDetails {
 
     let reason = if error.reason.is_empty() { error.kind.name() } else { &error.reason };
     let mut details = ErrorDetails::with_error_info(reason.to_ascii_uppercase(), "cinnabar", metadata);
-    if error.kind.retryable() {
+    if error.kind.retryable() || error.retry_after.is_some() {
         details.set_retry_info(Some(error.retry_after.unwrap_or(Duration::from_millis(100))));
     }
     details

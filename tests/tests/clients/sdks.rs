@@ -2,10 +2,12 @@
 
 use serde_json::{Value, json};
 use tests::{
-    clients::{Programs, RecordedRequest, RecordingProxy},
+    clients::{Programs, RecordedRequest, RecordingProxy, Wrangler, installed},
     process::Run,
-    support::api::{TestCluster, text},
+    support::api::{TestCluster, assert_wrangler_fails, text},
 };
+
+use crate::workers::project;
 
 /// The current Python SDK, and the last release of the previous year.
 const PYTHON: &str = "5.11.0";
@@ -26,6 +28,17 @@ const { ACCOUNT: account_id, STORE, NAME: name } = process.env;
 const body = [{ name, value: "v", scopes: ["workers"] }];
 for await (const made of new Cloudflare().secretsStore.stores.secrets.create(STORE, { account_id, body }))
   console.log(made.id);
+"#;
+const NEWER_ROUTES_NODE: &str = r#"
+import assert from "node:assert/strict";
+import Cloudflare from "cloudflare";
+const { accounts, workers } = new Cloudflare();
+const account_id = process.env.ACCOUNT;
+assert.equal((await accounts.tokens.verify({ account_id })).status, "active");
+await assert.rejects(accounts.tokens.verify({ account_id: "0".repeat(32) }), Cloudflare.PermissionDeniedError);
+await assert.rejects(new Cloudflare({ apiToken: "cbo_no" }).accounts.tokens.verify({ account_id }), /Invalid API Token/);
+await assert.rejects(workers.beta.workers.create({ account_id, name: "shop" }), /cloudflare_workers_script/);
+await assert.rejects(workers.beta.workers.versions.create("shop", { account_id }), /cloudflare_workers_script/);
 "#;
 
 fn assert_success(run: &Run) {
@@ -54,6 +67,58 @@ async fn cloudflare_sdks_work_and_retries_are_idempotent() {
     assert_success(&node.node(include_str!("sdk.mjs")).await);
 
     check_lost_responses(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn terraform_replaces_a_bound_secret_in_one_apply() {
+    let cluster = TestCluster::new(0).await;
+    let (user, _) = sdk_user(&cluster, "terraform").await;
+    assert_success(&user.python(PYTHON, include_str!("terraform_replay.py")).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_example_of_the_guide_creates_and_then_updates() {
+    let cluster = TestCluster::new(1).await;
+    let guide = include_str!("../../../docs/guides/write-from-a-program.md");
+    let program = cluster.fleet.dir().join("put.py");
+    std::fs::write(&program, guide.split("```").nth(1).unwrap().strip_prefix("python").unwrap()).unwrap();
+
+    let library = format!("PYTHONPATH={}", installed(&format!("python-{PYTHON}")).display());
+    let path = format!("PATH={}", std::env::var("PATH").unwrap());
+    for (value, version) in [("one", 1), ("two", 2), ("two", 2)] {
+        let value = format!("VALUE={value}");
+        let command = ["/usr/bin/env", &library, &path, &value, "python3", program.to_str().unwrap(), "default", "KEY"];
+        cluster.fleet.cli.ok(&[&["context", "exec", "--"][..], &command].concat()).await;
+        let shown = cluster.fleet.cli.ok(&["--format", "json", "secret", "show", "default/KEY"]).await.json();
+        assert_eq!(shown["version"], version);
+    }
+
+    let position = cluster.fleet.operator().bind("KEY", "KEY").await;
+    assert_eq!(cluster.fleet.reader("edge-1").get_at("KEY", position).await.unwrap().value, b"two");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unsupported_worker_features_name_what_works() {
+    let cluster = TestCluster::new(0).await;
+    let (user, account) = sdk_user(&cluster, "preview").await;
+    let user = user.with(&[("CLOUDFLARE_ACCOUNT_ID", &account)]);
+    assert_success(&user.node(NEWER_ROUTES_NODE).await);
+
+    let config = "name = 'shop'\nmain = 'index.js'\ncompatibility_date = '2025-09-01'\n";
+    let files = [("index.js", "export default { fetch: () => new Response('hi') };")];
+    project(&user, &format!("{config}[previews]\n"), &files);
+    let preview = ["preview", "--name", "try"];
+    assert_wrangler_fails(Wrangler::New, &user, "", &preview, &["does not support `wrangler preview`", "--env"]).await;
+
+    project(
+        &user,
+        &format!(
+            "{config}[[federated_credentials]]\nbinding = 'CLOUD'\nprovider = 'gcp'\nworkload_identity_provider = 'p'\n"
+        ),
+        &files,
+    );
+    assert_wrangler_fails(Wrangler::New, &user, "", &["deploy"], &["`federated_credentials`", "secrets_store_secrets"])
+        .await;
 }
 
 /// When the SDK retries after a lost response, it must get the original response. A conflict is not retried.

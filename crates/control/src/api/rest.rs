@@ -75,6 +75,7 @@ fn build_routes() -> OpenApiRouter<Arc<Core>> {
         .routes(routes!(identity::quota))
         .routes(routes!(identity::user))
         .routes(routes!(identity::verify))
+        .routes(routes!(identity::verify_in_account))
         .routes(routes!(identity::accounts))
         .routes(routes!(identity::account))
         .routes(routes!(identity::memberships))

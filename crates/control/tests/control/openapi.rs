@@ -206,6 +206,7 @@ async fn every_rest_operation_matches_openapi_description() {
     let calls = [
         ("GET", "/user", "", no_body.clone(), 200),
         ("GET", "/user/tokens/verify", "", no_body.clone(), 200),
+        ("GET", "/accounts/{account_id}/tokens/verify", "", no_body.clone(), 200),
         ("GET", "/accounts", "?direction=desc&page=18446744073709551616", no_body.clone(), 200),
         ("GET", "/accounts", "?page=x", no_body.clone(), 400),
         ("GET", "/accounts/{account_id}", "", no_body.clone(), 200),

@@ -87,6 +87,7 @@ pub fn all() -> Vec<Route> {
         route("GET", "/accounts", "Accounts.List"),
         route("GET", "/memberships", "Accounts.List"),
         route("GET", "/accounts/{account_id}", "Accounts.Show"),
+        route("GET", "/accounts/{account_id}/tokens/verify", "Accounts.Show"),
         route("GET", "/accounts/{account_id}/secrets_store/quota", "Accounts.ShowQuota"),
         route("GET", "/accounts/{account_id}/secrets_store/stores", "Stores.List"),
         route("POST", "/accounts/{account_id}/secrets_store/stores", "Stores.Create")

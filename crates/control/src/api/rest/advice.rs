@@ -24,6 +24,7 @@ const ADVICE: &[(&str, &str)] = &[
         "Run `wrangler deploy` with code that starts, and try again. If the code needs this value to start, add \
          `--secrets-file`",
     ),
+    ("secret_in_use", "In Terraform, set `create_before_destroy` on the secret, so that its Workers are updated first"),
     ("route_taken", "If it is that Worker's last route, an operator must remove it"),
     ("script_too_large", "An operator can raise the account's Worker limits"),
 ];
@@ -43,6 +44,9 @@ pub(super) fn explain(error: &PublicError) -> Vec<String> {
                 "This version would undo later changes of the worker's secrets. The following secrets have \
                  changed: {names}"
             )]
+        }
+        "secret_in_use" if let Some(wait) = error.retry_after => {
+            vec![format!("{}. Try again in {} seconds", error.message, wait.as_secs())]
         }
         reason => match ADVICE.iter().find(|(known, _)| *known == reason) {
             Some((_, advice)) => vec![format!("{}. {advice}", error.message)],

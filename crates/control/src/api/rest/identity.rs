@@ -130,6 +130,16 @@ pub(super) async fn verify(request: RestRequest) -> Result<RestResponse<Verified
     Ok(RestResponse::new(Verified { id, status: "active".to_owned(), expires_on: expires.map(|at| time(at.get())) }))
 }
 
+/// Checks whether the token is valid, and has access to the account.
+#[utoipa::path(
+    get, path = "/accounts/{account_id}/tokens/verify", tag = "identity",
+    responses((status = 200, body = Envelope<Verified>)),
+)]
+pub(super) async fn verify_in_account(request: RestRequest) -> Result<RestResponse<Verified>, Failure> {
+    request.run(&identity::ACCOUNT, request.param("account_id")).await?;
+    verify(request).await
+}
+
 /// Lists the accounts visible to the caller.
 #[utoipa::path(
     get, path = "/accounts", tag = "identity",

@@ -27,6 +27,11 @@ const PATHS: [(&str, &str); 13] = [
 pub(super) const WORKAROUND: &str =
     "run this Worker in your own workerd, and connect it to your secrets with `cinnabar worker config`";
 
+const PREVIEWS: &str = "Cinnabar does not support `wrangler preview`. Deploy a separate Worker with `wrangler deploy \
+    --env NAME`, or try a version at 0% with `wrangler versions upload` and `wrangler versions deploy`";
+const WORKER_RESOURCES: &str = "Cinnabar does not support this /workers/workers route. Deploy with `wrangler deploy`, \
+    Terraform's `cloudflare_workers_script`, or a multipart PUT to /workers/scripts/NAME";
+
 pub(super) fn unsupported(message: String) -> Failure {
     Failure::for_operation(crate::operations::workers::UPLOAD.name(), ApiError::new(ErrorKind::Unsupported, message))
 }
@@ -45,6 +50,12 @@ pub(super) fn reject_path(path: &str) -> Option<Failure> {
         let mut parts = below_account.clone();
         start.split('/').all(|wanted| parts.next().is_some_and(|part| wanted == "*" || part == wanted))
     };
+    if begins_with("workers/workers/*/previews") {
+        return Some(unsupported(PREVIEWS.to_owned()));
+    }
+    if begins_with("workers/workers") {
+        return Some(unsupported(WORKER_RESOURCES.to_owned()));
+    }
     PATHS.into_iter().find(|(start, _)| begins_with(start)).map(|(_, feature)| reject_feature(feature))
 }
 

@@ -178,8 +178,7 @@ impl RestRequest {
         let (mut parts, http_body) = http_request.into_parts();
         let call = parts.extensions.get::<Call>().cloned().ok_or_else(|| Failure::no_route(parts.uri.path()))?;
         let label = call.origin.request.clone();
-        let operation =
-            if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
+        let operation = if parts.uri.path().ends_with("/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
         let labelled = |error: ApiError| Failure::for_operation(operation, error.with_request_id(label.clone()));
 
         // Reject unauthenticated clients before parsing anything else.

@@ -231,7 +231,7 @@ impl IntoResponse for Failure {
             headers.insert(header::RETRY_AFTER, seconds.into());
         }
         // Tell the SDKs not to retry. By default they retry twice, even a request that must not be retried.
-        if !self.error.kind.retryable() {
+        if !self.error.kind.retryable() && retry_after.is_none() {
             headers.insert("x-should-retry", HeaderValue::from_static("false"));
         }
         response

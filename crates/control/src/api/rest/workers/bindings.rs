@@ -69,6 +69,13 @@ impl Binding {
                 self.skip_if("version_id", "latest");
                 Target::Inherited(true)
             }
+            "federated_credential" => {
+                return Err(unsupported(format!(
+                    "Cinnabar does not support `federated_credentials`, which the binding {} uses. Store a key, and \
+                     bind it under `secrets_store_secrets`",
+                    self.name.escape_debug()
+                )));
+            }
             other => {
                 return Err(reject_feature(&format!(
                     "the type {} of the binding {}",
