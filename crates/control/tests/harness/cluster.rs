@@ -110,10 +110,7 @@ impl Cluster {
 
     /// Like [`Self::new`], with nodes that support feature levels up to `level_max`.
     pub(crate) async fn at_level(nodes: u64, level_max: FeatureLevel) -> Self {
-        // Keep every listener open until all are bound, so that the ports are distinct.
-        let listeners: Vec<_> = (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
-        drop(listeners);
+        let addresses: Vec<_> = (0..nodes).map(|_| claim_port()).collect();
 
         let mut fixtures = vec![Fixture::new()];
         for node in 2..=nodes {
@@ -237,7 +234,7 @@ impl Cluster {
 
     /// Gives a stopped node another port, and returns its old address.
     pub(crate) fn change_address(&self, node: u64) -> String {
-        let other = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let other = claim_port();
         std::mem::replace(&mut *self.member(node).address.lock().unwrap(), other).to_string()
     }
 
@@ -400,4 +397,21 @@ pub(crate) async fn leader(operator: &Client) -> u64 {
         members.iter().find(|member| member.leader).map(|member| member.node_id)
     })
     .await
+}
+
+/// Claims a port until the process exits. A node's port is free while the node is down, so it must not be an ephemeral
+/// one, which any connection could take. The other launchers respect the same lock: a listener on 127.0.0.2.
+fn claim_port() -> SocketAddr {
+    const PORTS: std::ops::Range<u16> = 10_081..30_000;
+    static CLAIMS: Mutex<Vec<TcpListener>> = Mutex::new(Vec::new());
+
+    for port in PORTS.cycle().skip(std::process::id() as usize % PORTS.len()).take(PORTS.len()) {
+        if let Ok(claim) = TcpListener::bind(("127.0.0.2", port))
+            && let Ok(free) = TcpListener::bind(("127.0.0.1", port))
+        {
+            CLAIMS.lock().unwrap().push(claim);
+            return free.local_addr().unwrap();
+        }
+    }
+    panic!("no free loopback port");
 }
