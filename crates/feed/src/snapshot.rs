@@ -343,7 +343,11 @@ impl SnapshotBuilder {
                 return Err(VerifyError::IndexFull { at: self.head.position, got: bytes, max: self.bytes_max });
             }
 
-            let content = Content::copied(key, value);
+            // Share unchanged records with the old state, which stays in memory until the snapshot is complete.
+            let content = match self.base.get(&key) {
+                Some(held) if held.inline() == Some(value) => held.clone(),
+                _ => Content::copied(key, value),
+            };
             let bucket = content.bucket();
             let records = buckets
                 .get_mut(&bucket)

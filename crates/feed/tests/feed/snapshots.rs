@@ -12,7 +12,7 @@ use wire::internal::{SnapshotBegin, SnapshotChunk, SnapshotEnd, SubscribeDown, s
 
 use crate::harness::{
     CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, deliver, down, error_name, other_key,
-    position_and_state_root, signing_key, value_key,
+    position_and_state_root, put, signing_key, value_key,
 };
 
 fn begin(begin: SnapshotBegin) -> SubscribeDown {
@@ -67,6 +67,25 @@ fn installed_snapshot_is_published_and_survives_restart() {
     edge.crash(core, &SimEntropy::new(1));
     let core = edge.open();
     assert_eq!(core.published(), Some(at(42)), "an empty log behind a snapshot is not a lost one");
+}
+
+#[test]
+fn snapshot_shares_unchanged_records_with_the_old_state() {
+    let (mut cluster, edge, mut core) = fixture();
+    cluster.commit((1000..3000).map(|number| put(number, "old")).collect());
+    send(&mut core, &cut(&cluster));
+    let before = edge.observer.served().unwrap();
+
+    cluster.commit(vec![put(1000, "new")]);
+    send(&mut core, &cut(&cluster));
+    let after = edge.observer.served().unwrap();
+
+    let is_shared = |number| {
+        let [old, new] =
+            [&before, &after].map(|served| served.state.get(&value_key(number)).unwrap().inline().unwrap());
+        std::ptr::eq(old, new)
+    };
+    assert!(!is_shared(1000) && (1001..3000).all(is_shared));
 }
 
 #[test]
