@@ -5,6 +5,7 @@
 //! and `verify.rs`. `run.rs` chooses the upstream, and `failover.rs` decides when to leave it. `recovery.rs` runs at
 //! startup, and `snapshots.rs` handles snapshots. This file defines what they need from the edge.
 
+mod backlog;
 mod core;
 mod failover;
 #[cfg(feature = "fuzz")]

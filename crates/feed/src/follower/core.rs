@@ -449,7 +449,6 @@ impl FollowerCore {
         }
 
         let has_changes = !staged.sets.is_empty();
-        let before = self.held.state.clone();
         let _timed = if has_changes { self.time_disk_work() } else { None };
 
         // Append the change sets to the log, and sync it.
@@ -488,9 +487,9 @@ impl FollowerCore {
 
         // Update the table in the background.
         if has_changes {
-            self.table.push(before, &staged.sets, &self.held, &mut *self.parts.tables);
+            self.table.push(&staged.sets, &self.held, &mut *self.parts.tables);
         } else {
-            self.table.remove_values();
+            self.table.catch_up(&self.held);
         }
         self.meters.values_waiting_bytes.set(self.values.memory_bytes() as f64);
         Ok(())
@@ -725,7 +724,7 @@ impl FollowerCore {
         if self.held.signed.is_some() {
             self.write_mark()?;
         }
-        self.table.close();
+        self.table.finish(&self.held);
         self.log.close().map_err(FeedError::log("closed"))
     }
 }

@@ -8,18 +8,14 @@
 //! 2, a record's hash  the bytes of a large value (`values.rs`); on an edge, in a file ([`storage::SplitTable`])
 //! ```
 //!
-//! A large value is written before the record that references it, and removed after it. A rewrite that takes several
+//! A large value is written before the record that references it, and removed after it. An update that takes several
 //! batches first removes the head, and writes it again at the end. So a table without a head is unfinished.
 //!
 //! sled is much slower than the rest of the follower, so writes to it are queued. A queued batch only points to records
-//! that are in memory anyway, and the table's thread encodes them. So the table can be far behind at little cost, and a
-//! new edge is ready before its table is filled. But the queue also keeps replaced records in memory, so their full
-//! size counts towards its limit.
+//! that are in memory anyway, and the table's thread encodes them. So a new edge is ready before its table is filled.
+//! Changes that do not fit into the queue wait in a [`Backlog`], so that a bulk write does not delay replication.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use seams::{Table, TableBatch, TableError, TableRead};
@@ -29,6 +25,7 @@ use types::Hash;
 
 use super::{
     Tables,
+    backlog::Backlog,
     values::{LARGE_VALUE_KEY, Values},
     verify::{VerifiedState, verify_state},
 };
@@ -42,12 +39,15 @@ const INLINE: u8 = 0;
 /// The tag before the hash and length of a record whose bytes are stored under that hash.
 const LARGE: u8 = 1;
 
-/// The number of records per batch of a rewrite.
-const REWRITE_RECORDS: usize = 128;
+/// The maximum number of records in a batch. sled keeps every page that a batch replaces in memory until the batch
+/// ends, which takes about 10 KiB per record.
+const BATCH_RECORDS_MAX: usize = 128;
 
-/// How many bytes each changed record counts towards `QUEUE_BYTES_MAX`. This limits the write queue to about 65,000
-/// records.
+/// How many bytes each changed record counts towards `QUEUE_BYTES_MAX`, besides its content.
 const WAITING_RECORD_BYTES: usize = 64;
+
+/// Above this many keys in the backlog, which take about 16 MiB, the follower waits for the table.
+const BACKLOG_KEYS_MAX: usize = 250_000;
 
 /// New large values are queued for writing once they reach this total size, without waiting for the records that
 /// reference them.
@@ -60,7 +60,7 @@ const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// The content of the table at startup.
 pub(super) enum TableContent {
     Empty,
-    /// The table has records but no head, because a rewrite was interrupted.
+    /// The table has records but no head, because an update was interrupted.
     Unfinished,
     /// The table has a state that matches its signed statement.
     Proven(Box<VerifiedState>),
@@ -135,7 +135,7 @@ impl<'a> TableLoader<'a> {
 
     /// Checks the table against its signed statement, after its last entry was visited.
     pub(super) fn verify_content(self, trust: &Trust) -> Result<TableContent, FeedError> {
-        if !self.referenced.is_empty() {
+        if self.head.is_some() && !self.referenced.is_empty() {
             let source = corrupt(format!("{} large values are missing", self.referenced.len()));
             return Err(FeedError::Table { operation: "was read at startup", source });
         }
@@ -163,6 +163,7 @@ pub(super) struct TableBehind {
     writer: Option<WriteBehind>,
     values: Arc<Values>,
     drive: Drive,
+    backlog: Backlog,
     /// The number of the last batch.
     last_batch: u64,
     /// The number of the batch that ends the last rewrite of this table.
@@ -174,29 +175,64 @@ pub(super) struct TableBehind {
 
 impl TableBehind {
     pub(super) fn new(table: Option<Box<dyn Table>>, values: Arc<Values>, drive: Drive) -> Self {
-        let mut this = Self { writer: None, values, drive, last_batch: 0, last_rewrite_batch: 0, lost: false };
+        let mut this = Self {
+            writer: None,
+            values,
+            drive,
+            backlog: Backlog::default(),
+            last_batch: 0,
+            last_rewrite_batch: 0,
+            lost: false,
+        };
         let reader = table.and_then(|table| this.start_writer(table));
         this.values.attach(reader);
         this
     }
 
-    /// Queues the changes between `before` and `held`. If the table has failed, it is rebuilt.
-    pub(super) fn push(
-        &mut self,
-        before: Propagated,
-        sets: &[Arc<ChangeSet>],
-        held: &VerifiedState,
-        tables: &mut dyn Tables,
-    ) {
-        let keys = sets.iter().flat_map(|set| &set.changes).map(|change| &change.key);
-        let (mut writes, bytes) = collect_writes(keys.collect(), &before, &held.state);
-        // Drop the old state now, because its handles would keep replaced large values from being removed.
-        drop(before);
+    /// Queues the changes that have led to `held`. If the table has failed, it is rebuilt.
+    pub(super) fn push(&mut self, sets: &[Arc<ChangeSet>], held: &VerifiedState, tables: &mut dyn Tables) {
+        for change in sets.iter().flat_map(|set| &set.changes) {
+            self.backlog.insert(change.key.clone());
+        }
 
-        put_head(&mut writes.batch, held);
-        if !(self.put_values() && self.enqueue_writes(writes, bytes) && self.remove_values()) {
+        if !(self.put_values() && self.put_backlog(held, BACKLOG_KEYS_MAX) && self.remove_values()) {
             self.rebuild(held, tables);
         }
+    }
+
+    /// Continues with the work that is left while nothing changes. After a failure, the next change rebuilds the table.
+    pub(super) fn catch_up(&mut self, held: &VerifiedState) {
+        if !self.backlog.is_empty() {
+            self.put_backlog(held, BACKLOG_KEYS_MAX);
+        }
+        self.remove_values();
+    }
+
+    /// Brings the table up to date, and closes it.
+    pub(super) fn finish(&mut self, held: &VerifiedState) {
+        if !self.backlog.is_empty() {
+            self.put_backlog(held, 0);
+        }
+        self.close();
+    }
+
+    /// Queues the backlog and then the head. It waits for room only while more than `keys_max` keys remain.
+    fn put_backlog(&mut self, held: &VerifiedState, keys_max: usize) -> bool {
+        while self.backlog.len() > keys_max || self.has_room() {
+            let (writes, bytes) = collect_writes(&self.backlog.take(BATCH_RECORDS_MAX), &held.state);
+            if !self.enqueue_with_head(writes, bytes, held) {
+                return false;
+            }
+            if self.backlog.is_empty() {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Half of the queue is left to large values, which cannot wait in the backlog.
+    fn has_room(&self) -> bool {
+        self.writer.as_ref().is_none_or(|writer| writer.free_bytes() >= QUEUE_BYTES_MAX / 2)
     }
 
     /// Queues new large values for writing if many have accumulated, so that they do not fill the memory. The records
@@ -208,10 +244,14 @@ impl TableBehind {
         }
     }
 
-    /// Removes unused large values. All record changes must already be queued, because a value may be removed only
-    /// after the record that references it.
-    pub(super) fn remove_values(&mut self) -> bool {
-        self.values.take_unreferenced().is_none_or(|batch| self.enqueue(batch))
+    /// Removes unused large values.
+    fn remove_values(&mut self) -> bool {
+        let Some(mut batch) = self.values.take_unreferenced() else { return true };
+        if !self.backlog.is_empty() {
+            // Outdated records in the table may still reference these values.
+            batch.delete(HEAD_KEY);
+        }
+        self.enqueue(batch)
     }
 
     /// Whether no table could be opened.
@@ -254,6 +294,7 @@ impl TableBehind {
     /// large values that are still in use.
     pub(super) fn reset(&mut self, tables: &mut dyn Tables) -> bool {
         self.close();
+        self.backlog = Backlog::default();
         let table = tables.reset().inspect_err(|error| {
             tracing::error!(
                 error = error as &dyn std::error::Error,
@@ -266,7 +307,7 @@ impl TableBehind {
     }
 
     /// Flushes the queue and drops the table.
-    pub(super) fn close(&mut self) {
+    fn close(&mut self) {
         self.values.mark_closed();
         if let Some(writer) = self.writer.take()
             && let Err(error) = writer.close()
@@ -317,6 +358,16 @@ impl TableBehind {
         self.enqueue_writes(Writes { batch, shared: Vec::new() }, 0)
     }
 
+    /// Adds the head if this batch completes the table, and otherwise removes it.
+    fn enqueue_with_head(&mut self, mut writes: Writes, bytes: usize, held: &VerifiedState) -> bool {
+        if self.backlog.is_empty() {
+            put_head(&mut writes.batch, held);
+        } else {
+            writes.batch.delete(HEAD_KEY);
+        }
+        self.enqueue_writes(writes, bytes)
+    }
+
     /// Queues a batch, and charges `bytes` of queue space for the records that are not encoded yet.
     fn enqueue_writes(&mut self, Writes { batch, shared }: Writes, bytes: usize) -> bool {
         self.last_batch += 1;
@@ -361,13 +412,12 @@ impl TableBehind {
             removed.map(|(key, _)| (key, None)).chain(changed.map(|(key, content)| (key, Some(content))))
         {
             writes.add(key, content);
-            if writes.len() >= REWRITE_RECORDS && !self.enqueue_writes(std::mem::take(&mut writes), 0) {
+            if writes.len() >= BATCH_RECORDS_MAX && !self.enqueue_writes(std::mem::take(&mut writes), 0) {
                 return false;
             }
         }
 
-        put_head(&mut writes.batch, held);
-        let is_queued = self.enqueue_writes(writes, 0);
+        let is_queued = self.enqueue_with_head(writes, 0, held);
         self.last_rewrite_batch = self.last_batch;
         is_queued && self.remove_values()
     }
@@ -396,13 +446,15 @@ impl Writes {
     }
 }
 
-/// Returns the writes for the changed `keys`, and the queue space that they take.
-fn collect_writes(keys: BTreeSet<&Key>, before: &Propagated, after: &Propagated) -> (Writes, usize) {
+/// Returns the writes for the changed `keys`, and the queue space that they take. Their content counts, because the
+/// queue keeps it in memory even after it was replaced.
+fn collect_writes(keys: &[Key], state: &Propagated) -> (Writes, usize) {
     let mut writes = Writes::default();
     let mut bytes = 0;
     for key in keys {
-        writes.add(key, after.get(key));
-        bytes += WAITING_RECORD_BYTES + before.get(key).and_then(Content::inline).map_or(0, <[u8]>::len);
+        let content = state.get(key);
+        writes.add(key, content);
+        bytes += WAITING_RECORD_BYTES + content.and_then(Content::inline).map_or(0, <[u8]>::len);
     }
     (writes, bytes)
 }
@@ -436,15 +488,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replaced_values_count_towards_write_queue_limit() {
-        let [replaced, deleted, added] = [1, 2, 3].map(|number| Key::from_bytes([9, number]));
-        let load = |records: [(&Key, usize); 2]| {
-            Propagated::from_records(ChainHead::default(), records.map(|(key, len)| (key.clone(), vec![0; len].into())))
-        };
-        let before = load([(&replaced, 2000), (&deleted, 300)]);
-        let after = load([(&replaced, 10), (&added, 5000)]);
+    fn queued_values_count_towards_write_queue_limit() {
+        let [written, deleted] = [1, 2].map(|number| Key::from_bytes([9, number]));
+        let state = Propagated::from_records(ChainHead::default(), [(written.clone(), vec![0; 2000].into())]);
 
-        let (writes, bytes) = collect_writes([&replaced, &deleted, &added].into(), &before, &after);
-        assert_eq!((writes.len(), bytes), (3, 3 * WAITING_RECORD_BYTES + 2300));
+        let (writes, bytes) = collect_writes(&[written, deleted], &state);
+        assert_eq!((writes.len(), bytes), (2, 2 * WAITING_RECORD_BYTES + 2000));
     }
 }

@@ -8,7 +8,7 @@ use seams::{Clock, Disk, sim::SimEntropy};
 use state::Change;
 use types::UnixMillis;
 
-use crate::harness::{Edge, TestCluster, at, batch, checkpoint, deliver, position_and_state_root};
+use crate::harness::{Edge, TestCluster, at, batch, checkpoint, delete, deliver, position_and_state_root, put};
 
 /// Returns a control plane at revision 21, and an edge that replicated it in small batches, received a checkpoint, and
 /// was closed.
@@ -38,6 +38,62 @@ fn assert_serves_all(cluster: &TestCluster, edge: &Edge, core: &FollowerCore) {
         edge.observer.served().map(|served| position_and_state_root(&served)),
         Some((cluster.position(), cluster.propagated().state_root()))
     );
+}
+
+/// Replicates the creation of a thousand records, and then the deletion of most of them.
+fn follow_bulk_changes(cluster: &mut TestCluster, core: &mut FollowerCore) {
+    cluster.commit((1000..2000).map(|number| put(number, "small")).collect());
+    follow(cluster, core);
+    cluster.commit((1000..1900).map(delete).collect());
+    follow(cluster, core);
+}
+
+#[test]
+fn bulk_changes_reach_the_table_in_small_batches() {
+    let (mut cluster, edge) = fixture();
+    let mut core = edge.open_with(storage::Drive::Thread);
+    follow_bulk_changes(&mut cluster, &mut core);
+    core.close().unwrap();
+
+    assert!(edge.table.largest_batch() <= 129, "{}", edge.table.largest_batch());
+    assert_eq!(edge.open().base(), feed::Base::Table(cluster.position()));
+}
+
+#[test]
+fn replication_continues_while_the_table_is_busy() {
+    let mut cluster = TestCluster::new();
+    let mut edge = Edge::new(&cluster.clock);
+    edge.inline_bytes_max = state::LARGE_VALUE_BYTES;
+    let mut core = edge.open_with(storage::Drive::Thread);
+    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+
+    // These changes are three times as large as the table's queue.
+    let pause = edge.table.pause();
+    for round in 0..12 {
+        cluster.commit((1000..1500).map(|number| put(number, [round; 2000])).collect());
+        follow(&cluster, &mut core);
+    }
+    assert_serves_all(&cluster, &edge, &core);
+    drop(pause);
+
+    core.close().unwrap();
+    assert_eq!(edge.open().base(), feed::Base::Table(cluster.position()));
+}
+
+#[test]
+fn crash_between_the_batches_of_a_bulk_change_loses_nothing() {
+    let mut rebuilds = 0;
+    for seed in 0..10 {
+        let (mut cluster, edge) = fixture();
+        let mut core = edge.open();
+        edge.table.lag();
+        follow_bulk_changes(&mut cluster, &mut core);
+        edge.crash(core, &SimEntropy::new(seed));
+
+        assert_serves_all(&cluster, &edge, &edge.open());
+        rebuilds += edge.table.resets();
+    }
+    assert!(rebuilds > 0);
 }
 
 #[test]

@@ -26,9 +26,9 @@ const BATCH_WEIGHT: usize = 128;
 const RECORD_WEIGHT: usize = 64;
 /// The assumed size of a record that is not encoded yet, chosen so that about a thousand such records share a flush.
 const DEFERRED_WEIGHT: usize = 2 << 10;
-/// The maximum estimated size of one merged write. Limited, because sled keeps the replaced data in memory until a
-/// write completes, about 10 KiB per record.
-const WRITE_WEIGHT_MAX: usize = 128 * DEFERRED_WEIGHT;
+/// The maximum number of records in one merged write. Limited, because sled keeps the replaced data in memory until a
+/// write completes: about 10 KiB per record, even for a deletion.
+const WRITE_RECORDS_MAX: usize = 128;
 
 /// Records that the sender already has in memory. They are encoded just before the write, so the queue needs no copy.
 pub struct Deferred {
@@ -127,6 +127,12 @@ struct Queued {
     deferred: Option<Deferred>,
     weight: usize,
     _permit: OwnedSemaphorePermit,
+}
+
+impl Queued {
+    fn count_records(&self) -> usize {
+        self.batch.writes.len() + self.deferred.as_ref().map_or(0, |deferred| deferred.records)
+    }
 }
 
 impl Shared {
@@ -245,7 +251,6 @@ fn write_and_flush(table: &mut dyn Table, taken: &mut [Queued]) -> Result<(), Ta
     metrics::counter!("cinnabar_table_merged_batches_total").increment(taken.len() as u64);
 
     let mut records = BTreeMap::new();
-    let mut weight = 0;
     let mut has_written = false;
     let mut taken = taken.iter_mut().peekable();
     while let Some(queued) = taken.next() {
@@ -254,11 +259,10 @@ fn write_and_flush(table: &mut dyn Table, taken: &mut [Queued]) -> Result<(), Ta
             (deferred.encode)(&mut batch);
         }
         records.extend(batch.writes);
-        weight += queued.weight;
 
-        if !records.is_empty() && taken.peek().is_none_or(|next| weight + next.weight > WRITE_WEIGHT_MAX) {
+        let is_full = taken.peek().is_none_or(|next| records.len() + next.count_records() > WRITE_RECORDS_MAX);
+        if is_full && !records.is_empty() {
             table.write(&TableBatch { writes: mem::take(&mut records).into_iter().collect() })?;
-            weight = 0;
             has_written = true;
         }
     }
@@ -372,6 +376,11 @@ impl WriteBehind {
             Drive::Thread | Drive::Manual => {}
         }
         Ok(())
+    }
+
+    /// How much can be queued without waiting.
+    pub fn free_bytes(&self) -> usize {
+        self.shared.permits.available_permits()
     }
 
     pub fn durable(&self) -> Durable {

@@ -94,6 +94,7 @@ struct TestTableInner {
     /// The records after each batch since the last flush.
     unflushed: Vec<Records>,
     pub resets: usize,
+    largest_batch: usize,
     /// While this is true, the disk rejects each write.
     fails: bool,
     /// While this is true, opening fails, even for an empty table.
@@ -157,6 +158,16 @@ impl TestTable {
         self.0.lock().unwrap().resets
     }
 
+    /// The number of records in the largest batch so far.
+    pub fn largest_batch(&self) -> usize {
+        self.0.lock().unwrap().largest_batch
+    }
+
+    /// Blocks every read and write until the result is dropped.
+    pub fn pause(&self) -> impl Drop {
+        self.0.lock().unwrap()
+    }
+
     pub fn clear(&self) {
         self.tamper(|records| records.clear());
     }
@@ -189,6 +200,7 @@ impl Table for TestTable {
             return Err(TableError::Failed { operation: "write", source: "told to".into() });
         }
 
+        inner.largest_batch = inner.largest_batch.max(batch.writes.len());
         for (key, value) in &batch.writes {
             match value {
                 Some(value) => drop(inner.current.insert(key.clone(), value.clone())),
