@@ -107,6 +107,11 @@ impl Failure {
         self.kind
     }
 
+    /// The reason of a failed call to a server.
+    pub fn reason(&self) -> Option<&str> {
+        self.public.as_ref().map(|error| error.reason.as_str())
+    }
+
     pub fn code(&self) -> u8 {
         self.code
     }

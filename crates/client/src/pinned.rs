@@ -1,6 +1,6 @@
 //! Gets a cluster's CA certificate from its fingerprint, which is short enough to paste into a command.
 //!
-//! A control node presents its CA in the TLS handshake. That certificate is accepted if its key has the fingerprint, and
+//! A control node presents the trusted CAs in the TLS handshake. One is accepted if its key has the fingerprint, and
 //! if it verifies the node as it would on any later connection. Nothing is sent but the handshake.
 
 use std::{io, sync::Arc, time::Duration};
@@ -52,7 +52,7 @@ pub async fn fetch_pinned_authority(
         .dangerous()
         .with_custom_certificate_verifier(verifier.clone())
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.alpn_protocols = vec![b"h2".to_vec(), types::ALPN_ALL_AUTHORITIES.to_vec()];
 
     let dialled = tokio::time::timeout(timeout, dialler.dial(TlsConnector::from(Arc::new(config)))).await;
     let stream = dialled.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(classify_error)?;

@@ -90,7 +90,7 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
 struct LossyWriter<W>(W);
 
 /// A writable pipe accepts at least this many bytes without blocking.
-const PIPE_BYTES: usize = 4096;
+const PIPE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
 /// How long a log write waits for a slow reader, such as the other end of a pipe. After a timeout, further lines are
 /// dropped without waiting until the reader catches up.
 const READER_TIMEOUT: Duration = Duration::from_millis(50);

@@ -53,6 +53,9 @@ pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};
 pub use text::{CURLY_QUOTES, NotText, decode_text, describe_invisible, escape_invisible, join_first};
 
+/// A TLS client offers this protocol name besides its real one, so that a node adds every trusted CA to its chain.
+pub const ALPN_ALL_AUTHORITIES: &[u8] = b"cinnabar-authorities/1";
+
 /// Returns the last 8 bytes of a public key. That is enough to tell apart the keys that one node has had.
 pub fn abbreviate_key(public_key: &[u8]) -> u64 {
     public_key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end))

@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
         }
         CaCommand::Rotate { keep, yes } => {
             let client = session.control()?;
-            session.confirm("rotating the CA invalidates connection lines and unused join tokens, and", yes)?;
+            session.confirm("rotating the CA invalidates unused join tokens, and", yes)?;
 
             let keep_ms = keep.map(to_millis);
             let request = v1::RotateAuthorityRequest { keep_ms, ..Default::default() };

@@ -11,7 +11,7 @@ use client::{Client, Config, PinError, Proxy, Tls};
 use futures::{StreamExt, stream::FuturesUnordered};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use types::Hash;
-use wire::{ErrorKind, v1};
+use wire::{ErrorKind, reason, v1};
 
 use super::fetch;
 
@@ -115,8 +115,11 @@ pub(super) async fn fetch_trust(
     // `ca` proves nothing here: any server can list another cluster's CA, in order to get the context's token.
     let mut is_known = share_authority(&known.ca, &pinned);
     if !is_known && client::find_cluster(&known.ca) == client::find_cluster(&pinned) {
-        let vouched = fetch_bundle(session, addresses, &known.ca, proxy).await;
-        is_known = vouched.is_ok_and(|vouched| share_authority(&vouched, &pinned));
+        match fetch_bundle(session, addresses, &known.ca, proxy).await {
+            Ok(vouched) => is_known = share_authority(&vouched, &pinned),
+            Err(failure) if matches!(failure.reason(), Some(reason::ISSUER_UNKNOWN | reason::CERTIFICATE_INVALID)) => {}
+            Err(failure) => return Err(failure),
+        }
     }
 
     Ok(NewTrust { ca, source: if is_known { TrustSource::KnownCluster } else { TrustSource::NewCluster } })

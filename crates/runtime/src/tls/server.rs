@@ -19,7 +19,7 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, StartHandshake, TlsAcceptor};
 use tokio_util::sync::CancellationToken;
-use types::{Hash, UnixMillis};
+use types::{ALPN_ALL_AUTHORITIES, Hash, UnixMillis};
 
 use super::{
     ALPN_FEED, ALPN_H2, ALPN_NODE, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
@@ -180,6 +180,7 @@ struct Material {
 
 /// A trusted CA.
 struct Authority {
+    certificate: CertificateDer<'static>,
     fingerprint: Hash,
     verifier: Arc<dyn ClientCertVerifier>,
     distrusted: CancellationToken,
@@ -203,7 +204,7 @@ impl Material {
                 // Reuse the cancellation token of a CA that was already trusted, because open connections wait on it.
                 let known = before.iter().find(|known| known.fingerprint == fingerprint);
                 let distrusted = known.map_or_else(CancellationToken::new, |known| known.distrusted.clone());
-                authorities.push(Authority { fingerprint, verifier: verifier(roots)?, distrusted });
+                authorities.push(Authority { certificate, fingerprint, verifier: verifier(roots)?, distrusted });
             }
         }
 
@@ -239,8 +240,17 @@ impl fmt::Debug for Handshaker {
 }
 
 impl ResolvesServerCert for Handshaker {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.material.load().own.key.clone())
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let material = self.material.load();
+        let mut key = material.own.key.clone();
+
+        // A published connection line may pin a former CA. A joining node must not find that one, because it would
+        // enrol and then reject its certificate.
+        if hello.alpn().into_iter().flatten().any(|protocol| protocol == ALPN_ALL_AUTHORITIES) {
+            let authorities = material.authorities.iter().map(|authority| authority.certificate.clone());
+            Arc::make_mut(&mut key).cert.extend(authorities);
+        }
+        Some(key)
     }
 }
 

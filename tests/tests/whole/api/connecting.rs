@@ -57,6 +57,21 @@ async fn line_saves_nothing_unless_a_control_node_proves_the_fingerprint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn line_works_until_its_ca_is_dropped() {
+    let fixture = start_cluster().await;
+    let old = export_line(&fixture).await;
+    fixture.operate("cluster ca rotate --yes").await;
+    assert_ne!(export_line(&fixture).await, old);
+    fixture.run(0, &[], &old).await;
+
+    fixture.until_output("cluster ca show", r#""behind":[]"#).await;
+    fixture.operate("cluster ca finish --yes").await;
+    let until_rejected = format!("for _ in $(seq 100); do {} || exit; sleep 0.2; done", old.trim());
+    assert!(fixture.run(1, &[], &until_rejected).await.stderr.contains("prints a new line"));
+    assert_eq!(fixture.run(0, &[], SIGN_IN_AND_READ).await.stdout, "one\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_line_after_a_ca_rotation_keeps_token_and_settings() {
     let fixture = start_cluster().await;
     let old = export_line(&fixture).await;
@@ -65,7 +80,6 @@ async fn new_line_after_a_ca_rotation_keeps_token_and_settings() {
 
     fixture.operate("cluster ca rotate --yes").await;
     let new = export_line(&fixture).await;
-    assert!(fixture.run(1, &[], &old).await.stderr.contains("prints a new line"));
     fixture.until_output("cluster ca show", r#""behind":[]"#).await;
     fixture.operate("cluster ca finish --yes").await;
 
