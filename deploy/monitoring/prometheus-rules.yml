@@ -137,7 +137,7 @@ groups:
           description: >-
             The replica has been more than 10 seconds old for a minute. The edge keeps serving for edge_offline_max (7 days by default).
             Check its upstream connection.
-          first_command: 'cinnabar fleet'
+          first_command: 'cinnabar status'
       - alert: CinnabarEdgeKeepsNothing
         expr: cinnabar_edge_keeping == 0
         labels: {severity: warning}

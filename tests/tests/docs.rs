@@ -173,11 +173,44 @@ fn commands_page() -> String {
     );
     page += &format_options(grammar.get_arguments().filter(|argument| argument.is_global_set()));
 
-    for noun in grammar.get_subcommands().filter(|command| command.get_name() != "help") {
+    for noun in grammar.get_subcommands().filter(|command| command.get_name() != "help" && !command.is_hide_set()) {
         write!(page, "\n## {}\n{}\n", noun.get_name(), format_help(noun.get_about())).unwrap();
         describe_command(noun, &format!("cinnabar {}", noun.get_name()), &mut page);
     }
+
+    page += "\n## Hidden commands\nThese keep working, and have their own `--help`.\n\n| command | what it is |\n|---|---|\n";
+    for (name, about) in list_hidden_commands(&cli_core::Cli::command(), "cinnabar") {
+        writeln!(page, "| `{name}` | {about} |").unwrap();
+    }
     page
+}
+
+/// Maps each hidden command below `command` to its description.
+fn list_hidden_commands(command: &Command, name: &str) -> BTreeMap<String, String> {
+    let mut hidden = BTreeMap::new();
+    for sub in command.get_subcommands() {
+        let name = format!("{name} {}", sub.get_name());
+        if sub.is_hide_set() {
+            hidden.insert(name, format_help(sub.get_about()));
+        } else {
+            hidden.extend(list_hidden_commands(sub, &name));
+        }
+    }
+    hidden
+}
+
+#[test]
+fn guides_use_no_hidden_command() {
+    let hidden = list_hidden_commands(&cli_core::Cli::command(), "cinnabar");
+    // An upgrade begins with the old version's commands.
+    let is_exempt = |name: &String| name.starts_with("reference/") || name == "operations/upgrade.md";
+
+    for name in references::list_manual_pages().iter().filter(|name| !is_exempt(name)) {
+        let text = page(name).replace(['`', '\n'], " ");
+        for command in hidden.keys() {
+            assert!(!text.contains(&format!(" {command} ")), "docs/{name} uses `{command}`");
+        }
+    }
 }
 
 /// Describes a command, or all commands below it.

@@ -125,7 +125,7 @@ impl Target {
         Self { store: store.clone(), secret: None }
     }
 
-    /// Whether this is a whole store, and `name` the one that `cinnabar bind --store` would give its binding.
+    /// Whether this is a whole store, and `name` the one that `cinnabar consumer bind --store` would give its binding.
     pub(crate) fn has_default_name(&self, name: &BindingName) -> bool {
         self.secret.is_none() && name_store_binding(self.store.as_str()) == name.as_str()
     }

@@ -348,7 +348,7 @@ fn reject_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
     Failure::with_kind(
         ErrorKind::NotBound,
         format!(
-            "the consumer cannot read {missing}; it can read {known}{more}. Bind it first: `cinnabar bind \
+            "the consumer cannot read {missing}; it can read {known}{more}. Bind it first: `cinnabar consumer bind \
              KIND/NAME VAR=STORE/NAME`"
         ),
     )

@@ -1,4 +1,4 @@
-//! Implements `cinnabar bench`, which measures latency, throughput and resource use on this machine.
+//! Implements `cinnabar server bench`, which measures latency, throughput and resource use on this machine.
 //!
 //! Each benchmark starts full nodes with real sockets, TLS and disks, in this process or as separate processes. It
 //! prints its setup and results, then removes its temporary data directory. `docs/internals/benchmarks.md` explains

@@ -1,4 +1,4 @@
-//! Runs `cinnabar bench lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
+//! Runs `cinnabar server bench lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
 //!
 //! Through the socket, it measures single lookups over gRPC, plain HTTP and the framed protocol, as well as pipelined
 //! streams and batch calls. Over HTTP, it also compares authentication by pod token and by consumer token. Inside the

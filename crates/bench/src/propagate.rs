@@ -1,4 +1,4 @@
-//! Runs `cinnabar bench propagate`, which measures how long a write takes to reach every edge.
+//! Runs `cinnabar server bench propagate`, which measures how long a write takes to reach every edge.
 //!
 //! The edges run in this process, each with its own connection, log and table. They share the cores and the disk, which
 //! real edges do not. The times are taken where things happen: at the control node when a change is committed and

@@ -1,4 +1,4 @@
-//! Runs `cinnabar bench scale`, which measures what many secrets cost a control node and an edge: the time to fill,
+//! Runs `cinnabar server bench scale`, which measures what many secrets cost a control node and an edge: the time to fill,
 //! start and bootstrap them, their memory and their disk.
 //!
 //! Every node is a separate process. With several voters, the benchmark measures and restarts a follower. A single

@@ -1,4 +1,4 @@
-//! Runs `cinnabar bench propagate --rows`, which measures trees of relays and what a change costs each node.
+//! Runs `cinnabar server bench propagate --rows`, which measures trees of relays and what a change costs each node.
 //!
 //! Every node is a separate process, so its CPU time and memory can be measured in isolation. This also allows a
 //! comparison with another version in the same run (`--beside`). A *row* is one scenario. Each row uses its own

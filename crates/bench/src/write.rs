@@ -1,4 +1,4 @@
-//! Runs `cinnabar bench write`, which measures writes to one control node. Each write is durable before it is
+//! Runs `cinnabar server bench write`, which measures writes to one control node. Each write is durable before it is
 //! acknowledged.
 //!
 //! The full path includes gRPC over TLS, sealing, one voter with fdatasync, and the response with the secret's new

@@ -1,4 +1,4 @@
-//! Runs `config check` and `config show`.
+//! Runs `server config check` and `server config show`.
 
 use cli_core::{ConfigCommand, Failure, Global, Output, failed, misused};
 use runtime::config::{self, Checks};
@@ -41,7 +41,7 @@ pub(crate) fn inspect<C: Checks>(
         output.warn(problem);
     }
 
-    // Unusable files do not fail the check. The systemd units run `config check` before each start, and a server can
+    // Unusable files do not fail the check. The systemd units run `server config check` before each start, and a server can
     // wait for some files or run without them.
     if !files.problems.is_empty() {
         return output.line(&format!("{} is well-formed, but refers to files that {kind} cannot use", file.display()));

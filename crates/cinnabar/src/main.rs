@@ -17,8 +17,7 @@ mod server_commands;
 use std::alloc::System as Allocator;
 use std::{io::Write, process::ExitCode};
 
-use clap::CommandFactory;
-use cli_core::{AppCommand, Cli, Command, Failure, Global, Output, RotatorCommand};
+use cli_core::{AppCommand, Cli, Command, Failure, GetArgs, Global, Output, RotatorCommand, ServerCommand};
 #[cfg(all(feature = "server", target_os = "linux"))]
 use server::Allocator;
 
@@ -65,20 +64,14 @@ fn main() -> ExitCode {
 
 async fn run_client_command(global: &Global, command: Command) -> Result<(), Failure> {
     match command {
-        Command::Config(command) => config::run(global, &command),
-        Command::Completion { shell } => {
-            // Write the script into memory first. The generator panics if it cannot write, and the reader of a pipe
-            // may stop early.
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "cinnabar", &mut script);
-            Output::new(global).bytes(&script, false)
-        }
+        Command::Server(ServerCommand::Config(command)) => config::run(global, &command),
+        Command::Completion { shell } => Output::new(global).bytes(&cli_core::generate_completion(shell), false),
         Command::Rotator(RotatorCommand::Run(arguments)) => rotator::run(global, arguments).await,
         Command::Exec(arguments) => agent::exec(global, arguments).await,
         Command::App(AppCommand::Export(arguments)) => agent::export(global, arguments).await,
         Command::Render(arguments) => agent::render(global, arguments).await,
-        Command::Get(arguments) => agent::get(global, arguments).await,
-        Command::Watch(arguments) => agent::watch(global, arguments).await,
+        Command::Get(GetArgs { lookup, watch: false }) => agent::get(global, lookup).await,
+        Command::Get(GetArgs { lookup, watch: true }) => agent::watch(global, lookup).await,
         command => cli::run(global, command).await,
     }
 }

@@ -7,8 +7,8 @@ mod self_test;
 mod workers;
 
 use cli_core::{
-    AuditCommand, ClusterCommand, Command, Failure, GatewayCommand, Global, NodeCommand, SnapshotCommand, TokenCommand,
-    WorkerCommand,
+    AuditCommand, ClusterCommand, Command, Failure, GatewayArgs, Global, NodeCommand, ServerCommand, SnapshotCommand,
+    TokenCommand, WorkerCommand,
 };
 pub(crate) use mimalloc::MiMalloc as Allocator;
 use node_admin::{audit, init, keepers, leave, recover, snapshot};
@@ -19,7 +19,7 @@ use crate::executor;
 pub(crate) fn run(global: &Global, command: Command) -> Result<(), Failure> {
     // Take over the sockets that systemd passes, which must happen before the first thread starts.
     let passed = match command {
-        Command::Edge(_) | Command::RejectClients => {
+        Command::Server(ServerCommand::Edge(_)) | Command::RejectClients => {
             PassedSockets::from_environment().map_err(|error| Failure::usage(error.to_string()))?
         }
         _ => PassedSockets::default(),
@@ -34,22 +34,18 @@ async fn dispatch_command(global: &Global, command: Command, passed: PassedSocke
         Command::Dev(arguments) => dev::run(global, arguments).await,
         Command::Init(arguments) => setup::init(global, &arguments).await,
         Command::Join(arguments) => setup::join(global, &arguments).await,
-        Command::Control(arguments) => nodes::control(global, &arguments).await,
-        Command::Edge(arguments) => nodes::edge(&arguments, passed).await,
+        Command::Server(command) => dispatch_server_command(global, command, passed).await,
         Command::RejectClients => {
             lookup_server::turn_away_waiting(&passed).await;
             Ok(())
         }
         Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(global, &arguments)).await,
-        Command::Keeper(command) => Box::pin(keepers::run(global, command)).await,
         Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(global, &config)).await,
-        Command::Config(command) => nodes::config(global, command),
         Command::Token(TokenCommand::Recover { recovery_key_file, control, ca }) => {
             recover::run(global, recovery_key_file.as_deref(), control.zip(ca)).await
         }
         Command::Worker(WorkerCommand::Run(arguments)) => workers::run(arguments).await,
         Command::Worker(WorkerCommand::Config { consumer, edge }) => workers::config(global, &consumer, &edge).await,
-        Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(global, &config, edge).await,
         Command::Audit(AuditCommand::Verify(arguments)) => audit::run_verify(global, arguments).await,
         Command::Audit(AuditCommand::Export(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
             audit::run_export(global, dir, arguments).await
@@ -59,7 +55,21 @@ async fn dispatch_command(global: &Global, command: Command, passed: PassedSocke
         }
         Command::Snapshot(SnapshotCommand::Verify(arguments)) => snapshot::run_verify(global, arguments).await,
         Command::Snapshot(SnapshotCommand::Restore(arguments)) => snapshot::run_restore(global, arguments).await,
-        Command::Bench(command) => Box::pin(bench::run(global, command)).await,
         _ => Err(Failure::failed("this is not a server command")),
+    }
+}
+
+async fn dispatch_server_command(
+    global: &Global,
+    command: ServerCommand,
+    passed: PassedSockets,
+) -> Result<(), Failure> {
+    match command {
+        ServerCommand::Control(arguments) => nodes::control(global, &arguments).await,
+        ServerCommand::Edge(arguments) => nodes::edge(&arguments, passed).await,
+        ServerCommand::Keeper(command) => Box::pin(keepers::run(global, command)).await,
+        ServerCommand::Config(command) => nodes::config(global, command),
+        ServerCommand::Gateway(GatewayArgs { config, edge }) => gateway::run(global, &config, edge).await,
+        ServerCommand::Bench(command) => Box::pin(bench::run(global, command)).await,
     }
 }

@@ -1,7 +1,8 @@
 //! Tells server commands from those of the client. Both builds dispatch by this list.
 
 use cli_core::{
-    AuditCommand, ClusterCommand, Command, ConfigCommand, NodeCommand, SnapshotCommand, TokenCommand, WorkerCommand,
+    AuditCommand, ClusterCommand, Command, ConfigCommand, NodeCommand, ServerCommand, SnapshotCommand, TokenCommand,
+    WorkerCommand,
 };
 
 /// Returns the machine on which a server command belongs, or `None` for a command of the client.
@@ -14,10 +15,8 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
         | Command::Cluster(ClusterCommand::Init(_))
         | Command::Snapshot(SnapshotCommand::Restore(_)) => Some("the Linux server that is to become a node"),
 
-        Command::Control(_)
-        | Command::Edge(_)
+        Command::Server(ServerCommand::Control(_) | ServerCommand::Edge(_) | ServerCommand::Keeper(_))
         | Command::RejectClients
-        | Command::Keeper(_)
         | Command::Node(NodeCommand::Leave { .. }) => Some("the node's Linux server"),
 
         Command::Worker(WorkerCommand::Run(_) | WorkerCommand::Config { .. }) => Some("a Linux server with an edge"),
@@ -25,15 +24,12 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
         Command::Audit(AuditCommand::Export(export)) if export.data.from_data.is_some() => Some(WITH_DATA),
         Command::Snapshot(SnapshotCommand::Save(save)) if save.data.from_data.is_some() => Some(WITH_DATA),
 
-        Command::Config(ConfigCommand::Check { role, .. } | ConfigCommand::Show { role, .. })
-            if role != "render" && role != "rotator" =>
-        {
-            Some("the Linux server that uses this file")
-        }
+        Command::Server(ServerCommand::Config(
+            ConfigCommand::Check { role, .. } | ConfigCommand::Show { role, .. },
+        )) if role != "render" && role != "rotator" => Some("the Linux server that uses this file"),
 
         Command::Dev(_)
-        | Command::Bench(_)
-        | Command::Gateway(_)
+        | Command::Server(ServerCommand::Bench(_) | ServerCommand::Gateway(_))
         | Command::Token(TokenCommand::Recover { .. })
         | Command::Audit(AuditCommand::Verify(_))
         | Command::Snapshot(SnapshotCommand::Verify(_)) => Some("any Linux machine"),

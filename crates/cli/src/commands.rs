@@ -40,7 +40,7 @@ mod tokens;
 mod usage;
 mod workers;
 
-use cli_core::{AuditCommand, Command, Failure, Global, Session, SnapshotCommand};
+use cli_core::{AuditCommand, Command, Failure, Global, Session, SnapshotCommand, TreeArgs};
 use futures::future::LocalBoxFuture;
 
 /// Runs an operator command. Fails for a command that the binary should have dispatched to another crate.
@@ -55,27 +55,18 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Login(arguments) => login::run(session, arguments).await,
         Command::Whoami => status::whoami(session).await,
         Command::Dashboard => dashboard::print_link(session).await,
-        Command::Status => status::status(session).await,
+        Command::Status(TreeArgs { tree: false, .. }) => status::status(session).await,
+        Command::Fleet(TreeArgs { tree: false, .. }) => fleet::run(session).await,
+        Command::Status(arguments) | Command::Fleet(arguments) => fleet::run_tree(session, arguments.all).await,
         Command::Doctor { all } => doctor::run(session, all).await,
-        Command::Fleet { tree: false, .. } => fleet::run(session).await,
-        Command::Fleet { tree: true, all } => fleet::run_tree(session, all).await,
         Command::Account(command) => accounts::run(session, command).await,
         Command::App(command) => Box::pin(apps::run(session, command)).await,
-        Command::Quota(command) => quotas::run(session, command).await,
         Command::Audit(AuditCommand::List(arguments)) => audit::list(session, arguments).await,
         Command::Audit(AuditCommand::Export(arguments)) => audit::export(session, arguments).await,
         Command::Store(command) => stores::run(session, command).await,
         Command::Secret(command) => secrets::run(session, command).await,
         Command::Rotator(command) => Box::pin(rotators::run(session, command)).await,
         Command::Rollout(command) => rollouts::run(session, command).await,
-        Command::Bind { consumer, name, binding, store, replace, wait } => {
-            let (default_name, target) = bindings::parse_target(session, binding, store)?;
-            bindings::bind(session, &consumer, name.unwrap_or(default_name), target, replace, wait).await
-        }
-        Command::Unbind { consumer, binding, store, wait } => {
-            bindings::unbind(session, &consumer, binding.or(store), wait).await
-        }
-        Command::Binding(command) => bindings::run(session, command).await,
         Command::Consumer(command) => consumers::run(session, command).await,
         Command::Node(command) => nodes::run(session, command).await,
         Command::Key(command) => keys::run(session, command).await,
@@ -95,17 +86,12 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         | Command::Exec(_)
         | Command::Render(_)
         | Command::Get(_)
-        | Command::Watch(_)
         | Command::Dev(_)
         | Command::Init(_)
         | Command::Join(_)
-        | Command::Control(_)
-        | Command::Edge(_)
+        | Command::Server(_)
         | Command::RejectClients
-        | Command::Gateway(_)
-        | Command::Keeper(_)
-        | Command::Config(_)
         | Command::Completion { .. }
-        | Command::Bench(_) => Err(Failure::failed("this is not an operator command")),
+        | Command::Moved(_) => Err(Failure::failed("this is not an operator command")),
     }
 }

@@ -35,7 +35,7 @@ impl Failure {
         // Mention quorum, because a control node without one times out. This does not apply to lookups, which need no
         // quorum.
         if public.kind == ErrorKind::DeadlineExceeded && !error.call.starts_with("lookup.") {
-            text += "\n  Writes require a quorum: `cinnabar fleet` shows when each voter was last seen.";
+            text += "\n  Writes require a quorum: `cinnabar status` shows when each voter was last seen.";
         }
         if !public.request_id.is_empty() {
             text = format!("{text}\n  request {}", public.request_id);

@@ -6,14 +6,14 @@
 use std::{error::Error as _, ffi::OsString, io, num::ParseIntError, path::Path, time::Duration};
 
 use clap::{
-    Arg, Args, Command, CommandFactory, FromArgMatches,
+    Arg, Args, Command, CommandFactory, FromArgMatches, Subcommand,
     builder::StyledStr,
     error::{ContextKind, ContextValue, Error, ErrorKind},
 };
 
 use crate::{
-    Cli, ExecArgs, Failure, Global, LookupArgs, RenderArgs, ServerArgs, empty_arguments::reject_empty_arguments,
-    overview::group_commands,
+    Cli, ExecArgs, Failure, GetArgs, Global, LookupArgs, RenderArgs, ServerArgs, ServerCommand,
+    empty_arguments::reject_empty_arguments, overview::group_commands,
 };
 
 /// Shown when the user may have passed a value as an argument.
@@ -26,12 +26,8 @@ const VALUE_OPTIONS: [&str; 6] = ["--value", "--secret", "--password", "--token"
 const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["run", "env"], "to run a program with its secrets: `cinnabar exec APP -- COMMAND`"),
     ("", &["setup", "bootstrap"], "`cinnabar init` creates a cluster; `cinnabar dev` starts a local one to try"),
-    ("", &["restore"], "`cinnabar snapshot restore` restores a backup; `cinnabar secret undelete` restores a secret"),
-    (
-        "",
-        &["server", "serve", "start"],
-        "`cinnabar control` and `cinnabar edge` run a node; `cinnabar dev` runs a local cluster",
-    ),
+    ("", &["restore"], "`cinnabar backup restore` restores a backup; `cinnabar secret undelete` restores a secret"),
+    ("", &["serve", "start"], "`cinnabar server` runs a node; `cinnabar dev` runs a local cluster"),
     ("", &["agent", "template"], "`cinnabar render` writes secrets to files; `cinnabar exec` passes them to a program"),
     ("", &["kv", "put", "set", "write", "list", "ls", "import"], "see `cinnabar secret --help`"),
     ("", &["read", "export"], "values are read as a consumer: see `cinnabar get` and `cinnabar render`"),
@@ -43,11 +39,11 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
         "`cinnabar login` signs you in; `cinnabar issuer` configures SSO and workload identity",
     ),
     ("", &["offboard"], "use `cinnabar access offboard PERSON`"),
-    ("", &["unseal"], "nodes unseal automatically: see `cinnabar keeper --help`"),
+    ("", &["unseal"], "nodes unseal automatically: see `cinnabar server keeper --help`"),
     ("", &["health"], "`cinnabar doctor` checks the cluster's health"),
     ("", &["upgrade"], "install the new version and restart each node, then see `cinnabar cluster level`"),
     ("", &["version"], "use `cinnabar --version`"),
-    ("snapshot", &["create", "take"], "use `cinnabar snapshot save FILE`"),
+    ("backup", &["create", "take"], "use `cinnabar backup save FILE`"),
     ("secret", &["get", "read"], "operators cannot read values. Read it as a consumer: `cinnabar get KIND/NAME VAR`"),
     ("secret", &["export"], "operators cannot read values. `cinnabar render` writes a consumer's secrets to files"),
     ("secret", &["duplicate"], "`cinnabar secret copy` copies a secret without showing its value"),
@@ -71,12 +67,13 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 /// The commands that read a secret value or a token. An unexpected argument to one of them is likely to be that secret.
 const TAKES_VALUE: [&str; 5] = ["secret", "secret create", "secret set", "login", "context add"];
 type AddArguments = fn(Command) -> Command;
-const SERVER_COMMANDS: [(&str, AddArguments); 5] = [
+const SERVER_COMMANDS: [(&str, AddArguments); 6] = [
     ("exec", ExecArgs::augment_args),
-    ("get", LookupArgs::augment_args),
+    ("get", GetArgs::augment_args),
     ("watch", LookupArgs::augment_args),
     ("render", RenderArgs::augment_args),
     ("edge", ServerArgs::augment_args),
+    ("server", ServerCommand::augment_subcommands),
 ];
 /// Replaces text that may be a value in error messages.
 const HIDDEN: &str = "…";
@@ -108,7 +105,12 @@ impl Cli {
         let mut grammar = ignore_empty_variables(grammar);
         let mut matches = grammar.try_get_matches_from_mut(arguments)?;
         reject_empty_arguments(&grammar, &matches)?;
-        Self::from_arg_matches_mut(&mut matches)
+
+        let mut cli = Self::from_arg_matches_mut(&mut matches)?;
+        if let crate::Command::Moved(moved) = cli.command {
+            cli.command = moved.into_current();
+        }
+        Ok(cli)
     }
 }
 
@@ -389,10 +391,12 @@ mod tests {
             "-q watch shop KEY",
             "render files.toml",
             "edge --config edge.toml",
+            "server edge --config edge.toml",
         ] {
             let arguments = split(line);
             let small = Cli::parse_with(build_small_grammar(&arguments), &arguments).unwrap();
-            assert_eq!(format!("{small:?}"), format!("{:?}", Cli::parse_from(&arguments)), "{line}");
+            let whole = Cli::parse_with(Cli::command(), &arguments).unwrap();
+            assert_eq!(format!("{small:?}"), format!("{whole:?}"), "{line}");
         }
 
         for line in ["context exec get", "node token create edge", "-a exec secret list default"] {
@@ -482,7 +486,7 @@ mod tests {
             ("run -- npm start", "cinnabar exec"),
             ("setup", "cinnabar init"),
             ("backup", "save"),
-            ("backup create", "snapshot save"),
+            ("backup create", "backup save"),
             ("xyzzy", "lists the commands"),
         ] {
             let error = rejection(&guess.split(' ').collect::<Vec<_>>());

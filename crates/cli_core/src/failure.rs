@@ -7,8 +7,7 @@ use wire::{ErrorKind, PublicError};
 use crate::Global;
 
 /// These commands work within one account.
-const ACCOUNT_COMMANDS: [&str; 11] =
-    ["app", "bind", "binding", "consumer", "quota", "rollout", "rotator", "secret", "store", "unbind", "worker"];
+const ACCOUNT_COMMANDS: [&str; 7] = ["app", "consumer", "rollout", "rotator", "secret", "store", "worker"];
 
 /// The exit code that shells report for a program killed by SIGPIPE: 128 plus the signal number.
 const SIGPIPE_EXIT_CODE: u8 = 141;
@@ -132,7 +131,8 @@ fn add_options_to_command(text: &str, context: Option<&str>, account: Option<&st
     let mut text = text.to_owned();
     let ["cinnabar", command, ..] = &words[..] else { return text };
 
-    let options = [("-c", context, *command != "context"), ("-a", account, ACCOUNT_COMMANDS.contains(command))];
+    let is_in_account = ACCOUNT_COMMANDS.contains(command) || text.starts_with("cinnabar account quota ");
+    let options = [("-c", context, *command != "context"), ("-a", account, is_in_account)];
     for (option, value, applies) in options {
         if applies
             && let Some(value) = value

@@ -11,17 +11,18 @@ mod audit;
 mod bench;
 mod cluster;
 mod exec;
-mod gateway;
 mod issuers;
 mod keeper;
 mod key;
 mod level;
+mod moved;
 mod nodes;
 mod roles;
 mod rollout;
 mod rotator;
 mod secret;
 mod secrets_store;
+mod server;
 mod setup;
 mod snapshot;
 mod worker;
@@ -34,8 +35,8 @@ use crate::arguments::parse_duration;
 
 pub use access::{AccessCommand, AccessTarget};
 pub use accounts::{
-    AccountCommand, BindingCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand,
-    QuotaSet, StoreCommand,
+    AccountCommand, BindArgs, BindingsArgs, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand,
+    QuotaSet, StoreCommand, UnbindArgs,
 };
 pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, ExportForm};
 pub use apply::ApplyArgs;
@@ -43,11 +44,11 @@ pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify}
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
-pub use gateway::GatewayCommand;
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
 pub use keeper::{KeeperCommand, KeeperPkcs11};
 pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
+pub use moved::MovedCommand;
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
@@ -56,6 +57,7 @@ pub use secret::{FieldArgs, FileArgs, FileForm, ImportArgs, References, SecretCo
 pub use secrets_store::{
     AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
 };
+pub use server::{ConfigCommand, ControlArgs, GatewayArgs, ServerArgs, ServerCommand};
 pub use setup::{InitArgs, JoinArgs, MachineArgs};
 pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
@@ -148,46 +150,7 @@ pub enum Command {
     /// Manage stores (collections of secrets)
     #[command(subcommand)]
     Store(StoreCommand),
-    /// Give a consumer access to a secret or a whole store
-    Bind {
-        /// The consumer, such as worker/web
-        #[arg(value_name = "KIND/NAME")]
-        consumer: String,
-        /// The binding name and its secret. VAR is short for VAR=default/VAR, and STORE/VAR for VAR=STORE/VAR
-        #[arg(value_name = "VAR[=STORE/NAME]", required_unless_present = "store")]
-        binding: Option<String>,
-        /// Bind every secret in this store. The binding is named after the store, with `-` replaced by `_`
-        #[arg(long, conflicts_with = "binding")]
-        store: Option<String>,
-        /// Give the binding to a store this name instead
-        #[arg(long = "as", value_name = "NAME", conflicts_with = "binding")]
-        name: Option<String>,
-        /// Atomically replace an existing binding of the same name
-        #[arg(long)]
-        replace: bool,
-        /// Wait until the change is live at every edge
-        #[arg(long)]
-        wait: bool,
-    },
-    /// Remove a binding
-    Unbind {
-        /// The consumer, such as worker/web
-        #[arg(value_name = "KIND/NAME")]
-        consumer: String,
-        /// The name of the binding
-        #[arg(value_name = "VAR", required_unless_present = "store")]
-        binding: Option<String>,
-        /// Remove the binding to this store
-        #[arg(long, conflicts_with = "binding")]
-        store: Option<String>,
-        /// Wait until the change is live at every edge
-        #[arg(long)]
-        wait: bool,
-    },
-    /// List the bindings between consumers and secrets
-    #[command(subcommand)]
-    Binding(BindingCommand),
-    /// Manage consumers (services that read secrets) and their tokens
+    /// Manage consumers (services that read secrets), their bindings and tokens
     #[command(subcommand)]
     Consumer(ConsumerCommand),
     /// Run a command with a consumer's secrets as environment variables.
@@ -200,11 +163,7 @@ pub enum Command {
     /// A TOML file configures which secrets go into which files. See docs/guides/secret-files.md for an example.
     Render(RenderArgs),
     /// Read a secret's value from an edge as a consumer
-    Get(LookupArgs),
-    /// Print a secret's value now and whenever it changes.
-    ///
-    /// Runs until you press Ctrl-C.
-    Watch(LookupArgs),
+    Get(GetArgs),
     /// Manage contexts (saved cluster connections) for the CLI and wrangler
     #[command(subcommand)]
     Context(ContextCommand),
@@ -228,12 +187,9 @@ pub enum Command {
     /// hours.
     #[command(alias = "ui")]
     Dashboard,
-    /// Manage accounts, which own stores and consumers
+    /// Manage accounts, which own stores and consumers, and their quotas
     #[command(subcommand)]
     Account(AccountCommand),
-    /// Show or change an account's limits
-    #[command(subcommand)]
-    Quota(QuotaCommand),
     /// Grant and revoke roles for users and pipelines (RBAC)
     #[command(subcommand)]
     Role(RoleCommand),
@@ -256,28 +212,17 @@ pub enum Command {
     /// Run and manage Workers uploaded with `wrangler deploy`
     #[command(subcommand)]
     Worker(WorkerCommand),
-    /// Run a proxy that adds API keys to requests, so applications never hold them
-    #[command(subcommand)]
-    Gateway(GatewayCommand),
-    /// Manage stores and secrets with wrangler-compatible commands
-    #[command(subcommand)]
+    /// `secret` and `store` with wrangler's syntax
+    #[command(subcommand, hide = true)]
     SecretsStore(SecretsStoreCommand),
-    /// Show a control node's status and each edge's replication lag.
+    /// Show the leader, and each node's connection, replication lag and version.
     ///
     /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum. SEEN is
-    /// the edge's last contact with any control node.
-    Status,
-    /// Show each node's connection, replication lag and certificate expiry.
-    ///
-    /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum.
-    Fleet {
-        /// Show the replication tree: control nodes, relays and edges
-        #[arg(long)]
-        tree: bool,
-        /// List every edge in the tree instead of grouping similar ones
-        #[arg(long, requires = "tree")]
-        all: bool,
-    },
+    /// the node's last contact with any control node.
+    Status(TreeArgs),
+    /// The nodes of `status`, without its summary
+    #[command(hide = true)]
+    Fleet(TreeArgs),
     /// Check the cluster's health and suggest fixes.
     ///
     /// Exits with 1 if it finds a fault, and with 0 if it finds only warnings. Also works without quorum.
@@ -295,25 +240,15 @@ pub enum Command {
     /// Inspect and rotate encryption keys
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Save, verify and restore backups (alias: backup)
-    #[command(subcommand, alias = "backup")]
+    /// Save, verify and restore backups
+    #[command(subcommand, name = "backup")]
     Snapshot(SnapshotCommand),
-    /// Run a control node
-    Control(ControlArgs),
-    /// Run an edge
-    Edge(ServerArgs),
+    /// Run a node or gateway on this machine, and test its configuration
+    #[command(subcommand)]
+    Server(ServerCommand),
     /// Reject the clients queued on the sockets that systemd passes. The unit `cinnabar-edge-reject` runs this
     #[command(hide = true)]
     RejectClients,
-    /// Test a node's auto-unseal providers (keepers), or decrypt its key file
-    #[command(subcommand)]
-    Keeper(KeeperCommand),
-    /// Validate or print a server configuration
-    #[command(subcommand)]
-    Config(ConfigCommand),
-    /// Benchmark lookups, writes and replication on this machine
-    #[command(subcommand)]
-    Bench(BenchCommand),
     /// Print a shell completion script.
     ///
     /// For bash: `cinnabar completion bash > ~/.local/share/bash-completion/completions/cinnabar`
@@ -322,6 +257,28 @@ pub enum Command {
         /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
+    // `Cli::parse_from_arguments` replaces these.
+    #[command(flatten)]
+    Moved(MovedCommand),
+}
+
+#[derive(Debug, Args)]
+pub struct TreeArgs {
+    /// Show only the replication tree: control nodes, relays and edges
+    #[arg(long)]
+    pub tree: bool,
+    /// List every edge in the tree instead of grouping similar ones
+    #[arg(long, requires = "tree")]
+    pub all: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct GetArgs {
+    #[command(flatten)]
+    pub lookup: LookupArgs,
+    /// Also print each new value, until you press Ctrl-C
+    #[arg(long)]
+    pub watch: bool,
 }
 
 #[derive(Debug, Args)]
@@ -341,48 +298,12 @@ pub struct DevArgs {
     /// Keep running until stopped by a signal, even without a terminal
     #[arg(long, conflicts_with = "once")]
     pub serve: bool,
-    /// Only write keys, certificates and configuration files, for starting `control` and `edge` separately
+    /// Only write keys, certificates and configuration files, for starting each node with `server`
     #[arg(long, conflicts_with_all = ["once", "serve"])]
     pub prepare: bool,
     /// Serve Vault's KV read API at edge-1, on port 8200 if that is free. The directory keeps this setting
     #[arg(long)]
     pub vault: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct ServerArgs {
-    /// The server's configuration file (TOML)
-    #[arg(long, value_name = "FILE")]
-    pub config: PathBuf,
-}
-
-#[derive(Debug, Args)]
-pub struct ControlArgs {
-    #[command(flatten)]
-    pub server: ServerArgs,
-    /// Decrypt the node's key file with the recovery key in this file, when its keeper is unavailable; `-` is stdin
-    #[arg(long, value_name = "FILE")]
-    pub recovery_key_file: Option<PathBuf>,
-}
-
-#[derive(Debug, Subcommand)]
-pub enum ConfigCommand {
-    /// Validate a configuration file
-    Check {
-        /// The configuration file; `-` is stdin
-        file: PathBuf,
-        /// The type of server that the file configures
-        #[arg(long, value_parser = ["control", "edge", "workers", "gateway", "render", "rotator"])]
-        role: String,
-    },
-    /// Print the effective configuration, including defaults
-    Show {
-        /// The configuration file; `-` is stdin
-        file: PathBuf,
-        /// The type of server that the file configures
-        #[arg(long, value_parser = ["control", "edge", "workers", "gateway", "render", "rotator"])]
-        role: String,
-    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -423,7 +344,7 @@ pub enum ContextCommand {
     Ca {
         /// The name of the context
         name: String,
-        /// The CA certificate file, from `cluster ca export`. It is also `identity/ca.pem` in any node's data directory
+        /// The CA certificate file, from `cluster ca export`
         #[arg(long, value_name = "FILE")]
         ca: PathBuf,
     },

@@ -33,21 +33,22 @@ pub use failure::{Failure, failed, misused, rejects_caller};
 pub use grammar::{
     AccessCommand, AccessTarget, AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand,
     AppCreate, AppDelete, AppExport, ApplyArgs, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify,
-    BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand,
+    BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindArgs, BindingsArgs,
     CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerGrantCommand,
     ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs, ExecArgs, ExportForm,
-    FieldArgs, FileArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, InitArgs, IssuerCommand,
+    FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs, GetArgs, Global, ImportArgs, InitArgs, IssuerCommand,
     IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings,
-    LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, NameArgs, NodeCommand, NodeKind, OnChange, PageArgs,
-    Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand,
-    RotateCommand, RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs,
-    SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify,
-    SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease,
-    WorkerRun,
+    LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, MovedCommand, NameArgs, NodeCommand, NodeKind,
+    OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs, RoleCommand,
+    RolloutCommand, RotateCommand, RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate,
+    SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand, SnapshotCommand, SnapshotRestore,
+    SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, TreeArgs, UnbindArgs,
+    UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use new_token::deliver_new_token;
 pub use output::Output;
+pub use overview::generate_completion;
 pub use pages::fetch_all_pages;
 pub use saved_backup::{LogEnd, SavedBackup, choose_backup_destination};
 pub use session::{Session, make_quick_client, read_proxy};

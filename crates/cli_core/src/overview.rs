@@ -1,38 +1,38 @@
-//! Shows the commands of `cinnabar --help` in groups. clap itself can group only options.
+//! The commands that users see: in groups in `cinnabar --help`, and in shell completion.
 
 use std::fmt::Write;
 
-use clap::Command;
+use clap::{Command, CommandFactory};
 
-/// Every command belongs to one of these groups.
+use crate::Cli;
+
+/// Every visible command belongs to one of these groups. clap itself can group only options.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Get started", &["init", "join", "app", "dev"]),
-    (
-        "Manage secrets",
-        &["secret", "rollout", "rotator", "store", "bind", "unbind", "binding", "consumer", "secrets-store"],
-    ),
-    ("Use secrets", &["exec", "render", "get", "watch", "worker", "gateway"]),
-    (
-        "Authentication and access control",
-        &[
-            "context",
-            "login",
-            "logout",
-            "whoami",
-            "dashboard",
-            "account",
-            "quota",
-            "role",
-            "token",
-            "issuer",
-            "access",
-            "apply",
-            "audit",
-        ],
-    ),
-    ("Cluster operations", &["doctor", "status", "fleet", "cluster", "node", "key", "snapshot"]),
-    ("Servers and local tools", &["control", "edge", "config", "keeper", "bench", "completion", "help"]),
+    ("Manage secrets", &["secret", "store", "consumer", "rollout", "rotator"]),
+    ("Use secrets", &["exec", "render", "get", "worker"]),
+    ("Control access", &["apply", "access", "role", "token", "issuer", "account", "audit"]),
+    ("Operate the cluster", &["status", "doctor", "backup", "node", "cluster", "key", "server"]),
+    ("Set up this CLI", &["context", "login", "logout", "whoami", "dashboard", "completion", "help"]),
 ];
+
+pub fn generate_completion(shell: clap_complete::Shell) -> Vec<u8> {
+    let mut script = Vec::new();
+    let mut grammar = copy_visible(&Cli::command()).version(env!("CARGO_PKG_VERSION"));
+    clap_complete::generate(shell, &mut grammar, "cinnabar", &mut script);
+    script
+}
+
+/// Copies a grammar without its hidden commands. clap would complete them, and cannot remove one.
+fn copy_visible(command: &Command) -> Command {
+    // clap takes only static names. The process exits right afterwards.
+    let name: &'static str = command.get_name().to_owned().leak();
+    Command::new(name)
+        .about(command.get_about().cloned().unwrap_or_default())
+        .args(command.get_arguments())
+        .groups(command.get_groups())
+        .subcommands(command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(copy_visible))
+}
 
 /// Gives the command a help text that shows its subcommands in groups.
 pub(crate) fn group_commands(command: Command) -> Command {
@@ -47,7 +47,7 @@ pub(crate) fn group_commands(command: Command) -> Command {
         for name in names {
             let about =
                 built.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(groups, "  \u{1b}[1m{name:<13}\u{1b}[0m  {about}");
+            let _ = writeln!(groups, "  \u{1b}[1m{name:<10}\u{1b}[0m  {about}");
         }
         groups.push('\n');
     }
@@ -60,10 +60,18 @@ pub(crate) fn group_commands(command: Command) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
+    use clap_complete::Shell;
 
     use super::*;
-    use crate::Cli;
+
+    #[test]
+    fn completion_offers_no_hidden_command() {
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let script = String::from_utf8(generate_completion(shell)).unwrap();
+            assert!(script.contains("backup") && script.contains("ca-fingerprint"), "{shell}");
+            assert!(!script.contains("secrets-store") && !script.contains("reject-clients"), "{shell}");
+        }
+    }
 
     #[test]
     fn help_shows_each_command_once_and_fits_the_terminal() {

@@ -1,4 +1,4 @@
-//! The destination and the result of `snapshot save`, whether it reads a running cluster or a stopped node.
+//! The destination and the result of `backup save`, whether it reads a running cluster or a stopped node.
 
 use std::{
     io::{self, IsTerminal},
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::{Destination, Failure, Output};
 
-/// The result of `snapshot save`.
+/// The result of `backup save`.
 #[derive(Serialize)]
 pub struct SavedBackup {
     pub file: String,
@@ -43,7 +43,7 @@ impl SavedBackup {
         destination.choose_output(out).record(self, &fields)?;
 
         let shown = destination.name_for_advice();
-        out.say(&format!("verify the stored copy: cinnabar snapshot verify {shown} --recovery-key-file recovery.key"));
+        out.say(&format!("verify the stored copy: cinnabar backup verify {shown} --recovery-key-file recovery.key"));
         Ok(())
     }
 }

@@ -414,10 +414,10 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
         [only] if only.edges as usize >= missing => {
             let who = if missing == 1 { "It is" } else { "All of them are" };
             let silent = if only.silent { ", which is silent or was removed" } else { "" };
-            format!("{who} downstream of {}{silent}. See `cinnabar fleet --tree`", only.relay)
+            format!("{who} downstream of {}{silent}. See `cinnabar status --tree`", only.relay)
         }
         relays => {
-            format!("By relay: {}. See `cinnabar fleet --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN))
+            format!("By relay: {}. See `cinnabar status --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN))
         }
     };
 
@@ -434,7 +434,7 @@ fn describe_unreachable(position: Position, reply: &v1::WaitLiveReply) -> String
     };
     format!(
         "written at {position} and live on all {} edges known to this control node, but it cannot reach {who}, so \
-         other edges may be behind. Check connectivity between the control nodes with `cinnabar fleet`",
+         other edges may be behind. Check connectivity between the control nodes with `cinnabar status`",
         reply.edges_known
     )
 }

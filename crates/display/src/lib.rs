@@ -146,14 +146,14 @@ pub fn describe_excess(quota: &v1::Quota, size: ImportSize) -> Option<String> {
     if new_secrets > 0 && quota.secrets.saturating_add(new_secrets as u64) > quota.secrets_max {
         return Some(format!(
             "the file adds {new_secrets} secrets, and the account already has {} (limit {}). Delete some, or raise the \
-             limit with `cinnabar quota set --secrets`",
+             limit with `cinnabar account quota set --secrets`",
             quota.secrets, quota.secrets_max
         ));
     }
 
     if longest as u64 > quota.value_bytes_max {
         return Some(format!(
-            "a value is {longest} bytes long (limit {}). Raise the limit with `cinnabar quota set --value-bytes`",
+            "a value is {longest} bytes long (limit {}). Raise the limit with `cinnabar account quota set --value-bytes`",
             quota.value_bytes_max
         ));
     }
@@ -166,7 +166,7 @@ pub fn describe_excess(quota: &v1::Quota, size: ImportSize) -> Option<String> {
         if new_bytes > max.saturating_sub(bytes) {
             return Some(format!(
                 "the file adds {}, and the {what} already uses {}. Delete secrets, or raise the limit with `cinnabar \
-                 quota set {option}`",
+                 account quota set {option}`",
                 format_size(new_bytes),
                 describe_use(bytes, max)
             ));

@@ -9,7 +9,7 @@ pub const NOT_SERVING: (&str, &str, &str) = (
     "The node has had no quorum since startup or for longer than the lease, has a stalled disk, is lagging, or is \
      not a member. Edges keep serving their replicas.",
     "On the node, `curl -s 127.0.0.1:7401/readyz` shows the cause. Fix a stalled disk or link, and start missing \
-     voters with their data. If their disks are lost, stop a surviving node, run `cinnabar snapshot save BACKUP \
+     voters with their data. If their disks are lost, stop a surviving node, run `cinnabar backup save BACKUP \
      --from-data DIR --config FILE` and restore that backup.",
 );
 pub const UNREACHABLE: (&str, &str, &str) = (
@@ -27,7 +27,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::Unspecified => "This version does not recognise the finding: upgrade `cinnabar`.",
         FindingKind::NoMajority =>
             "Start the missing voters with their data, or fix the network. If their disks are lost, stop a surviving \
-             node, run `cinnabar snapshot save BACKUP --from-data DIR --config FILE` and restore that backup.",
+             node, run `cinnabar backup save BACKUP --from-data DIR --config FILE` and restore that backup.",
         FindingKind::WritesStalled =>
             "Let a large transfer finish, or fix the disks or links: `curl -s 127.0.0.1:7401/readyz` on each voter \
              shows which. If only the leader is affected and the others have a quorum, run `systemctl kill -s KILL \
@@ -37,14 +37,14 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              when the disk does. Do not restart an edge: it would forget the revocations that it could not store.",
         FindingKind::ClusterFull =>
             "Delete secrets, or keep fewer versions with `cinnabar store edit STORE --versions N`. If all nodes have \
-             the memory, raise the limit with `cinnabar quota set --cluster-bytes SIZE`.",
+             the memory, raise the limit with `cinnabar account quota set --cluster-bytes SIZE`.",
         FindingKind::StorageLow =>
             "Delete secrets, or keep fewer versions with `cinnabar store edit STORE --versions N`. Or raise the \
-             limit: `cinnabar quota set --bytes SIZE` for an account, `--cluster-bytes SIZE` for the cluster, and \
+             limit: `cinnabar account quota set --bytes SIZE` for an account, `--cluster-bytes SIZE` for the cluster, and \
              `limits.index_bytes_max` for an edge.",
         FindingKind::EdgeLimitLow =>
             "Raise `limits.index_bytes_max` on the edge and restart it, or lower the cluster's limit with `cinnabar \
-             quota set --cluster-bytes SIZE`. A full edge recovers by itself once enough is deleted.",
+             account quota set --cluster-bytes SIZE`. A full edge recovers by itself once enough is deleted.",
         FindingKind::EdgeCloned =>
             "Join each machine under its own name with an empty data directory, using `cinnabar node token create \
              edge`, then run `cinnabar node revoke NODE`. Remove the data directory from the image.",
@@ -78,7 +78,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::ControlLocked =>
             "On the node, check `journalctl -u cinnabar-control -g locked`. `cinnabar key status` shows the keys.",
         FindingKind::RelaySilent =>
-            "On the relay, check `journalctl -u 'cinnabar-*' -n 20` and start the service. `cinnabar fleet --tree` \
+            "On the relay, check `journalctl -u 'cinnabar-*' -n 20` and start the service. `cinnabar status --tree` \
              shows the nodes behind it. Add a second relay to their `control.relays`",
         FindingKind::EdgeSilent =>
             "On the edge, check `journalctl -u cinnabar-edge -n 20` and start the service. If it is permanently gone, \
@@ -111,18 +111,18 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::CertificateEnds =>
             "On the node, check `journalctl -u 'cinnabar-*' -g certificate`. Renewal is retried automatically.",
         FindingKind::KeeperFails =>
-            "Do not restart the node. Fix the keeper, then test it on the node: `cinnabar keeper test --config FILE`",
+            "Do not restart the node. Fix the keeper, then test it on the node: `cinnabar server keeper test --config FILE`",
         FindingKind::CallersRefused =>
             "On the node, find the clients with `journalctl -u 'cinnabar-*' -g connection`. Restart them, or raise \
              the limit.",
         FindingKind::NodeUnregistered =>
             "Stop the node, empty its data directory and rejoin it: `cinnabar node token create edge`",
         FindingKind::ArchiveOverdue =>
-            "Save a backup now: `cinnabar snapshot save FILE`. For the cause, check `journalctl -u cinnabar-control \
+            "Save a backup now: `cinnabar backup save FILE`. For the cause, check `journalctl -u cinnabar-control \
              -g 'no snapshot'` on the leader.",
         FindingKind::NoRecentArchive =>
-            "Save a backup with `cinnabar snapshot save FILE`, and set snapshots.every on all control nodes.",
-        FindingKind::ArchiveOutdated => "Save a new backup: `cinnabar snapshot save FILE`",
+            "Save a backup with `cinnabar backup save FILE`, and set snapshots.every on all control nodes.",
+        FindingKind::ArchiveOutdated => "Save a new backup: `cinnabar backup save FILE`",
         FindingKind::ReloadFailed =>
             "Do not restart the node. Find the error there with `journalctl -u 'cinnabar-*' -g reload`, fix the file, \
              and reload again.",
@@ -146,20 +146,20 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Delete token files after use, and store the recovery key offline. Move the root key off the machine, and \
              destroy it once `cinnabar key status` reports that it is not used.",
         FindingKind::DashboardFails =>
-            "On the node, run `cinnabar config check --role control FILE`. Corrected files are reloaded within \
+            "On the node, run `cinnabar server config check --role control FILE`. Corrected files are reloaded within \
              seconds. If the port was in use, free it and restart the node.",
         FindingKind::DashboardCertificateExpires =>
             "Renew dashboard.cert and dashboard.key on the node. No restart is needed.",
         FindingKind::BackupFails =>
-            "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar config check \
+            "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar server config check \
              --role control FILE`",
         FindingKind::BackupUnscheduled =>
             "Copy [snapshots] from another control node's configuration, and restart the node.",
         FindingKind::EdgeCannotCall =>
-            "Find the edge's relays with `cinnabar fleet --tree`. On each, replace relay.tunnels_max = 0 with \
+            "Find the edge's relays with `cinnabar status --tree`. On each, replace relay.tunnels_max = 0 with \
              relay.nodes_only = true. Upgrade the control nodes first.",
         FindingKind::LinkCut =>
-            "Allow traffic between these nodes in both directions. `cinnabar cluster members` shows their addresses.",
+            "Allow traffic between these nodes in both directions. `cinnabar cluster status` shows their addresses.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting =>
             "Run `cinnabar cluster add NODE` and `cinnabar cluster promote NODE`. To retire the node instead, run \
@@ -167,10 +167,10 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::JobFailing =>
             "Fix the reported error. For details, search the node's log for \"background job failed\".",
         FindingKind::VersionsDiffer =>
-            "Install the new version on the node and restart it. `cinnabar fleet` shows all versions.",
+            "Install the new version on the node and restart it. `cinnabar status` shows all versions.",
         FindingKind::LevelNotRaised => "After a few days on the new version, run `cinnabar cluster level raise`",
         FindingKind::KeysInTheClear =>
-            "Set up auto-unseal: add a [[keeper]] to the node's configuration, test it with `cinnabar keeper test \
+            "Set up auto-unseal: add a [[keeper]] to the node's configuration, test it with `cinnabar server keeper test \
              --config FILE`, and restart the node.",
         FindingKind::AuthorityExposed => "Rotate the CA: `cinnabar cluster ca rotate`",
         FindingKind::FirstTokenValid =>
@@ -181,7 +181,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::WorkerSecretOutdated =>
             "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
         FindingKind::VariableConflict =>
-            "See the sources with `cinnabar app show APP`. Delete one, or choose with `cinnabar bind APP STORE/NAME`",
+            "See the sources with `cinnabar app show APP`. Delete one, or choose with `cinnabar consumer bind APP STORE/NAME`",
         FindingKind::AppStoreDeleted =>
             "Run `cinnabar store undelete STORE`, or delete the app too: `cinnabar app delete APP`",
         FindingKind::RestartBlocked => "Its log has the cause. Restore the secret, or change the options and restart it",

@@ -336,7 +336,7 @@ fn worker_plan(
     }))
 }
 
-/// Lists the bindings created by `cinnabar bind worker/NAME`. They appear in the `env` of every version of the Worker.
+/// Lists the bindings created by `cinnabar consumer bind worker/NAME`. They appear in the `env` of every version of the Worker.
 /// A binding that the version itself declares overrides one of the same name.
 fn manual_bindings(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, RecordError> {
     let consumer = ConsumerRef::worker(account, name);

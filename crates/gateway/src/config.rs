@@ -1,4 +1,4 @@
-//! The configuration of `cinnabar gateway run`. The doc comments of sections and keys are the manual (see
+//! The configuration of `cinnabar server gateway`. The doc comments of sections and keys are the manual (see
 //! [`runtime::config`]).
 
 use std::{
@@ -17,7 +17,7 @@ use types::{AccountId, BindingName, ConsumerName};
 
 use crate::upstream::Upstreams;
 
-/// Configuration for `cinnabar gateway run`, a proxy that adds stored API keys to application requests.
+/// Configuration for `cinnabar server gateway`, a proxy that adds stored API keys to application requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct GatewayConfig {
@@ -26,7 +26,7 @@ pub struct GatewayConfig {
     pub account: AccountId,
     /// Gateway name. The gateway serves `/v1/ACCOUNT/NAME/` and reads keys as the consumer `gateway/NAME`.
     pub name: String,
-    /// Store that holds the API keys. Bind the whole store: `cinnabar bind gateway/NAME --store STORE`.
+    /// Store that holds the API keys. Bind the whole store: `cinnabar consumer bind gateway/NAME --store STORE`.
     pub store: String,
     /// Plain HTTP listener for applications. It must be a loopback address, because requests carry tokens.
     pub listen: SocketAddr,
@@ -179,7 +179,7 @@ impl GatewayConfig {
         self.edge.to_str().filter(|text| text.contains("://"))
     }
 
-    /// The name under which `cinnabar bind --store` binds the store.
+    /// The name under which `cinnabar consumer bind --store` binds the store.
     pub(crate) fn binding(&self) -> String {
         types::name_store_binding(&self.store)
     }

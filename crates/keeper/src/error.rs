@@ -29,7 +29,7 @@ pub enum KeeperError {
     CannotLock { keeper: String, problem: CallError },
     #[error(
         "this node's keys are encrypted in {}, but the configuration has no [[keeper]]: restore that section. To \
-         stop using a keeper, run `cinnabar keeper unlock` before you remove it",
+         stop using a keeper, run `cinnabar server keeper unlock` before you remove it",
         path.display()
     )]
     NoKeeper { path: PathBuf },

@@ -45,7 +45,7 @@ use crate::{
 /// is held both encrypted and decrypted. A larger batch counts as this many values.
 const DISK_READS_MAX: usize = 64;
 
-/// The stages of a lookup, in order. `cinnabar bench lookup` times each one.
+/// The stages of a lookup, in order. `cinnabar server bench lookup` times each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LookupStage {
     /// Search the cache of prepared lookups.

@@ -1,5 +1,5 @@
 //! Creates the keys and certificates that are needed before any control node runs. `cluster init` and `dev` call
-//! [`bootstrap_cluster`], and `snapshot restore` reuses its parts.
+//! [`bootstrap_cluster`], and `backup restore` reuses its parts.
 
 use std::path::Path;
 

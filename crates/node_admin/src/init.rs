@@ -179,7 +179,7 @@ impl Plan<'_> {
         }
 
         out.line(&format!(
-            "signers    {}: store it with your backups. `snapshot verify --signers` uses it to prove that a \
+            "signers    {}: store it with your backups. `backup verify --signers` uses it to prove that a \
              backup is from this cluster",
             new.signers
         ))?;
@@ -187,7 +187,7 @@ impl Plan<'_> {
 
         let context = if is_current { String::new() } else { format!("-c {} ", self.name) };
         out.line(&format!(
-            "\nNext:\n  cinnabar control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token \
+            "\nNext:\n  cinnabar server control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token \
              create edge --out edge-1.token   # then start the edge with [join]",
             self.arguments.config.display()
         ))?;

@@ -27,7 +27,7 @@ pub async fn run(global: &Global, command: KeeperCommand) -> Result<(), Failure>
     }
 }
 
-/// The output of `keeper test` for one keeper.
+/// The output of `server keeper test` for one keeper.
 #[derive(Serialize)]
 struct TestRow {
     name: String,

@@ -4,11 +4,11 @@
 //! | command | module |
 //! |---|---|
 //! | `cluster init` | [`init`], with the keys and certificates of [`identity`] |
-//! | `snapshot verify`, `snapshot restore` | [`snapshot`] |
-//! | `keeper test`, `keeper unlock` | [`keepers`] |
+//! | `backup verify`, `backup restore` | [`snapshot`] |
+//! | `server keeper test`, `server keeper unlock` | [`keepers`] |
 //! | `node leave` | [`leave`] |
 //! | `audit verify` | [`audit`] |
-//! | `snapshot save` and `audit export` with `--from-data` | [`snapshot`] and [`audit`], which use `stopped` |
+//! | `backup save` and `audit export` with `--from-data` | [`snapshot`] and [`audit`], which use `stopped` |
 //! | `token recover` | [`recover`] |
 //!
 //! **Invariant**: the recovery key never leaves the machine on which the command runs.

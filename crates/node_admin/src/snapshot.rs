@@ -1,4 +1,4 @@
-//! Runs `snapshot verify`, `snapshot restore` and `snapshot save --from-data`, which work on a backup without a
+//! Runs `backup verify`, `backup restore` and `backup save --from-data`, which work on a backup without a
 //! cluster.
 
 mod from_data;
@@ -29,25 +29,25 @@ use crate::{
     key_files::{is_stdin, read_key_file},
 };
 
-/// Runs `snapshot save --from-data`.
+/// Runs `backup save --from-data`.
 pub async fn run_save(global: &Global, dir: PathBuf, arguments: SnapshotSave) -> Result<(), Failure> {
     let global = global.clone();
     run_blocking(move || from_data::save(&global, &dir, &arguments)).await
 }
 
-/// Runs `snapshot verify`.
+/// Runs `backup verify`.
 pub async fn run_verify(global: &Global, arguments: SnapshotVerify) -> Result<(), Failure> {
     let global = global.clone();
     run_blocking(move || verify(&global, &arguments)).await
 }
 
-/// Runs `snapshot restore`.
+/// Runs `backup restore`.
 pub async fn run_restore(global: &Global, arguments: SnapshotRestore) -> Result<(), Failure> {
     let global = global.clone();
     run_blocking(move || restore::run(&global, &arguments)).await
 }
 
-/// The output of `snapshot verify`.
+/// The output of `backup verify`.
 #[derive(Serialize)]
 struct Report {
     file: String,
@@ -270,7 +270,7 @@ fn open_backup(path: &Path) -> Result<impl Read, Failure> {
 fn explain_rejection(path: &Path, error: &BackupError) -> Failure {
     let hint = match error {
         BackupError::Origin(_) => {
-            ". Add --signers with the hash printed by `cluster init` or `snapshot save`. If you do not have the \
+            ". Add --signers with the hash printed by `cluster init` or `backup save`. If you do not have the \
              hash but trust the file, add --trust-archive"
         }
         _ => "",
@@ -314,7 +314,7 @@ fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
 /// the recovery key. Without the hash, the origin is not verified if the caller trusts the file or has no recovery key.
 fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
     let malformed = |_| {
-        Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `snapshot save`")
+        Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `backup save`")
     };
 
     match (signers, recovery) {

@@ -108,7 +108,7 @@ pub trait Checks: Serialize + DeserializeOwned + Default {
     /// Validates fields against each other and against the server's limits. Returns the first error.
     fn check(&self) -> Result<(), InvalidSetting>;
 
-    /// Returns warnings about a valid but probably incomplete configuration. `config check` prints them.
+    /// Returns warnings about a valid but probably incomplete configuration. `server config check` prints them.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }

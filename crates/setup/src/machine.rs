@@ -147,7 +147,7 @@ impl<'a> Machine<'a> {
     ) -> Result<(), Failure> {
         let format_start = |role: &&str| {
             format!(
-                "cinnabar {} --config {}",
+                "cinnabar server {} --config {}",
                 role.replace("relay", "edge"),
                 quote_for_shell(&self.locate(&format!("{role}.toml")))
             )

@@ -1,4 +1,4 @@
-//! Checks the files that a configuration refers to, for `config check`. It writes nothing, runs no program and calls no
+//! Checks the files that a configuration refers to, for `server config check`. It writes nothing, runs no program and calls no
 //! keeper.
 
 use std::{

@@ -109,7 +109,7 @@ impl ConsumerRef {
         Ok(Self { account, kind: kind.parse()?, name: name.parse()? })
     }
 
-    /// Returns the consumer that `cinnabar bind worker/NAME` refers to.
+    /// Returns the consumer that `cinnabar consumer bind worker/NAME` refers to.
     pub fn worker(account: AccountId, worker: &WorkerName) -> Self {
         Self { account, kind: ConsumerKind::Worker, name: ConsumerName::of_worker(worker, None) }
     }

@@ -129,7 +129,7 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: QuotaExceeded, name: "quota_exceeded", number: Wire::QuotaExceeded,
             code: Code::ResourceExhausted, http: 403, retryable: false, exit: 5,
-            advice: "Delete unused resources, or raise the limit; `cinnabar quota show` shows usage and limits.",
+            advice: "Delete unused resources, or raise the limit; `cinnabar account quota show` shows usage and limits.",
         },
         KindFacts {
             kind: Level, name: "level", number: Wire::Level,
@@ -150,7 +150,7 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: Unavailable, name: "unavailable", number: Wire::Unavailable,
             code: Code::Unavailable, http: 503, retryable: true, exit: 6,
-            advice: "Try again, or use another node; `cinnabar fleet` lists them.",
+            advice: "Try again, or use another node; `cinnabar status` lists them.",
         },
         KindFacts {
             kind: Busy, name: "busy", number: Wire::Busy,
@@ -172,7 +172,7 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: NotBound, name: "not_bound", number: Wire::NotBound,
             code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
-            advice: "Bind it first: `cinnabar bind KIND/NAME VAR=STORE/NAME`.",
+            advice: "Bind it first: `cinnabar consumer bind KIND/NAME VAR=STORE/NAME`.",
         },
         KindFacts {
             kind: ScopeNotAllowed, name: "scope_not_allowed", number: Wire::ScopeNotAllowed,

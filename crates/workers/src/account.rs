@@ -270,7 +270,7 @@ impl Worker {
                 continue;
             }
 
-            // A known version's plan can still change, because `cinnabar bind` edits its bindings.
+            // A known version's plan can still change, because `cinnabar consumer bind` edits its bindings.
             if let Some(planned) = self.plan.version(&id)
                 && *planned != *slot.plan
             {

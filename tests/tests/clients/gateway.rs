@@ -1,5 +1,5 @@
 //! The official OpenAI and Anthropic SDKs, and a Worker, call a mock of both providers through
-//! `cinnabar gateway run`. The mock, `tests/gateway/provider.py`, responds with the suffix of the key it received, and
+//! `cinnabar server gateway`. The mock, `tests/gateway/provider.py`, responds with the suffix of the key it received, and
 //! rejects requests that carry a Cinnabar token.
 
 use std::{fs, net::SocketAddr};

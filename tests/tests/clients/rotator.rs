@@ -474,7 +474,7 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
 
     let service = fixture.start_service("web", "edge-1", "--on-change restart", "$PORT").await;
     fixture
-        .run(&format!("cinnabar snapshot save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait"))
+        .run(&format!("cinnabar backup save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait"))
         .await;
     fixture.retire_old_users().await;
     let lost = fixture.assert_only_login().await;
@@ -486,7 +486,7 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
     let file = fixture.fleet.config("control-1");
     let temporary_address = fixture.ports.claim().unwrap();
     let restore = format!(
-        "cinnabar snapshot restore backup --config {file:?} --recovery-key-file {:?} 2>&1",
+        "cinnabar backup restore backup --config {file:?} --recovery-key-file {:?} 2>&1",
         fixture.fleet.recovery_key()
     );
     assert!(fixture.run(&restore).await.contains("rotator.md#restores"));

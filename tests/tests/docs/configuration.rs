@@ -28,8 +28,8 @@ Omitted keys take their defaults. An unknown key is an error. After a change, [r
 for `[[peer]]`, `[[unit]]` and `[[upstream]]`. `deploy/` and `/usr/share/cinnabar` contain samples.
 
 ```console
-$ cinnabar config check --role edge /etc/cinnabar/edge.toml     # validates the file
-$ cinnabar config show --role edge /etc/cinnabar/edge.toml      # prints the effective values
+$ cinnabar server config check --role edge /etc/cinnabar/edge.toml     # validates the file
+$ cinnabar server config show --role edge /etc/cinnabar/edge.toml      # prints the effective values
 ```
 
 Values of these types are quoted strings:
@@ -113,7 +113,7 @@ fn write_sample(file: &File) -> String {
         sample,
         "# This sample is generated from the code. It lists every key with its default value.\n# Lines that begin \
          with \"#\" and no space are optional keys and sections, with examples. You can repeat a section in [[ \
-         ]].\n# Check your file with: cinnabar config check --role {0} {0}.toml",
+         ]].\n# Check your file with: cinnabar server config check --role {0} {0}.toml",
         file.name
     )
     .unwrap();

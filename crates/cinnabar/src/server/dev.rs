@@ -48,7 +48,7 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         let data = arguments.data.display();
         let others = if arguments.relays == 0 { "the edges" } else { "the relays and the edges" };
         out.line(&format!(
-            "prepared {data}: start `cinnabar control --config {}`, then {others}",
+            "prepared {data}: start `cinnabar server control --config {}`, then {others}",
             prepared.control.display()
         ))?;
         out.say(&format!(

@@ -1,4 +1,4 @@
-//! Runs `cinnabar gateway run`. SIGHUP reloads its upstreams.
+//! Runs `cinnabar server gateway`. SIGHUP reloads its upstreams.
 
 use std::path::{Path, PathBuf};
 

@@ -183,7 +183,7 @@ pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Fail
     match role.as_str() {
         "control" => inspect_config(output, &command, "a control node", Preflight::check_control),
         "workers" => inspect_config(output, &command, "`cinnabar worker run`", check_workers_files),
-        "gateway" => inspect_config(output, &command, "`cinnabar gateway run`", check_gateway_files),
+        "gateway" => inspect_config(output, &command, "`cinnabar server gateway`", check_gateway_files),
         _ => inspect_config(output, &command, "an edge node", Preflight::check_edge),
     }
 }

@@ -59,6 +59,7 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
             let reply = client.create_account(v1::CreateAccountRequest { name, ..Default::default() }).await?;
             AccountRow::from(reply.account.unwrap_or_default()).print(session)
         }
+        AccountCommand::Quota(command) => super::quotas::run(session, command).await,
         AccountCommand::List => {
             let accounts = fetch_all_pages(|page| async {
                 let reply = client.list_accounts(v1::ListAccountsRequest { page: Some(page) }).await?;

@@ -1,8 +1,8 @@
-//! Runs `bind`, `unbind` and `binding`.
+//! Runs `consumer bind`, `unbind` and `bindings`.
 
 use std::collections::BTreeSet;
 
-use cli_core::{BindingCommand, Failure, Session};
+use cli_core::{BindArgs, Failure, Session};
 use client::Client;
 use display::{describe_exclusion, format_consumer, format_time, or_dash};
 use serde::Serialize;
@@ -50,7 +50,7 @@ impl From<v1::Binding> for BindingRow {
 }
 
 /// Returns the name of a new binding, and its target.
-pub(super) fn parse_target(
+fn parse_target(
     session: &Session,
     binding: Option<String>,
     store: Option<String>,
@@ -78,16 +78,13 @@ pub(super) fn parse_binding(session: &Session, binding: String) -> Result<(Strin
     Ok((name, session.secret(&secret)?))
 }
 
-pub(super) async fn bind(
-    session: &Session,
-    consumer: &str,
-    name: String,
-    target: v1::bind_request::Target,
-    replace: bool,
-    wait: bool,
-) -> Result<(), Failure> {
+pub(super) async fn bind(session: &Session, arguments: BindArgs) -> Result<(), Failure> {
+    let BindArgs { consumer, binding, store, name, replace, wait } = arguments;
+    let (default_name, target) = parse_target(session, binding, store)?;
+    let name = name.unwrap_or(default_name);
+
     let client = session.control()?;
-    let consumer = Some(session.consumer(consumer)?);
+    let consumer = Some(session.consumer(&consumer)?);
     let request = v1::BindRequest { consumer, name, target: Some(target), replace, ..Default::default() };
     let reply = client.bind(request).await?;
     let binding = reply.binding.unwrap_or_default();
@@ -155,9 +152,8 @@ async fn find_read_and_other_binding(
     Some((read.map(|read| readers::format_day(read.last_read_ms)), other_binding))
 }
 
-pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<(), Failure> {
+pub(super) async fn list(session: &Session, consumer: Option<String>) -> Result<(), Failure> {
     let client = session.control()?;
-    let BindingCommand::List { consumer } = command;
     let consumer = consumer.map(|consumer| session.consumer(&consumer)).transpose()?;
     let rows: Vec<BindingRow> = fetch::bindings(&client, &session.account()?, consumer.as_ref())
         .await?

@@ -3,14 +3,15 @@
 use std::path::Path;
 
 use cli_core::{
-    ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure, Session, deliver_new_token, fetch_all_pages,
+    ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure, Session, UnbindArgs, deliver_new_token,
+    fetch_all_pages,
 };
 use display::{format_consumer, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::ownership::OwnershipColumns;
+use super::{bindings, ownership::OwnershipColumns};
 
 #[derive(Serialize)]
 struct ConsumerRow {
@@ -68,6 +69,11 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
             session.wait_if(wait, &client, reply.receipt).await
         }
         ConsumerCommand::Grant(command) => run_grant(session, &client, command).await,
+        ConsumerCommand::Bind(arguments) => bindings::bind(session, arguments).await,
+        ConsumerCommand::Unbind(UnbindArgs { consumer, binding, store, wait }) => {
+            bindings::unbind(session, &consumer, binding.or(store), wait).await
+        }
+        ConsumerCommand::Bindings(arguments) => bindings::list(session, arguments.consumer).await,
         ConsumerCommand::Token(command) => run_token(session, &client, command).await,
     }
 }

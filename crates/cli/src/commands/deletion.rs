@@ -75,8 +75,8 @@ pub(super) fn describe_losses(preview: &v1::PreviewDeleteReply) -> Option<String
 
     Some(format!(
         "The account's quota for deleted secrets is full, so these will be permanently destroyed: {}. To \
-         retain more, run `cinnabar quota set` with --undelete-secrets or --undelete-bytes (see `cinnabar \
-         quota show`)",
+         retain more, run `cinnabar account quota set` with --undelete-secrets or --undelete-bytes (see `cinnabar \
+         account quota show`)",
         losses.join(", and ")
     ))
 }

@@ -1,4 +1,4 @@
-//! Runs `fleet`.
+//! Lists the nodes with their replication lag, for `status` and `fleet`.
 
 mod tree;
 
@@ -7,13 +7,13 @@ use display::{format_position, format_time, non_empty, role_name, some_or_dash, 
 use serde::Serialize;
 use wire::v1;
 
-use super::{
-    domains::{self, DomainColumn},
-    status::NEVER,
-};
+use super::domains::{self, DomainColumn};
+
+/// The "last seen" text for a node that has not been seen since the control nodes started.
+const NEVER: &str = "never";
 
 #[derive(Default, Serialize)]
-struct FleetRow {
+pub(super) struct FleetRow {
     node: String,
     node_id: u64,
     role: &'static str,
@@ -70,7 +70,7 @@ impl From<v1::UnregisteredNode> for FleetRow {
     }
 }
 
-/// A row in the JSON output of `fleet --tree`.
+/// A row in the JSON output of `status --tree`.
 #[derive(Serialize)]
 struct TreeRow {
     #[serde(flatten)]
@@ -120,16 +120,23 @@ pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure
 }
 
 pub(super) async fn run(session: &Session) -> Result<(), Failure> {
+    print_rows(session, &fetch_rows(session).await?)
+}
+
+pub(super) async fn fetch_rows(session: &Session) -> Result<Vec<FleetRow>, Failure> {
     let (nodes, unregistered) = fetch_nodes(session).await?;
     let mut rows: Vec<FleetRow> = nodes.into_iter().map(FleetRow::from).collect();
     // Unregistered nodes get a row only in JSON. For the table, the warning is enough.
     if session.out.is_json() {
         rows.extend(unregistered.into_iter().map(FleetRow::from));
     }
+    Ok(rows)
+}
 
+pub(super) fn print_rows(session: &Session, rows: &[FleetRow]) -> Result<(), Failure> {
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "version", "level", "cert expires"];
     let column = DomainColumn::<FleetRow> { header: "domains", domains: |row| &row.domains };
-    domains::print_rows(session, column, &headers, &rows, |row| {
+    domains::print_rows(session, column, &headers, rows, |row| {
         vec![
             row.node.clone(),
             row.node_id.to_string(),

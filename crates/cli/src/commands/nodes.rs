@@ -452,7 +452,7 @@ async fn warn_of_followers(session: &Session, client: &client::Client, removed: 
     if count > 0 {
         session.out.warn(&format!(
             "nodes that replicated from {}: {count}. They are disconnected unless they have another upstream: see \
-             `cinnabar fleet --tree`",
+             `cinnabar status --tree`",
             removed.node
         ));
     }

@@ -144,7 +144,7 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         if is_nearly_full(bytes, max) {
             session.out.warn(&format!(
                 "the {what} uses {}, and rejects new secrets at its limit. Remove old versions with `cinnabar store \
-                 edit STORE --versions N`, or raise the limit with `cinnabar quota set {option} SIZE`",
+                 edit STORE --versions N`, or raise the limit with `cinnabar account quota set {option} SIZE`",
                 describe_use(bytes, max)
             ));
         }

@@ -535,7 +535,7 @@ async fn delete_secret(
         Some(preview) if preview.kept == 0 => format!("permanently deleted {secret}"),
         _ => format!(
             "deleted {secret}; recover it with `cinnabar secret undelete {secret}` within the retention period \
-             (see `cinnabar quota show`)"
+             (see `cinnabar account quota show`)"
         ),
     });
     if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {

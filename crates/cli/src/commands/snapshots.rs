@@ -1,4 +1,4 @@
-//! Runs `snapshot save`, and reports when a new backup is due. The file gets its final name only once the backup is
+//! Runs `backup save`, and reports when a new backup is due. The file gets its final name only once the backup is
 //! complete.
 
 use std::path::Path;
@@ -93,7 +93,7 @@ impl From<v1::ArchiveStatus> for BackupsReport {
 
 impl BackupsReport {
     pub(super) fn describe(&self) -> String {
-        let advice = if self.scheduled { "see the leader's log" } else { "run `cinnabar snapshot save FILE`" };
+        let advice = if self.scheduled { "see the leader's log" } else { "run `cinnabar backup save FILE`" };
         match &self.saved {
             None if self.scheduled => format!("NONE recorded on this node: {advice}"),
             None => format!("NONE: set `snapshots.every`, or {advice}"),
@@ -112,6 +112,6 @@ pub(super) async fn advise_backup(session: &Session, client: &client::Client, re
     // Ignore an error: the command has already succeeded, and at worst the advice is unnecessary.
     let backups = client.status(v1::ShowStatusRequest {}).await.ok().and_then(|status| status.archives);
     if backups.is_none_or(|backups| backups.every_ms == 0) {
-        session.out.say(&format!("save a new backup now, because {reason}: `cinnabar snapshot save FILE`"));
+        session.out.say(&format!("save a new backup now, because {reason}: `cinnabar backup save FILE`"));
     }
 }

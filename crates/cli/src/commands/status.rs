@@ -1,11 +1,16 @@
 //! Runs `status` and `whoami`.
 
 use cli_core::{Failure, Session};
-use display::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no};
+use display::{format_position, or_dash, some_or_dash, time_or_none};
 use serde::Serialize;
-use wire::v1;
+use wire::{ErrorKind, v1};
 
-use super::{keys::keepers::KeepersReport, roles, snapshots::BackupsReport};
+use super::{
+    fleet::{self, FleetRow},
+    keys::keepers::KeepersReport,
+    roles,
+    snapshots::BackupsReport,
+};
 
 #[derive(Serialize)]
 struct StatusReport {
@@ -18,6 +23,8 @@ struct StatusReport {
     feature_level: u32,
     software: String,
     edges: Vec<EdgeRow>,
+    /// `None` if the token may not list them.
+    nodes: Option<Vec<FleetRow>>,
     keepers: Option<KeepersReport>,
     archives: Option<BackupsReport>,
 }
@@ -48,8 +55,13 @@ impl From<v1::EdgeStatus> for EdgeRow {
 pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
     let status = client.status(v1::ShowStatusRequest {}).await?;
+    let nodes = match fleet::fetch_rows(session).await {
+        Err(failure) if failure.kind() == Some(ErrorKind::Denied) => None,
+        rows => Some(rows?),
+    };
 
     let report = StatusReport {
+        nodes,
         position: format_position(status.position),
         cluster: status.cluster_id,
         node: status.node_name,
@@ -80,32 +92,18 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         keepers.print_problems(session.out)?;
     }
 
-    if report.edges.is_empty() {
-        // The list of edges is also empty if the token lacks cluster-wide access. Find out whether that is the cause.
-        let may_see = client.list_fleet(v1::ListFleetRequest::default()).await.is_ok();
-        session.out.say(if may_see {
-            "no edge has joined: create a join token with `cinnabar node token create edge`"
-        } else {
-            "this token cannot list edges: that requires a cluster-wide role"
-        });
+    let Some(nodes) = &report.nodes else {
+        session.out.say("this token cannot list edges: that requires a cluster-wide role");
         return Ok(());
-    }
-
+    };
     session.out.line("")?;
-    session.out.rows(&["edge", "connected", "holds", "behind", "seen"], &report.edges, |edge| {
-        let seen = edge.seen.as_deref().unwrap_or(NEVER).to_owned();
-        vec![
-            edge.node.clone(),
-            yes_or_no(edge.connected),
-            edge.watermark.clone(),
-            some_or_dash(edge.lag_revisions),
-            seen,
-        ]
-    })
-}
+    fleet::print_rows(session, nodes)?;
 
-/// The "last seen" text for a node that has not been seen since the control nodes started.
-pub(super) const NEVER: &str = "never";
+    if report.edges.is_empty() {
+        session.out.say("no edge has joined: create a join token with `cinnabar node token create edge`");
+    }
+    Ok(())
+}
 
 #[derive(Serialize)]
 struct CallerRow {

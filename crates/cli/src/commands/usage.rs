@@ -77,7 +77,9 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
     let rows: Vec<UsageRow> = uses.into_iter().map(UsageRow::from).collect();
 
     if rows.is_empty() && !session.out.is_json() {
-        session.out.say(&format!("{secret} has no bindings: create one with `cinnabar bind KIND/NAME VAR=STORE/NAME`"));
+        session.out.say(&format!(
+            "{secret} has no bindings: create one with `cinnabar consumer bind KIND/NAME VAR=STORE/NAME`"
+        ));
         return Ok(());
     }
 

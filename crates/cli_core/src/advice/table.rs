@@ -134,24 +134,24 @@ const ADVICE: &[(&[&str], &str)] = &[
         "Label an edge with `cinnabar node label NODE {label}`. `cinnabar node list` shows the existing labels.",
     ),
     (&["no_consumer"], "Create it with `cinnabar consumer create {consumer}`."),
-    (&["binding_exists"], "Use `cinnabar bind --replace` to replace the binding atomically."),
+    (&["binding_exists"], "Use `cinnabar consumer bind --replace` to replace the binding atomically."),
 
     // Limits.
     (
         &["byte_quota_reached"],
-        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar quota set --bytes SIZE` raises \
+        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar account quota set --bytes SIZE` raises \
          the quota. To replace a value now, first destroy an old version: \
          `cinnabar secret destroy STORE/NAME --exact VERSION`. See docs/operations/storage-limits.md.",
     ),
     (
         &["cluster_full"],
-        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar quota set --cluster-bytes SIZE` \
+        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar account quota set --cluster-bytes SIZE` \
          raises the limit. To replace a value now, first destroy an old version: \
          `cinnabar secret destroy STORE/NAME --exact VERSION`. See docs/operations/storage-limits.md.",
     ),
     (
         &["too_many_bindings"],
-        "This limit cannot be raised. Bind the whole store instead: `cinnabar bind {consumer} --store STORE`.",
+        "This limit cannot be raised. Bind the whole store instead: `cinnabar consumer bind {consumer} --store STORE`.",
     ),
     (
         &[
@@ -197,7 +197,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     ),
     (
         &[reason::MEMBERSHIP_REFUSED],
-        "`cinnabar cluster members` lists the members. `cinnabar cluster add` adds one, and `cinnabar cluster promote` \
+        "`cinnabar cluster status` lists the members. `cinnabar cluster add` adds one, and `cinnabar cluster promote` \
          makes it a voter. `cinnabar cluster remove` accepts --force.",
     ),
     (&[reason::UNKNOWN_NODE], "`cinnabar node list` shows the nodes."),
@@ -227,7 +227,7 @@ const ADVICE: &[(&[&str], &str)] = &[
         "Check the account's id under [[peer]] in the edge's configuration, or create the consumer: \
          `cinnabar consumer create {consumer}`.",
     ),
-    (&[reason::BINDING_TARGET_DELETED], "To bind it again: `cinnabar bind {consumer} {binding}=STORE/NAME --replace`"),
+    (&[reason::BINDING_TARGET_DELETED], "To bind it again: `cinnabar consumer bind {consumer} {binding}=STORE/NAME --replace`"),
     (&[reason::NOT_IN_BOUND_STORE], "`cinnabar secret list STORE` shows the names and scopes."),
     (
         &[reason::SIGNING_KEY_UNKNOWN],

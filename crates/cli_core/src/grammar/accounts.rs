@@ -1,4 +1,4 @@
-//! The grammar of `account`, and of what an account owns: `store`, `quota`, `binding` and `consumer`.
+//! The grammar of `account`, and of what an account owns: `store` and `consumer`.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -30,6 +30,9 @@ pub enum AccountCommand {
         #[arg(long, value_name = "DOMAIN")]
         domain: String,
     },
+    /// Show or change the limits of an account, or of the cluster
+    #[command(subcommand)]
+    Quota(QuotaCommand),
 }
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +44,7 @@ pub enum StoreCommand {
         /// Create the store in this key domain instead of the account's default. Requires a cluster administrator
         #[arg(long, value_name = "DOMAIN")]
         domain: Option<String>,
-        /// Keep this many versions of each secret, from 2 to 64. `quota show` has the default
+        /// Keep this many versions of each secret, from 2 to 64. `account quota show` has the default
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(VERSION_LIMITS))]
         versions: Option<u64>,
     },
@@ -184,14 +187,49 @@ pub struct QuotaSet {
     pub cluster_bytes: Option<u64>,
 }
 
-#[derive(Debug, Subcommand)]
-pub enum BindingCommand {
-    /// List all bindings in the account, or one consumer's bindings
-    List {
-        /// The consumer, such as worker/web
-        #[arg(value_name = "KIND/NAME")]
-        consumer: Option<String>,
-    },
+#[derive(Debug, Args)]
+pub struct BindArgs {
+    /// The consumer, such as worker/web
+    #[arg(value_name = "KIND/NAME")]
+    pub consumer: String,
+    /// The binding name and its secret. VAR is short for VAR=default/VAR, and STORE/VAR for VAR=STORE/VAR
+    #[arg(value_name = "VAR[=STORE/NAME]", required_unless_present = "store")]
+    pub binding: Option<String>,
+    /// Bind every secret in this store. The binding is named after the store, with `-` replaced by `_`
+    #[arg(long, conflicts_with = "binding")]
+    pub store: Option<String>,
+    /// Give the binding to a store this name instead
+    #[arg(long = "as", value_name = "NAME", conflicts_with = "binding")]
+    pub name: Option<String>,
+    /// Atomically replace an existing binding of the same name
+    #[arg(long)]
+    pub replace: bool,
+    /// Wait until the change is live at every edge
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct UnbindArgs {
+    /// The consumer, such as worker/web
+    #[arg(value_name = "KIND/NAME")]
+    pub consumer: String,
+    /// The name of the binding
+    #[arg(value_name = "VAR", required_unless_present = "store")]
+    pub binding: Option<String>,
+    /// Remove the binding to this store
+    #[arg(long, conflicts_with = "binding")]
+    pub store: Option<String>,
+    /// Wait until the change is live at every edge
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct BindingsArgs {
+    /// The consumer, such as worker/web
+    #[arg(value_name = "KIND/NAME")]
+    pub consumer: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -216,6 +254,12 @@ pub enum ConsumerCommand {
         #[arg(long)]
         wait: bool,
     },
+    /// Give a consumer access to a secret or a whole store
+    Bind(BindArgs),
+    /// Remove a binding
+    Unbind(UnbindArgs),
+    /// List all bindings in the account, or one consumer's bindings
+    Bindings(BindingsArgs),
     /// Manage consumer tokens
     #[command(subcommand)]
     Token(ConsumerTokenCommand),

@@ -20,9 +20,8 @@ pub enum ClusterCommand {
     ///
     /// If there is no leader, shows how long there has been none and reports the contacted node's local view.
     Status,
-    /// List the cluster's voters and learners.
-    ///
-    /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum.
+    /// The first four columns of `cluster status`
+    #[command(hide = true)]
     Members,
     /// Add a control node as a learner (a non-voting member).
     ///
@@ -42,7 +41,7 @@ pub enum ClusterCommand {
         /// The node, by name or id
         node: String,
     },
-    /// Remove a control node from the cluster's membership.
+    /// Remove a control node from the cluster's membership. For an edge, use `node remove`.
     ///
     /// The last voter cannot be removed. If the command is interrupted, run it again.
     Remove {

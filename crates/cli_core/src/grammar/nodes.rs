@@ -19,7 +19,7 @@ pub enum NodeKind {
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// List nodes, including revoked nodes and edges that left within the last day
+    /// List registered and recently removed nodes with their labels. For their health, use `status`
     List {
         /// List the edges and relays that left or were revoked more than a day ago
         #[arg(long)]

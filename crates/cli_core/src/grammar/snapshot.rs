@@ -65,7 +65,7 @@ pub struct SnapshotVerify {
     /// Decrypt the backup with a control node's private key, using this configuration file and its keeper
     #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key_file", "key_file"])]
     pub config: Option<PathBuf>,
-    /// Require this hash of the cluster's first signer set, as printed by `cluster init` and `snapshot save`
+    /// Require this hash of the cluster's first signer set, as printed by `cluster init` and `backup save`
     #[arg(long, value_name = "HASH")]
     pub signers: Option<String>,
     /// Accept the backup even if the recovery key cannot prove which cluster it came from

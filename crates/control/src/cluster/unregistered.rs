@@ -1,5 +1,5 @@
 //! Tracks nodes that have a certificate of this cluster but are not in the registry. This happens after a restore, to
-//! nodes that joined after the backup was taken. They still serve data from before the restore, so `cinnabar fleet`
+//! nodes that joined after the backup was taken. They still serve data from before the restore, so `cinnabar status`
 //! lists them.
 
 use std::{collections::BTreeMap, time::Duration};

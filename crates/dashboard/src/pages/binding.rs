@@ -56,7 +56,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         (
             consumers::name(request),
             make_url(request, ""),
-            "bind[{replace=yes} --replace]",
+            "consumer bind[{replace=yes} --replace]",
             submit("Add binding"),
             html! {},
         )

@@ -59,13 +59,15 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
     };
 
-    begin_page(request, &name).actions(actions).command(request.command(format!("binding list {name}"))).show(html! {
-        (ui::card("Bindings", add, render_bindings(request, &bindings)))
-        @if !bindings.bindings.is_empty() { (ui::card("Run it", html! {}, render_commands(request, &name))) }
-        @if let Some(tokens) = tokens {
-            (ui::card("Tokens", render_new_token(request), render_tokens(request, &tokens)))
-        }
-    })
+    begin_page(request, &name).actions(actions).command(request.command(format!("consumer bindings {name}"))).show(
+        html! {
+            (ui::card("Bindings", add, render_bindings(request, &bindings)))
+            @if !bindings.bindings.is_empty() { (ui::card("Run it", html! {}, render_commands(request, &name))) }
+            @if let Some(tokens) = tokens {
+                (ui::card("Tokens", render_new_token(request), render_tokens(request, &tokens)))
+            }
+        },
+    )
 }
 
 pub(super) fn render_commands(request: &PageRequest, name: &str) -> Markup {
@@ -110,7 +112,7 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
                 td.wide { (ui::when(binding.created_ms)) }
                 td.buttons {
                     @if request.may_within("bindings.unbind") {
-                        @let command = request.command(format!("unbind {} {}", name(request), quote(&binding.name)));
+                        @let command = request.command(format!("consumer unbind {} {}", name(request), quote(&binding.name)));
                         @let form = Form::new(make_url(request, "/unbind"), command).with("variable", &binding.name);
                         @let title = format!("Remove {}?", binding.name);
                         (form.confirm("Remove", &title, "The service can no longer read it."))

@@ -135,7 +135,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         }
     };
 
-    page.command("cinnabar fleet".to_owned()).show(html! {
+    page.command("cinnabar status".to_owned()).show(html! {
         (tabs)
         div #summary data-renewed {
             @if !nodes.iter().any(|node| node.role() == NodeRole::Control && !node.connected_to.is_empty()) {
@@ -277,7 +277,7 @@ fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Markup {
         (ui::table(&["Node", "~Role", "~Lag", "Downstream", "~Largest downstream lag", "Status"], rows))
         @if rest > 0 { p.pager { "and " (ui::count(rest, "more relay")) } }
     };
-    ui::card("Tree", html! { span.faint { code { "cinnabar fleet --tree" } } }, table)
+    ui::card("Tree", html! { span.faint { code { "cinnabar status --tree" } } }, table)
 }
 
 fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {

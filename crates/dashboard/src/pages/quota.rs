@@ -32,7 +32,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         limits.push(("Bytes", "bytes_max", storage.bytes_max));
     }
 
-    let command = "quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}]\
+    let command = "account quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}]\
         [ --value-bytes {value_bytes_max}][ --bytes {bytes_max}]";
     let change = html! {
         @if request.may("accounts.set_quota") {
@@ -74,7 +74,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
     let (page, tabs) = tabbed_page(request, "Quota");
     page.actions(change)
-        .command(request.command("quota show"))
+        .command(request.command("account quota show"))
         .show(html! { (tabs) (ui::card(&format!("Quota of {}", request.account_name()), html! {}, body)) })
 }
 

@@ -116,20 +116,22 @@ async fn list_bound(request: &PageRequest) -> PageResult {
     };
 
     let lead = html! { "Your roles cover specific stores, so only services bound to those stores are shown." };
-    Page::new(request, Section::Services, "Services").lead(lead).command(request.command("binding list")).show(html! {
-        div.card {
-            @if listed.bindings.is_empty() {
-                (ui::empty(
-                    "No bindings yet",
-                    "Ask a Deployer of the account to bind a service to your store.",
-                    html! {},
-                ))
-            } @else {
-                (ui::table(&["Service", "Variable name", "Store"], rows))
+    Page::new(request, Section::Services, "Services").lead(lead).command(request.command("consumer bindings")).show(
+        html! {
+            div.card {
+                @if listed.bindings.is_empty() {
+                    (ui::empty(
+                        "No bindings yet",
+                        "Ask a Deployer of the account to bind a service to your store.",
+                        html! {},
+                    ))
+                } @else {
+                    (ui::table(&["Service", "Variable name", "Store"], rows))
+                }
+                (ui::pager::by_token(request, &listed.next_page))
             }
-            (ui::pager::by_token(request, &listed.next_page))
-        }
-    })
+        },
+    )
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {

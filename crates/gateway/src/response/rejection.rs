@@ -67,7 +67,7 @@ pub(crate) enum RequestError {
          without control characters"
     )]
     KeyUnusable { secret: String },
-    #[error("the gateway may not read its store: `cinnabar bind gateway/{gateway} --store {store}`")]
+    #[error("the gateway may not read its store: `cinnabar consumer bind gateway/{gateway} --store {store}`")]
     StoreNotBound { gateway: String, store: String },
     #[error("the edge denied the gateway's request: {message}")]
     EdgeDenied { message: String },

@@ -1,4 +1,4 @@
-//! Runs `snapshot save --from-data`, which backs up a stopped node's state. The node's own key signs the result, so it
+//! Runs `backup save --from-data`, which backs up a stopped node's state. The node's own key signs the result, so it
 //! is an ordinary backup.
 
 use std::{io, path::Path};

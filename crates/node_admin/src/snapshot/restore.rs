@@ -1,4 +1,4 @@
-//! Runs `snapshot restore`, which builds a new control node's data directory from a backup and the recovery key. That
+//! Runs `backup restore`, which builds a new control node's data directory from a backup and the recovery key. That
 //! node then continues the cluster without the former control nodes.
 //!
 //! The restored state starts the next generation, above any revision that an edge may hold. The recovery key signs a
@@ -68,7 +68,7 @@ use crate::{
 };
 use epochs::{open_epochs, replace_active_epochs, seal_epochs};
 
-/// The output of `snapshot restore`.
+/// The output of `backup restore`.
 #[derive(Serialize)]
 struct Restored {
     cluster: String,
@@ -234,7 +234,7 @@ fn print_warnings(out: Output, arguments: &SnapshotRestore, known_until: UnixMil
     if !arguments.new_cluster {
         out.warn(
             "once edges have followed a restore, any later restore needs --supersede BACKUP. Create that \
-             backup before you discard a restored node's data: `cinnabar snapshot save BACKUP --from-data DIR \
+             backup before you discard a restored node's data: `cinnabar backup save BACKUP --from-data DIR \
              --config FILE`",
         );
     }
@@ -253,12 +253,12 @@ fn print_next_steps(
         // forge a backup.
         out.say(&format!(
             "this backup is not verified to be from your cluster. Its first signer set is {}: compare this with \
-             the hash printed by `cluster init` or `snapshot save`",
+             the hash printed by `cluster init` or `backup save`",
             opened.anchor.first_signer_set
         ));
     }
 
-    out.say(&format!("start the node: cinnabar control --config {}", arguments.config.display()));
+    out.say(&format!("start the node: cinnabar server control --config {}", arguments.config.display()));
 
     let administrators = recovery_token::list_administrators(&opened.state, &new_node.generation.state, now)
         .map_err(failed)?
@@ -390,7 +390,7 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
         return Err(Failure::usage(format!(
             "{shown} is not empty: it contains {}, which may be newer than the backup. Choose an empty directory, \
              or move the old data elsewhere. If the data is from an earlier restore, first save it with `cinnabar \
-             snapshot save BACKUP --from-data {shown} --config FILE`, then add --supersede BACKUP",
+             backup save BACKUP --from-data {shown} --config FILE`, then add --supersede BACKUP",
             entry.display()
         )));
     }

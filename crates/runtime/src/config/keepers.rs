@@ -14,7 +14,7 @@ use super::{InvalidSetting, check_range_ms, units::duration};
 /// Auto-unseal. A keeper encrypts the node's private keys at rest in `identity/keys.locked`, so that a stolen disk
 /// reveals no values. Without a keeper, the keys are stored unencrypted. After you add one, the next start encrypts the
 /// keys and deletes the plaintext files. Multiple keepers are tried in order, and any one of them can decrypt the file.
-/// `cinnabar keeper test` checks them without starting the node.
+/// `cinnabar server keeper test` checks them without starting the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeeperConfig {
@@ -63,7 +63,7 @@ pub struct KeeperConfig {
     /// Example: `"/run/credentials/cinnabar-control.service/pin"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin_file: Option<PathBuf>,
-    /// For `"command"` and `"pkcs11"`: environment variables to set in addition to the node's own. `config show` prints
+    /// For `"command"` and `"pkcs11"`: environment variables to set in addition to the node's own. `server config show` prints
     /// them, so pass secrets by file path, never by value.
     ///
     /// Example: `{ SOFTHSM2_CONF = "/etc/cinnabar/softhsm2.conf" }`

@@ -83,7 +83,7 @@ impl App {
 /// Starts a database and two edges, of which `edge-1` has every listener. Each app gets a database user and a token.
 async fn start_fleet(kind: &str, apps: &[&str]) -> Fixture {
     let mut fixture = Fixture::start(kind, 1, 2).await;
-    fixture.run("cinnabar rotator disable shop/DATABASE_URL; cinnabar quota set --stores 30").await;
+    fixture.run("cinnabar rotator disable shop/DATABASE_URL; cinnabar account quota set --stores 30").await;
 
     for app in apps {
         let (add_user, url) = match kind {

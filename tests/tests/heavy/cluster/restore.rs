@@ -23,7 +23,7 @@ fn list_backups(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Returns the report of `snapshot verify` with the recovery key, or `None` if retention has already deleted the
+/// Returns the report of `backup verify` with the recovery key, or `None` if retention has already deleted the
 /// backup.
 async fn verify_backup(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
     let file = text(file);

@@ -1,4 +1,4 @@
-//! Receipts, `fleet --tree` and `doctor` for edges behind relays, at every control node.
+//! Receipts, `status --tree` and `doctor` for edges behind relays, at every control node.
 
 use std::time::Duration;
 

@@ -35,7 +35,7 @@ async fn heavy_server_commands_say_where_to_run_them() {
 async fn heavy_client_runs_from_its_package() {
     let script = r#""$1/scripts/package" --fast --client "$0" --to .
         tar xzf cinnabar-client-*.tar.gz
-        cinnabar-client-*/bin/cinnabar config check --role render "$1/deploy/render.toml""#;
+        cinnabar-client-*/bin/cinnabar server config check --role render "$1/deploy/render.toml""#;
 
     let run = run_script(script).await;
     assert!(run.code == 0 && run.stdout.contains("is a valid configuration"), "{run:?}");

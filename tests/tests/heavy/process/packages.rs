@@ -206,7 +206,9 @@ async fn run_clusters(machine: &Machine) {
 
 async fn upgrade_and_purge(machine: &Machine) {
     machine
-        .as_root("for role in control edge; do cinnabar config check --role $role /etc/cinnabar/$role.toml; done")
+        .as_root(
+            "for role in control edge; do cinnabar server config check --role $role /etc/cinnabar/$role.toml; done",
+        )
         .await;
     machine
         .as_root(

@@ -258,7 +258,10 @@ async fn check_exit_codes(dev: &Dev, cli: &Cli) {
     let taken = cli.pipe(b"v", &["secret", "create", "default/API_KEY"]).await;
     assert!(taken.code == 5 && taken.stderr.contains("[already_exists, "), "{taken:?}");
     let unbound = cli.expect(4, &["get", "worker/other-app", "API_KEY"]).await;
-    assert!(unbound.stderr.contains("[not_bound, ") && unbound.stderr.contains("cinnabar bind"), "{unbound:?}");
+    assert!(
+        unbound.stderr.contains("[not_bound, ") && unbound.stderr.contains("cinnabar consumer bind"),
+        "{unbound:?}"
+    );
 
     // Exit code 6 means that the caller may retry, and 7 a timeout.
     let ahead = cli.expect(6, &["get", "worker/web", "API_KEY", "--min-position", "1.999999", "--timeout", "1s"]).await;

@@ -1,4 +1,4 @@
-//! `cinnabar gateway run` beside a real edge. Tests that need neither process are in the `gateway` crate.
+//! `cinnabar server gateway` beside a real edge. Tests that need neither process are in the `gateway` crate.
 
 use std::{convert::Infallible, fs, net::SocketAddr, path::PathBuf};
 
@@ -194,7 +194,7 @@ async fn gateway_applies_rotation_and_revocation_on_next_request() {
     .await;
 
     fixture.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
-    fixture.expect_rejection(&token, 424, "cinnabar bind gateway/main --store default").await;
+    fixture.expect_rejection(&token, 424, "cinnabar consumer bind gateway/main --store default").await;
 
     let metrics = fixture.gateway.health("/metrics").unwrap().1;
     let log = fixture.gateway.log();

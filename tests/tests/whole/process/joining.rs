@@ -229,7 +229,7 @@ async fn edge_needs_its_token_only_to_join() {
     let mut fixture = Fixture::new("");
     let init = fixture.init().await;
     assert_eq!(init.code, 0, "{init:?}");
-    assert!(init.stdout.contains("cinnabar control --config"), "{init:?}");
+    assert!(init.stdout.contains("cinnabar server control --config"), "{init:?}");
     assert!(!init.stdout.contains("cbr_") && !init.stderr.contains("cbr_"), "the recovery key is in its file alone");
 
     let recovery = runtime::read_secret_file(&fixture.at("recovery.key")).unwrap();

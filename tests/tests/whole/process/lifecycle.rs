@@ -167,7 +167,7 @@ async fn config_errors_point_to_the_invalid_line() {
     let missing = cli.expect(2, &["config", "check", "/nonexistent.toml", "--role", "edge"]).await;
     assert!(missing.stderr.contains("/nonexistent.toml"), "{missing:?}");
 
-    // The output of `config show` must be a valid configuration with which the server starts.
+    // The output of `server config show` must be a valid configuration with which the server starts.
     let shown =
         cli.ok(&["config", "show", &cluster.control_file().display().to_string(), "--role", "control"]).await.stdout;
     fs::write(cluster.control_file(), shown).unwrap();

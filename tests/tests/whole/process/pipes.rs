@@ -24,22 +24,22 @@ async fn file_arguments_accept_pipes_and_preserve_symlinks() {
     dev.serve().await;
 
     for line in [
-        "cinnabar snapshot save - | cinnabar snapshot verify - --recovery-key-file <(cat data/keys/recovery.key)",
-        "ln -s /proc/self/fd/1 out; cinnabar snapshot save out --force >a.cbsnap; test -L out; cinnabar snapshot \
+        "cinnabar backup save - | cinnabar backup verify - --recovery-key-file <(cat data/keys/recovery.key)",
+        "ln -s /proc/self/fd/1 out; cinnabar backup save out --force >a.cbsnap; test -L out; cinnabar backup \
          verify a.cbsnap",
         "cinnabar audit export out | cinnabar audit verify -",
         "test $(cinnabar node token create edge --out - | wc -l) = 1",
-        "cinnabar config check --role control - <data/control.toml",
+        "cinnabar server config check --role control - <data/control.toml",
         "printf '[node]\\nname = \"one\"\\ndata_dir = \"%s\"\\n' \"$PWD/new\" >new.toml
          test $(cinnabar -c new cluster init --config new.toml --recovery-key-file - | wc -l) = 1",
-        "rm -r new; cinnabar snapshot restore - --config new.toml --recovery-key-file data/keys/recovery.key <a.cbsnap",
+        "rm -r new; cinnabar backup restore - --config new.toml --recovery-key-file data/keys/recovery.key <a.cbsnap",
         "test ! -e ./-",
     ] {
         let run = run_shell(&dev, line).await;
         assert_eq!(run.code, 0, "{line}: {run:?}");
     }
 
-    let twice = run_shell(&dev, "cinnabar snapshot verify - --recovery-key-file - <a.cbsnap").await;
+    let twice = run_shell(&dev, "cinnabar backup verify - --recovery-key-file - <a.cbsnap").await;
     assert!(twice.code == 2 && twice.stderr.contains("only one file can come from stdin"), "{twice:?}");
     dev.stop().await;
 }

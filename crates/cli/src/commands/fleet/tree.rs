@@ -1,4 +1,4 @@
-//! Renders `fleet --tree`. Edges in the same state share a line, so that a thousand of them fit on a screen.
+//! Renders `status --tree`. Edges in the same state share a line, so that a thousand of them fit on a screen.
 
 use std::collections::BTreeMap;
 

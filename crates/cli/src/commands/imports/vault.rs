@@ -293,7 +293,7 @@ async fn compare_with_cluster(
     reject_problems(ErrorKind::Precondition, &Vec::from_iter(problems))
 }
 
-/// Warns about secrets that `bind --store` alone would not make readable.
+/// Warns about secrets that `consumer bind --store` alone would not make readable.
 fn warn_of_extra_steps(session: &Session, arguments: &ImportArgs, plans: &BTreeMap<String, StorePlan>) {
     let mut bindings = BTreeMap::new();
     for (store, plan) in plans {
@@ -301,7 +301,7 @@ fn warn_of_extra_steps(session: &Session, arguments: &ImportArgs, plans: &BTreeM
             plan.entries.iter().filter(|entry| plans.contains_key(&format!("{store}--{}", entry.name)))
         {
             session.out.warn(&format!(
-                "the secret {store}/{name} is not in the store {store}--{name}, so bind it too: `cinnabar bind \
+                "the secret {store}/{name} is not in the store {store}--{name}, so bind it too: `cinnabar consumer bind \
                  KIND/NAME {}={store}/{name}`",
                 types::name_store_binding(name)
             ));
@@ -374,7 +374,8 @@ fn check_plans(
     let exceeded = needs.into_iter().filter(|&(_, used, added, limit)| added > 0 && used + added as u64 > limit);
     let options: Vec<_> =
         exceeded.map(|(option, used, added, _)| format!("--{option} {}", used + added as u64)).collect();
-    let problem = format!("the account's quota is too small. Raise it with `cinnabar quota set {}`", options.join(" "));
+    let problem =
+        format!("the account's quota is too small. Raise it with `cinnabar account quota set {}`", options.join(" "));
     if options.is_empty() { Ok(()) } else { reject_problems(ErrorKind::QuotaExceeded, &[problem]) }
 }
 
@@ -570,6 +571,8 @@ fn suggest_next_steps(session: &Session, mount: &Mount, rows: &[StoreRow]) {
     }
 
     if let Some(row) = rows.iter().rfind(|row| row.existing == 0) {
-        session.out.say(&format!("to let a consumer read a store: `cinnabar bind KIND/NAME --store {}`", row.store));
+        session
+            .out
+            .say(&format!("to let a consumer read a store: `cinnabar consumer bind KIND/NAME --store {}`", row.store));
     }
 }
