@@ -547,12 +547,11 @@ pub(super) fn print_created(out: Output, secrets: Vec<v1::Secret>) -> Result<(),
 }
 
 fn print_rows(out: Output, rows: &[ImportRow]) -> Result<(), Failure> {
-    out.rows(&["name", "action", "version", "id", "scopes", "comment"], rows, |row| {
+    out.rows(&["name", "action", "version", "scopes", "comment"], rows, |row| {
         vec![
             row.name.clone(),
             row.action.name().to_owned(),
             some_or_dash(row.version),
-            some_or_dash(row.id.as_ref()),
             or_dash(&row.scopes.join(",")),
             or_dash(&row.comment),
         ]

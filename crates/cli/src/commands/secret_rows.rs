@@ -162,7 +162,7 @@ pub(super) async fn list(
         });
     }
 
-    session.out.rows(&["name", "id", "version", "status", "scopes", "modified", "due", "comment"], &rows, |row| {
+    session.out.rows(&["name", "version", "status", "scopes", "modified", "due", "comment"], &rows, |row| {
         let scopes = or_dash(&row.scopes.join(","));
         let version = row.version.to_string();
         // The status stays one word, for scripts that split the columns.
@@ -171,7 +171,7 @@ pub(super) async fn list(
             .as_ref()
             .map_or_else(|| row.status.to_owned(), |state| format!("{},rollout-{state}", row.status));
         let status = if row.plain { status + ",plain" } else { status };
-        vec![name(row), row.id.clone(), version, status, scopes, row.modified.clone(), row.due(), or_dash(&row.comment)]
+        vec![name(row), version, status, scopes, row.modified.clone(), row.due(), or_dash(&row.comment)]
     })
 }
 

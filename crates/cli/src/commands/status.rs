@@ -134,7 +134,12 @@ pub(super) fn print_caller(session: &Session, reply: v1::WhoAmIReply) -> Result<
         expires: time_or_none(reply.expires_ms),
     };
 
-    let accounts = if caller.all_accounts { "all".to_owned() } else { or_dash(&caller.accounts.join(", ")) };
+    let mut names = Vec::new();
+    for id in &caller.accounts {
+        let grant = reply.grants.iter().find(|grant| grant.account == *id);
+        names.push(session.out.name_or_id(grant.map_or("", |grant| &grant.account_name), id));
+    }
+    let accounts = if caller.all_accounts { "all".to_owned() } else { or_dash(&names.join(", ")) };
     let expires = some_or_dash(caller.expires.as_ref());
     let fields = [
         ("name", caller.name.clone()),

@@ -42,6 +42,7 @@ pub(super) struct StoreRow {
     pub(super) domain: String,
     default_plan: Option<PlanRow>,
     versions_max: u64,
+    secrets: Option<u64>,
     pub(super) created: String,
     pub(super) modified: String,
     pub(super) deleted: Option<String>,
@@ -59,6 +60,7 @@ impl From<v1::Store> for StoreRow {
             domain: domains::or_global(store.domain),
             default_plan: store.default_plan.map(PlanRow::from),
             versions_max: if store.versions_max == 0 { VERSIONS_OF_OLD_NODES } else { store.versions_max },
+            secrets: store.secrets,
             created: format_time(store.created_ms),
             modified: format_time(store.modified_ms),
             deleted: time_or_none(store.deleted_ms),
@@ -119,8 +121,8 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
         StoreCommand::List { deleted: false } => {
             let rows: Vec<StoreRow> =
                 fetch::stores(&client, &session.account()?).await?.into_iter().map(StoreRow::from).collect();
-            domains::print_rows(session, DOMAIN_COLUMN, &["name", "id", "created", "modified"], &rows, |row| {
-                vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()]
+            domains::print_rows(session, DOMAIN_COLUMN, &["name", "secrets", "created", "modified"], &rows, |row| {
+                vec![row.name.clone(), some_or_dash(row.secrets), row.created.clone(), row.modified.clone()]
             })
         }
         StoreCommand::Show { store } => {

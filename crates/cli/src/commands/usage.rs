@@ -85,7 +85,7 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
 
     session.out.rows(&["consumer", "reads it as", "by", "last read", "at", "note"], &rows, |row| {
         let reads = match &row.secret {
-            Some(secret) => format!("{} with --secret {secret}", row.binding),
+            Some(secret) => format!("{}/{secret}", row.binding),
             None => row.binding.clone(),
         };
         let note = row.missing_scope.as_ref().map(|scope| format!("denied: missing scope {scope}"));

@@ -40,7 +40,8 @@ pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) ->
     let domain = state.domain_of_store(id)?.to_string();
     let default_plan = state.default_plan(id)?.as_ref().map(show_plan);
     let versions_max = state.version_limit(id)?;
-    Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, versions_max, ..store(id, record) })
+    let secrets = Some(state.count_secrets(id)? as u64);
+    Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, versions_max, secrets, ..store(id, record) })
 }
 
 /// Builds the API message for a store, without its scopes and key domain.

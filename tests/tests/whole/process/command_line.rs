@@ -116,7 +116,7 @@ async fn check_usage(cli: &Cli) {
     assert_eq!(rows, expected);
 
     let table = cli.ok(&["secret", "usage", "default/API_KEY"]).await.stdout;
-    assert!(table.contains("store binding") && table.contains("default with --secret API_KEY"), "{table}");
+    assert!(table.contains("store binding") && table.contains("default/API_KEY"), "{table}");
     assert_eq!(
         cli.ok(&["--format", "json", "secret", "usage", "default/API_KEY"]).await.json().as_array().map(Vec::len),
         Some(2)
