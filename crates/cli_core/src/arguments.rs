@@ -45,7 +45,15 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["version"], "use `cinnabar --version`"),
     ("backup", &["create", "take"], "use `cinnabar backup save FILE`"),
     ("secret", &["get", "read"], "operators cannot read values. Read it as a consumer: `cinnabar get KIND/NAME VAR`"),
-    ("secret", &["export"], "operators cannot read values. `cinnabar render` writes a consumer's secrets to files"),
+    (
+        "secret",
+        &["export", "download", "pull"],
+        "`cinnabar app export APP` prints the variables of an app that you may read",
+    ),
+    ("store", &["rename"], "stores cannot be renamed. Create another, and fill it with `cinnabar secret copy`"),
+    ("app", &["rename"], "apps cannot be renamed. Pass the output of `cinnabar app export` to `cinnabar app create`"),
+    ("consumer", &["rename"], "consumers cannot be renamed. Create another, and bind its secrets"),
+    ("account", &["rename", "delete"], "accounts cannot be renamed or deleted"),
     ("secret", &["duplicate"], "`cinnabar secret copy` copies a secret without showing its value"),
     (
         "secret",
@@ -75,6 +83,8 @@ const SERVER_COMMANDS: [(&str, AddArguments); 6] = [
     ("edge", ServerArgs::augment_args),
     ("server", ServerCommand::augment_subcommands),
 ];
+/// A longer word in the place of a subcommand may be a passphrase.
+const VERB_LETTERS_MAX: usize = 12;
 /// Replaces text that may be a value in error messages.
 const HIDDEN: &str = "…";
 
@@ -170,11 +180,9 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
         context == ContextKind::InvalidSubcommand && *parent == command && words.contains(&&*text)
     });
 
+    let is_verb = context == ContextKind::InvalidSubcommand && is_word && text.len() <= VERB_LETTERS_MAX;
     // clap gives an empty text when a value is missing.
-    let is_harmless = text.is_empty()
-        || synonym.is_some()
-        || guess.is_some()
-        || (has_similar && is_word && context != ContextKind::InvalidArg);
+    let is_harmless = text.is_empty() || is_verb || (has_similar && is_word && context != ContextKind::InvalidArg);
     let option = if context == ContextKind::InvalidArg { parse_option_name(&text) } else { None };
     // Options such as `--value x` and `--password=x` may carry a secret value. Other unknown options are treated as
     // typos.
@@ -185,7 +193,9 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
     // Remove clap's tip "to pass 'X' as a value, use '-- X'", because X may be a secret.
     error.remove(ContextKind::Suggested);
     let mut advice = None;
-    if !is_harmless && context != ContextKind::InvalidValue {
+    if is_verb && !has_similar && synonym.is_none() {
+        advice = Some(format!("`{} --help` lists the commands", format!("cinnabar {command}").trim_end()));
+    } else if !is_harmless && context != ContextKind::InvalidValue {
         // The text must stay hidden, so identify the argument by its position.
         let at = arguments.iter().position(|argument| argument.to_str() == Some(text.as_str()));
         advice = match at {
@@ -488,6 +498,10 @@ mod tests {
             ("backup", "save"),
             ("backup create", "backup save"),
             ("xyzzy", "lists the commands"),
+            ("key list", "'list'"),
+            ("secret fetch", "cinnabar secret --help"),
+            ("secret download", "app export"),
+            ("store rename", "cannot be renamed"),
         ] {
             let error = rejection(&guess.split(' ').collect::<Vec<_>>());
             assert!(

@@ -340,7 +340,7 @@ impl Caller {
                     if ignored && let Some(named) = self.named() {
                         return Ok(named);
                     }
-                    return Err(revoked("this token is unknown".to_owned()));
+                    return Err(revoked("this token is unknown or revoked".to_owned()));
                 };
                 if token.expires.is_some_and(|expires| expires <= now) && !ignored {
                     return Err(LookupError::Expired { what: "this token" });

@@ -44,8 +44,8 @@ pub enum LookupError {
         reason: String,
     },
     /// The configuration does not let this uid act as the requested consumer.
-    #[error("uid {uid} may not act as {}: add a [[peer]] rule with `cinnabar app allow APP --user USER`, or send the \
-         consumer's token", wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
+    #[error("uid {uid} may not act as {}. Check the spelling. If it is right, add a [[peer]] rule with `cinnabar app \
+         allow APP --user USER`, or send the consumer's token", wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
     PeerNotMapped { uid: u32, wanted: Option<Box<ConsumerTarget>> },
     /// The uid may act as several consumers, and the request does not name one.
     #[error("uid {uid} may act as more than one consumer: specify the consumer and its account id in the request")]
@@ -60,7 +60,7 @@ pub enum LookupError {
     /// The credential maps to no consumer. It was revoked, or is newer than this replica.
     #[error("{what} (at position {position}). {MAY_BE_NEW}")]
     Revoked {
-        /// For example "this token is unknown".
+        /// For example "this token is unknown or revoked".
         what: String,
         position: Position,
     },

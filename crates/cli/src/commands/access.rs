@@ -158,7 +158,8 @@ async fn offboard(
 
 fn print_outcome(out: Output, before: &v1::ListAccessReply, after: &v1::ListAccessReply) -> Result<(), Failure> {
     let removed = before.entries.len().saturating_sub(after.entries.len());
-    out.line(&format!("\nEntries removed: {removed}. What remains:\n"))?;
+    let rest = if after.entries.is_empty() { "" } else { " What remains:" };
+    out.line(&format!("\nEntries removed: {removed}.{rest}\n"))?;
     print_by_relation(out, &after.entries)?;
 
     if after.entries.iter().any(|entry| entry.relation == "created") {

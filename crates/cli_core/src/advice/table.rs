@@ -16,8 +16,11 @@ const ADVICE: &[(&[&str], &str)] = &[
         "Sign in again (`cinnabar login --oidc`), or get a new token (`cinnabar token create`) and save it with \
          `cinnabar login`. `cinnabar context list` shows the current context.",
     ),
-    (&["no_member"], "List members with `cinnabar role list`, or create one with `cinnabar role grant`."),
-    (&[reason::UNKNOWN_MEMBER], "`cinnabar role list` shows the members."),
+    (
+        &["no_member", "role_not_held", reason::UNKNOWN_MEMBER],
+        "`cinnabar role list` shows each member's home. If that is an account, as it is after `apply`, add `-a \
+         ACCOUNT`. `cinnabar role grant` creates a member.",
+    ),
     (
         &[reason::UNKNOWN_TOKEN],
         "`cinnabar token list` shows the tokens. `cinnabar logout --user NAME` revokes a person's logins.",
@@ -224,8 +227,8 @@ const ADVICE: &[(&[&str], &str)] = &[
     // Lookups.
     (
         &[reason::CONSUMER_ABSENT],
-        "Check the account's id under [[peer]] in the edge's configuration, or create the consumer: \
-         `cinnabar consumer create {consumer}`.",
+        "Check the spelling with `cinnabar consumer list`, and the account. `cinnabar app create` creates an app, and \
+         `cinnabar app delete {consumer} --undo` restores a deleted one.",
     ),
     (&[reason::BINDING_TARGET_DELETED], "To bind it again: `cinnabar consumer bind {consumer} {binding}=STORE/NAME --replace`"),
     (&[reason::NOT_IN_BOUND_STORE], "`cinnabar secret list STORE` shows the names and scopes."),

@@ -26,7 +26,7 @@ fn token_grants_access_until_it_is_removed() {
     let position = fixture.publish();
     assert_eq!(
         get(&fixture, &caller),
-        Err(LookupError::Revoked { what: "this token is unknown".to_owned(), position })
+        Err(LookupError::Revoked { what: "this token is unknown or revoked".to_owned(), position })
     );
 }
 

@@ -382,6 +382,17 @@ async fn replaced_rule_ends_its_logins_and_does_not_return_with_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_of_an_account_is_found_by_following_the_advice() {
+    let fixture = Fixture::start().await;
+    fixture.apply(0, "", &file("[members.ana]\nroles = \"reporter\"")).await;
+
+    for line in ["token create --member ana", "role list ana", "role revoke ana reporter@acme"] {
+        assert_has(&fixture.fleet.cli.expect(3, &Vec::from_iter(line.split(' '))).await.stderr, &["-a ACCOUNT"]);
+        fixture.operate(&format!("-a acme {line}")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn errors_name_the_file() {
     let fixture = Fixture::start().await;
     let path = fixture.fleet.dir().join("empty.toml");

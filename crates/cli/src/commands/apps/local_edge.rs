@@ -86,7 +86,8 @@ impl<'a> LocalEdge<'a> {
             accounts.map(|(id, _)| *id).collect()
         };
 
-        match select(&self.poll(app, REPLICATION_TIMEOUT, |view| !select(view).is_empty()).await?)[..] {
+        let view = self.poll(app, REPLICATION_TIMEOUT, |view| !select(view).is_empty()).await;
+        match select(&view.map_err(|failure| failure.prefixed("no rule was changed: "))?)[..] {
             [account] => Ok(account),
             [] => Err(Failure::with_kind(
                 ErrorKind::NotFound,
@@ -226,7 +227,8 @@ impl<'a> LocalEdge<'a> {
     }
 
     async fn reload(&self) -> Result<(), Failure> {
-        let before = self.poll(&self.consumer, Duration::ZERO, |_| true).await?.rules_edition;
+        let explain = |failure: Failure| failure.prefixed("the rules are saved, and apply when the edge starts: ");
+        let before = self.poll(&self.consumer, Duration::ZERO, |_| true).await.map_err(explain)?.rules_edition;
 
         let listener = tokio::net::UnixStream::connect(&self.socket)
             .await
