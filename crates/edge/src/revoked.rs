@@ -11,11 +11,11 @@ use std::{
     sync::Arc,
 };
 
+use enrol::REVOKED_FILE;
 use seams::{Disk, OpenMode};
 
 use crate::EdgeError;
 
-const FILE: &str = "revoked";
 const TEXT: &[u8] = b"The control plane has revoked this edge, with a signature that this edge verified. It serves \
     nothing while this file is here.\n";
 
@@ -23,7 +23,7 @@ const TEXT: &[u8] = b"The control plane has revoked this edge, with a signature 
 /// rejoins starts without these.
 pub fn is_replica_entry(name: &str) -> bool {
     // The prefix matches corrupt tables that were set aside as `table.damaged-N`.
-    matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | FILE) || name.starts_with("table.")
+    matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | REVOKED_FILE) || name.starts_with("table.")
 }
 
 pub(crate) struct RevocationFlag {
@@ -37,7 +37,7 @@ impl RevocationFlag {
     }
 
     fn path(&self) -> PathBuf {
-        self.dir.join(FILE)
+        self.dir.join(REVOKED_FILE)
     }
 
     pub(crate) fn is_set(&self) -> Result<bool, EdgeError> {

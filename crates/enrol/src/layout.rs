@@ -23,6 +23,9 @@ use runtime::{
 
 use crate::EnrolError;
 
+/// The file that an edge leaves in its data directory once it knows that it was removed or revoked.
+pub const REVOKED_FILE: &str = "revoked";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// Certificate, identity key and CA.

@@ -38,7 +38,7 @@ pub use condition::{OPERATOR_TOKEN_FILE, measure_condition};
 pub use error::EnrolError;
 pub use join::{JoinOptions, Joined, describe_token, envelope_key, join, read_token};
 pub use keys::{CertificateRequest, NodeKey};
-pub use layout::Layout;
+pub use layout::{Layout, REVOKED_FILE};
 pub use leave::leave;
 pub use peers::{Peer, Peers};
 pub use proof::{JoinPin, Proof};

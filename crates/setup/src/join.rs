@@ -154,7 +154,9 @@ impl<'a> Join<'a> {
 
     async fn set_up_edge(mut self, mut file: ConfigFile) -> Result<(), Failure> {
         let configured: Vec<_> = self.upstreams.iter().map(HostPort::to_string).collect();
-        let terms = self.fetch_terms(file.parse_existing::<EdgeConfig>()?.as_ref().map(Layout::edge)).await?;
+        let existing = file.parse_existing::<EdgeConfig>()?;
+        existing.as_ref().map_or(Ok(()), check_not_revoked)?;
+        let terms = self.fetch_terms(existing.as_ref().map(Layout::edge)).await?;
 
         let machine = &self.machine;
         let has_relays = !self.arguments.relay.is_empty();
@@ -246,7 +248,8 @@ impl<'a> Join<'a> {
             }
 
             self.machine.out.warn(&format!(
-                "this node has already joined. If it was removed since, stop it and delete {data} first"
+                "this node has already joined, so the token was not used. If the node was removed since, stop it, \
+                 delete {data}, and join again"
             ));
             return Ok(None);
         }
@@ -319,4 +322,15 @@ impl<'a> Join<'a> {
 
         self.machine.report(self.machine.out, &[self.role], facts, &advice)
     }
+}
+
+fn check_not_revoked(config: &EdgeConfig) -> Result<(), Failure> {
+    let data = &config.node.data_dir;
+    if data.join(enrol::REVOKED_FILE).exists() {
+        return Err(Failure::usage(format!(
+            "this node was removed or revoked, so nothing was changed: stop it, delete {}, and join again",
+            data.display()
+        )));
+    }
+    Ok(())
 }

@@ -395,3 +395,33 @@ async fn addresses_printed_during_setup_serve_remote_readers() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_edge_joins_again_only_without_its_data() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.join("web", "edge", "").await;
+    fixture.run(0, "app create shop --user $USER --dir ~/web").await;
+    fixture.run(0, "node remove web --yes").await;
+    until("the flag", async || fs::metadata(fixture.at("web/edge/revoked")).map_err(|error| error.to_string())).await;
+
+    fixture.run(0, "node token create edge --out ~/token").await;
+    assert!(fixture.set_up(2, "web", "join ~/token").await.contains("was removed"));
+
+    fixture.stop("web");
+    fs::remove_dir_all(fixture.at("web/edge")).unwrap();
+    fixture.set_up(0, "web", "join ~/token").await;
+    fixture.start("web");
+    fixture.run(0, "secret create shop/DB").await;
+    fixture.until_reads("web", "two").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn allow_and_deny_say_what_they_did_while_the_edge_is_down() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --user $USER").await;
+    fixture.stop("one");
+
+    assert!(fixture.run(6, "--timeout 1s app deny shop").await.contains("the rules are saved"));
+    assert!(fixture.run(6, "--timeout 1s app allow shop --user $USER").await.contains("no rule was changed"));
+    assert!(!fixture.read("one/edge.toml").contains("worker/shop"));
+}
