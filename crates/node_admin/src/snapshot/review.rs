@@ -6,7 +6,7 @@ use anyhow::Result;
 use cli_core::{Failure, Output};
 use serde::Serialize;
 use state::{
-    Grant, GrantScope, Keyspace, Operator, State, TypedKey,
+    Grant, GrantScope, Keyspace, MemberRef, Operator, State, TypedKey,
     limits::PAGE_MAX,
     record::{BindingTarget, ConsumerTokenRecord, NodeRole, RuleResult},
 };
@@ -16,7 +16,7 @@ use types::{AccountId, ConsumerRef, SecretId, StoreId, TokenId, UnixMillis, join
 const LISTED_MAX: usize = 20;
 
 const EDGE: &str = "edge";
-const KINDS: [&str; 6] = [EDGE, "operator token", "role", "consumer token", "binding", "rule"];
+const KINDS: [&str; 7] = [EDGE, "operator token", "role", "consumer token", "binding", "rule", "read grant"];
 
 /// Something that gives access to secrets or the cluster, such as an edge, a token or a binding.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -96,7 +96,7 @@ fn count_kinds(all: &[Access]) -> String {
 }
 
 fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
-    let [edge, operator_token, role, consumer_token, binding, issuer_rule] = KINDS;
+    let [edge, operator_token, role, consumer_token, binding, issuer_rule, read_grant] = KINDS;
     let names = Names(state);
     let mut all = Vec::new();
     let is_valid = |expires: Option<UnixMillis>| expires.is_none_or(|expires| now < expires);
@@ -124,10 +124,7 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
 
     for key in list_keys(state, Keyspace::Member) {
         let TypedKey::Member { member } = key else { continue };
-        let name = match member.account {
-            Some(account) => names.in_account(&member.name, account)?,
-            None => member.name.to_string(),
-        };
+        let name = names.member(&member)?;
         for grant in state.member(&member)?.map(|record| record.grants).unwrap_or_default() {
             all.push(Access { kind: role, name: name.clone(), id: None, reach: names.grant(&grant)? });
         }
@@ -160,6 +157,17 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
             RuleResult::Edge(_) => "new edges".to_owned(),
         };
         all.push(Access { kind: issuer_rule, name: rule.to_string(), id: None, reach });
+    }
+
+    for (consumer, member) in state.list_read_grants(None) {
+        if state.read_grant(&consumer, &member)?.is_some_and(|grant| is_valid(grant.expires)) {
+            all.push(Access {
+                kind: read_grant,
+                name: names.member(&member)?,
+                id: None,
+                reach: names.consumer(&consumer)?,
+            });
+        }
     }
 
     Ok(all)
@@ -195,6 +203,13 @@ impl Names<'_> {
 
     pub(super) fn consumer(self, consumer: &ConsumerRef) -> Result<String> {
         self.in_account(consumer, consumer.account)
+    }
+
+    fn member(self, member: &MemberRef) -> Result<String> {
+        match member.account {
+            Some(account) => self.in_account(&member.name, account),
+            None => Ok(member.name.to_string()),
+        }
     }
 
     fn grant(self, grant: &Grant) -> Result<String> {

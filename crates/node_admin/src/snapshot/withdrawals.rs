@@ -14,7 +14,8 @@ use anyhow::{Context, Result, bail};
 use state::{
     AppEdit, AuditEntry, AuditIdentity, AuditValue, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin,
     Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
-    record::{BoundTo, NodeRole, RolloutEvent},
+    limits::PAGE_MAX,
+    record::{BoundTo, NodeRole, RolloutEvent, RuleResult},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
 
@@ -163,7 +164,7 @@ impl Withdrawals {
             self.add_rollout_stops(state, entry)?;
             self.note_for_operator(state, entry)?;
         }
-        Ok(())
+        self.note_deleted_apps(state)
     }
 
     fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
@@ -204,6 +205,7 @@ impl Withdrawals {
             CommandKind::DeleteConsumer | CommandKind::DeleteApp => {
                 consumer.map(|consumer| CommandBody::DeleteConsumer { consumer })
             }
+            CommandKind::UndeleteApp => return consumer.map_or(Ok(()), |consumer| self.keep_app(state, &consumer)),
             CommandKind::RevokeConsumerToken => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
             }
@@ -238,6 +240,47 @@ impl Withdrawals {
         };
 
         self.commands.extend(body);
+        Ok(())
+    }
+
+    /// Drops an app's last deletion, which was undone. Its credentials stay revoked, as they did then.
+    fn keep_app(&mut self, state: &State, consumer: &ConsumerRef) -> Result<()> {
+        if self.is_forked {
+            return Ok(());
+        }
+        let deletion = CommandBody::DeleteConsumer { consumer: consumer.clone() };
+        let Some(index) = self.commands.iter().rposition(|body| *body == deletion) else {
+            let name = Names(state).consumer(consumer)?;
+            self.to_check.insert(format!("{name} was undeleted after the backup: undelete it again"));
+            return Ok(());
+        };
+        self.commands.remove(index);
+
+        for token in state.consumer_tokens(consumer)? {
+            self.commands.push(CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token: token.token_id });
+        }
+        for (consumer, member) in state.list_read_grants(Some(consumer)) {
+            self.commands.push(CommandBody::RevokeReadGrant { consumer, member });
+        }
+        for found in state::read_all_pages(|after| state.rules(None, after, PAGE_MAX)) {
+            let (rule, record) = found?;
+            if matches!(&record.result, RuleResult::Consumer(given) if given == consumer) {
+                self.commands.push(CommandBody::DeleteRule { rule });
+            }
+        }
+        Ok(())
+    }
+
+    fn note_deleted_apps(&mut self, state: &State) -> Result<()> {
+        for body in &self.commands {
+            if let CommandBody::DeleteConsumer { consumer } = body
+                && let Some(app) = state.app(consumer)?
+                && let Some(store) = Names(state).secret_or_store(app.store, None)?
+            {
+                self.to_check
+                    .insert(format!("{store} is restored, but its app was deleted after the backup and stays deleted"));
+            }
+        }
         Ok(())
     }
 
@@ -326,7 +369,21 @@ impl Withdrawals {
             | CommandKind::MovePointer => "changed: check its value and scopes",
             CommandKind::SetDefaultPlan => "had its default rollout plan changed: set it again before you write to it",
             CommandKind::DeleteSecrets | CommandKind::DeleteStore => "was deleted after the backup and is restored",
-            CommandKind::DeleteApp => "is restored, but its app was deleted after the backup and stays deleted",
+            CommandKind::SetVersionLimit => "had its version limit changed: set it again, as removed versions are back",
+            CommandKind::ChangeRotator => "had its rotation changed: check `cinnabar rotator list`",
+            CommandKind::SetQuota
+            | CommandKind::EditQuota
+            | CommandKind::EditLimits
+            | CommandKind::EditWorkerLimits
+            | CommandKind::ChangeAccount
+            | CommandKind::ChangeKeySettings
+            | CommandKind::SetVaultMount
+            | CommandKind::LabelNode => {
+                let action = entry.action;
+                self.to_check
+                    .insert(format!("settings changed after the backup: repeat the export's {action} entries"));
+                return Ok(());
+            }
             CommandKind::Destroy => "or one of its versions was destroyed after the backup and is restored",
             CommandKind::MoveStore => "was moved to another key domain: move it again before you write to it",
             CommandKind::DeployWorker

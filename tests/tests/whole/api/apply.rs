@@ -53,6 +53,25 @@ impl Fixture {
         self.operate("-a acme apply --export").await
     }
 
+    async fn save_backup(&self) {
+        self.operate(&format!("backup save {}/saved.cbsnap", self.fleet.dir().display())).await;
+    }
+
+    /// Restores the saved backup with the audit log since then, and returns the restore's report.
+    async fn lose_and_restore(&mut self) -> String {
+        let dir = self.fleet.dir().display().to_string();
+        self.operate(&format!("audit export {dir}/audit.jsonl")).await;
+        self.fleet.kill("control-1");
+        self.fleet.lose_disk("control-1");
+
+        let config = self.fleet.config("control-1").display().to_string();
+        let key = self.fleet.recovery_key().display().to_string();
+        let options = format!("--config {config} --recovery-key-file {key} --audit {dir}/audit.jsonl");
+        let report = self.operate(&format!("backup restore {dir}/saved.cbsnap {options}")).await;
+        self.fleet.start_node("control-1").await;
+        report
+    }
+
     async fn plan(&self, file: &str) -> Plan {
         let file = AccessFile::parse("access.toml", file.as_bytes()).unwrap();
         Plan::compute(&self.client, &file, Removals::Prune).await.unwrap()
@@ -362,23 +381,44 @@ async fn replaced_rule_ends_its_logins_and_does_not_return_with_a_restore() {
     let with_rule =
         |id| file(&format!("[members.ci]\n[rules.\"github/ci\"]\nmember = \"ci\"\nclaims.repository_id = {id}"));
     fixture.apply(0, "", &with_rule(7)).await;
-    let dir = fixture.fleet.dir().display().to_string();
-    fixture.operate(&format!("snapshot save {dir}/saved.cbsnap")).await;
+    fixture.save_backup().await;
     let job = fixture.log_in("7").await;
 
     assert_has(&fixture.apply(0, "", &with_rule(8)).await.stdout, &["~ rule github/ci", "also ends: 1 login"]);
     job.expect(4, &["whoami"]).await;
     fixture.log_in("8").await;
 
-    fixture.operate(&format!("audit export {dir}/audit.jsonl")).await;
-    fixture.fleet.kill("control-1");
-    fixture.fleet.lose_disk("control-1");
-    let config = fixture.fleet.config("control-1").display().to_string();
-    let key = fixture.fleet.recovery_key().display().to_string();
-    let options = format!("--config {config} --recovery-key-file {key} --audit {dir}/audit.jsonl");
-    fixture.operate(&format!("snapshot restore {dir}/saved.cbsnap {options}")).await;
-    fixture.fleet.start_node("control-1").await;
+    fixture.lose_and_restore().await;
     assert_eq!(fixture.export().await, file("\n[members.ci]\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_an_undeleted_app_without_its_credentials() {
+    let mut fixture = Fixture::start().await;
+    let apps = "[members.ana]\n[stores.shared]\n[apps.gone]\n[apps.blog]\nreaders = [\"ana\"]";
+    let rule = "[rules.\"github/blog\"]\nconsumer = \"blog\"\nclaims.repository_id = 7";
+    fixture.apply(0, "", &file(&format!("{apps}\n{rule}"))).await;
+    fixture.operate("-a acme consumer bind blog --store shared\n-a acme consumer token create blog").await;
+    fixture.save_backup().await;
+
+    fixture
+        .operate("-a acme app delete blog --yes\n-a acme app delete blog --undo\n-a acme app delete gone --yes")
+        .await;
+    let report = fixture.lose_and_restore().await;
+
+    assert_has(&report, &["1 consumer token, 1 binding, 1 rule, 1 read grant", "store gone in acme is restored, but"]);
+    assert!(!report.contains("store blog"), "{report}");
+    assert_has(&fixture.operate("-a acme consumer bindings blog").await, &["blog/*", "shared/*"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_names_the_limits_that_it_reverts() {
+    let mut fixture = Fixture::start().await;
+    fixture.operate("-a acme store create shop").await;
+    fixture.save_backup().await;
+
+    fixture.operate("-a acme account quota set --bytes 1MiB\n-a acme store edit shop --versions 2 --yes").await;
+    assert_has(&fixture.lose_and_restore().await, &["edit-limits", "store shop in acme had its version limit changed"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
