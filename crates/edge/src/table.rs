@@ -8,7 +8,10 @@ use std::{
 
 use feed::OpenTable;
 use seams::{Disk, Table, TableError};
-use storage::{SledOptions, SplitTable, ValueFiles, open_empty, open_or_set_aside, table::Visit};
+use storage::{
+    SledOptions, SplitTable, ValueFiles, open_empty, open_or_set_aside,
+    table::{Visit, discard_and_open},
+};
 
 /// Opens the table in `data/table` and `data/values`. If the table is corrupt, or the process died twice while opening
 /// it, the files move to `data/table.damaged-N` for inspection, and an empty table replaces them.
@@ -41,6 +44,11 @@ impl feed::Tables for SledTables {
         let records = open_empty(&self.dir, self.options.clone(), Some(&self.values))?;
         Ok(Box::new(SplitTable::new(Box::new(records), self.values.clone())))
     }
+
+    fn discard(&mut self) -> Result<Box<dyn Table>, TableError> {
+        let records = discard_and_open(&self.dir, self.options.clone(), Some(&self.values))?;
+        Ok(Box::new(SplitTable::new(Box::new(records), self.values.clone())))
+    }
 }
 
 #[cfg(test)]
@@ -52,6 +60,19 @@ mod tests {
 
     fn open(tables: &mut SledTables) -> Box<dyn Table> {
         tables.open(&mut |_, _| Ok(())).unwrap().table
+    }
+
+    #[test]
+    fn discarded_table_leaves_no_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut tables = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20);
+        let keys = [[1; 33], [feed::LARGE_VALUE_KEY; 33]];
+        let writes = keys.map(|key| (key.to_vec(), Some(b"old".to_vec())));
+        open(&mut tables).write(&TableBatch { writes: writes.into() }).unwrap();
+
+        let table = tables.discard().unwrap();
+        assert_eq!(keys.map(|key| table.get(&key).unwrap()), [None, None]);
+        assert!(!dir.path().join("table.damaged-1").exists());
     }
 
     #[test]

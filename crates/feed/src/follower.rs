@@ -186,4 +186,9 @@ pub trait Tables: Send + Sync + 'static {
 
     /// Moves the table aside and opens an empty one. The caller must have dropped the old one.
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError>;
+
+    /// Like [`Tables::reset`], for a table that is only unfinished, and not worth keeping.
+    fn discard(&mut self) -> Result<Box<dyn Table>, TableError> {
+        self.reset()
+    }
 }

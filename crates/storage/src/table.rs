@@ -37,7 +37,7 @@ mod tests;
 pub use behind::{Deferred, Durable, WriteBehind, WriteBehindError, WriteBehindOptions};
 #[cfg(any(test, feature = "sim"))]
 pub use memory::MemTable;
-pub use open::{OpenedTable, SetAside, Visit, open_empty, open_or_set_aside};
+pub use open::{OpenedTable, SetAside, Visit, discard_and_open, open_empty, open_or_set_aside};
 use seams::{TableBatch, TableError};
 
 pub(crate) use self::sled::crc;

@@ -138,12 +138,15 @@ impl FollowerCore {
                 return Ok(self.held.state.clone());
             }
             TableContent::Empty => {}
-            unusable @ (TableContent::Proven(_) | TableContent::Unfinished) => {
+            unusable @ (TableContent::Proven(_) | TableContent::Corrupt) => {
                 // Drop the table's state before the reset, which would otherwise report that state's large values as
                 // lost. Reset before reading a snapshot file, because reading the file writes its large values to the
                 // table.
                 drop(unusable);
-                self.table.reset(&mut *self.parts.tables);
+                self.table.reset(|| self.parts.tables.reset());
+            }
+            TableContent::Unfinished => {
+                self.table.reset(|| self.parts.tables.discard());
             }
         }
 
@@ -341,8 +344,7 @@ fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Op
             fault.count_rejection();
         }
         report_corrupt_table(&error);
-        // Report the corrupt table as unfinished, so that the caller replaces it with an empty one.
-        TableContent::Unfinished
+        TableContent::Corrupt
     });
     (Some(opened.table), content)
 }

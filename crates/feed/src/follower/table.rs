@@ -49,6 +49,9 @@ const WAITING_RECORD_BYTES: usize = 64;
 /// Above this many keys in the backlog, which take about 16 MiB, the follower waits for the table.
 const BACKLOG_KEYS_MAX: usize = 250_000;
 
+/// A longer backlog would delay a shutdown by more than a few seconds. The next startup rebuilds the table instead.
+const CLOSING_KEYS_MAX: usize = 20_000;
+
 /// New large values are queued for writing once they reach this total size, without waiting for the records that
 /// reference them.
 const SPILL_BYTES: usize = 1 << 20;
@@ -62,6 +65,7 @@ pub(super) enum TableContent {
     Empty,
     /// The table has records but no head, because an update was interrupted.
     Unfinished,
+    Corrupt,
     /// The table has a state that matches its signed statement.
     Proven(Box<VerifiedState>),
 }
@@ -208,9 +212,9 @@ impl TableBehind {
         self.remove_values();
     }
 
-    /// Brings the table up to date, and closes it.
+    /// Brings the table up to date if that is quick, and closes it.
     pub(super) fn finish(&mut self, held: &VerifiedState) {
-        if !self.backlog.is_empty() {
+        if (1..=CLOSING_KEYS_MAX).contains(&self.backlog.len()) {
             self.put_backlog(held, 0);
         }
         self.close();
@@ -284,18 +288,18 @@ impl TableBehind {
         );
         metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(1);
 
-        self.lost = !self.reset(tables);
+        self.lost = !self.reset(|| tables.reset());
         if !self.lost && !self.rewrite(&held.state.emptied(), held) {
             self.close();
         }
     }
 
-    /// Sets the table aside and opens an empty one, if possible. Returns false if the old one had the only copy of
+    /// Closes the table and opens an empty one, if possible. Returns false if the old one had the only copy of
     /// large values that are still in use.
-    pub(super) fn reset(&mut self, tables: &mut dyn Tables) -> bool {
+    pub(super) fn reset(&mut self, open_empty: impl FnOnce() -> Result<Box<dyn Table>, TableError>) -> bool {
         self.close();
         self.backlog = Backlog::default();
-        let table = tables.reset().inspect_err(|error| {
+        let table = open_empty().inspect_err(|error| {
             tracing::error!(
                 error = error as &dyn std::error::Error,
                 "cannot open a table; using only the log and snapshot files"

@@ -89,6 +89,24 @@ fn snapshot_shares_unchanged_records_with_the_old_state() {
 }
 
 #[test]
+fn snapshot_over_a_backlog_leaves_a_whole_table() {
+    let mut cluster = TestCluster::new();
+    let mut edge = Edge::new(&cluster.clock);
+    edge.inline_bytes_max = state::LARGE_VALUE_BYTES;
+    let mut core = edge.open_with(storage::Drive::Thread);
+
+    let pause = edge.table.pause();
+    cluster.commit((1000..3000).map(|number| put(number, [1; 2000])).collect());
+    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+    cluster.commit(vec![delete(1000), delete(2999), put(2998, "new")]);
+    send(&mut core, &cut(&cluster));
+    drop(pause);
+
+    core.close().unwrap();
+    assert_eq!(edge.open().base(), feed::Base::Table(cluster.position()));
+}
+
+#[test]
 pub(crate) fn invalid_snapshot_chunk_is_rejected() {
     let (cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);

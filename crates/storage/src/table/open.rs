@@ -89,9 +89,7 @@ pub fn open_or_set_aside(
     );
     unmark_opening(&marker)?;
 
-    let mut table = SledTable::open(dir, options)?;
-    table.set_live_bytes(0);
-    Ok(OpenedTable { table, set_aside: Some(SetAside { dir: aside, cause }) })
+    Ok(OpenedTable { table: create_table(dir, options)?, set_aside: Some(SetAside { dir: aside, cause }) })
 }
 
 /// Unconditionally moves the directory aside and replaces it with an empty table. The caller must have dropped the old
@@ -99,6 +97,21 @@ pub fn open_or_set_aside(
 pub fn open_empty(dir: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
     let aside = set_aside(dir, values)?;
     tracing::error!(folder = %aside.display(), "moved the table aside; it will be rebuilt automatically");
+    create_table(dir, options)
+}
+
+/// Like [`open_empty`], but deletes the old table. It is moved first, so that a crash leaves no part of it in place.
+pub fn discard_and_open(
+    dir: &Path,
+    options: SledOptions,
+    values: Option<&ValueFiles>,
+) -> Result<SledTable, TableError> {
+    tracing::info!("the table is unfinished; rebuilding it");
+    remove_dir(&set_aside(dir, values)?)?;
+    create_table(dir, options)
+}
+
+fn create_table(dir: &Path, options: SledOptions) -> Result<SledTable, TableError> {
     let mut table = SledTable::open(dir, options)?;
     table.set_live_bytes(0);
     Ok(table)
