@@ -10,7 +10,7 @@
 # Set these in the repository's settings:
 #   variables  CINNABAR_CONTROL   HOST:PORT of a control node
 #              CINNABAR_CA        the cluster's CA certificate (`cinnabar cluster ca export`)
-#              CLOUDFLARE_ACCOUNT_ID, STORE_ID   32 hex digits each: `cinnabar account list`, `cinnabar store list`
+#              CLOUDFLARE_ACCOUNT_ID, STORE_ID   32 hex digits each: `cinnabar account list`, `cinnabar store show STORE`
 #   secrets    API_KEY_VALUE      the secret value, for the `wrangler` job
 #              DEV_VARS           NAME=VALUE lines, for the `cinnabar` job
 # Values are piped from environment variables to keep them out of command lines and runner logs.

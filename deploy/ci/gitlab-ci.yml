@@ -11,7 +11,7 @@
 #   CINNABAR_CONTROL       HOST:PORT of a control node
 #   CINNABAR_CA_FILE       type File: the cluster's CA certificate (`cinnabar cluster ca export`)
 #   CINNABAR_AUDIENCE      the text after `login` in `cinnabar issuer audiences`
-#   CLOUDFLARE_ACCOUNT_ID, STORE_ID   32 hex digits each: `cinnabar account list`, `cinnabar store list`
+#   CLOUDFLARE_ACCOUNT_ID, STORE_ID   32 hex digits each: `cinnabar account list`, `cinnabar store show STORE`
 #   API_KEY_VALUE          the secret value, for the `wrangler` job
 #   DEV_VARS_FILE          type File: NAME=VALUE lines, for the `cinnabar` job
 # Values are passed through a pipe or file to keep them out of command lines and runner logs.

@@ -58,7 +58,7 @@ async fn heavy_gateway_quick_start_matches_documented_output() {
                 printed = shell.run(commands).await;
                 // Wait for startup and reload here. The guide needs no waits, because both finish before a person types
                 // the next command.
-                if commands.contains("gateway run") {
+                if commands.contains("server gateway") {
                     until_http_ok(provider, "/headers").await;
                     until_http_ok(health, "/readyz").await;
                 } else if commands.contains("kill -HUP") {

@@ -70,9 +70,9 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
             domains::print_rows(
                 session,
                 DomainColumn { header: "default domain", domains: AccountRow::domains },
-                &["name", "created"],
+                &["id", "name", "created"],
                 &rows,
-                |row| vec![row.name.clone(), row.created.clone()],
+                |row| vec![row.id.clone(), row.name.clone(), row.created.clone()],
             )
         }
         AccountCommand::Show { account } => {
