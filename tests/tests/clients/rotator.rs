@@ -489,7 +489,7 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
         "cinnabar backup restore backup --config {file:?} --recovery-key-file {:?} 2>&1",
         fixture.fleet.recovery_key()
     );
-    assert!(fixture.run(&restore).await.contains("rotator.md#restores"));
+    assert!(fixture.run(&restore).await.contains("restore.md#rotated-passwords"));
 
     // Run the rotator once while the control node listens on an address that the edge does not know.
     let original_config = fs::read_to_string(&file).unwrap();

@@ -186,7 +186,7 @@ fn list_manual_checks(config: &ControlConfig, opened: &OpenedBackup, withdrawals
     if !opened.state.list_rotators().is_empty() {
         to_check.push(
             "rotated passwords in this backup may be revoked by now. Before edges connect, start the node on another \
-             port and run `cinnabar rotator run --once`: see docs/reference/rotator.md#restores"
+             port and run `cinnabar rotator run --once`: see docs/operations/restore.md#rotated-passwords"
                 .to_owned(),
         );
     }
