@@ -6,6 +6,7 @@ mod later;
 mod recovery_token;
 mod restore;
 mod review;
+mod undeleted_apps;
 mod withdrawals;
 
 pub use crate::key_files::read_recovery_key;

@@ -14,12 +14,11 @@ use anyhow::{Context, Result, bail};
 use state::{
     AppEdit, AuditEntry, AuditIdentity, AuditValue, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin,
     Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
-    limits::PAGE_MAX,
-    record::{BoundTo, NodeRole, RolloutEvent, RuleResult},
+    record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
 
-use super::{later::LaterHistory, review, review::Names};
+use super::{later::LaterHistory, review, review::Names, undeleted_apps};
 
 #[derive(Default)]
 pub(super) struct Withdrawals {
@@ -205,7 +204,7 @@ impl Withdrawals {
             CommandKind::DeleteConsumer | CommandKind::DeleteApp => {
                 consumer.map(|consumer| CommandBody::DeleteConsumer { consumer })
             }
-            CommandKind::UndeleteApp => return consumer.map_or(Ok(()), |consumer| self.keep_app(state, &consumer)),
+            CommandKind::UndeleteApp => return self.keep_app(state, entry),
             CommandKind::RevokeConsumerToken => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
             }
@@ -243,31 +242,14 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Drops an app's last deletion, which was undone. Its credentials stay revoked, as they did then.
-    fn keep_app(&mut self, state: &State, consumer: &ConsumerRef) -> Result<()> {
-        if self.is_forked {
-            return Ok(());
-        }
-        let deletion = CommandBody::DeleteConsumer { consumer: consumer.clone() };
-        let Some(index) = self.commands.iter().rposition(|body| *body == deletion) else {
-            let name = Names(state).consumer(consumer)?;
-            self.to_check.insert(format!("{name} was undeleted after the backup: undelete it again"));
-            return Ok(());
-        };
-        self.commands.remove(index);
+    /// Replaces an app's deletion, which `undo` has undone, with the withdrawal of what did not come back.
+    fn keep_app(&mut self, state: &State, undo: &AuditEntry) -> Result<()> {
+        let Some(consumer) = &undo.target.consumer else { return Ok(()) };
+        let name = Names(state).consumer(consumer)?;
+        self.to_check.insert(format!("{name} was undeleted after the backup: check it with `cinnabar app show`"));
 
-        for token in state.consumer_tokens(consumer)? {
-            self.commands.push(CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token: token.token_id });
-        }
-        for (consumer, member) in state.list_read_grants(Some(consumer)) {
-            self.commands.push(CommandBody::RevokeReadGrant { consumer, member });
-        }
-        for found in state::read_all_pages(|after| state.rules(None, after, PAGE_MAX)) {
-            let (rule, record) = found?;
-            if matches!(&record.result, RuleResult::Consumer(given) if given == consumer) {
-                self.commands.push(CommandBody::DeleteRule { rule });
-            }
-        }
+        self.cancel(Some(&CommandBody::DeleteConsumer { consumer: consumer.clone() }));
+        self.commands.extend(undeleted_apps::list_withdrawals(state, consumer, undo)?);
         Ok(())
     }
 

@@ -412,6 +412,27 @@ async fn restore_keeps_an_undeleted_app_without_its_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_gives_an_undeleted_app_only_the_bindings_that_came_back() {
+    let in_acme = |commands: &str| format!("-a acme {}", commands.replace("; ", "\n-a acme "));
+    let mut fixture = Fixture::start().await;
+    let before = "store create prod; secret create prod/KEPT; secret create prod/LOST; \
+        app create blog; app allow blog --variable NODE_OPTIONS; consumer bind blog prod/KEPT; \
+        consumer bind blog prod/LOST; \
+        app create shop; app delete shop --yes; consumer create shop; consumer bind shop prod/KEPT";
+    fixture.operate(&in_acme(before)).await;
+    fixture.save_backup().await;
+
+    let after = "app delete blog --yes; secret delete prod/LOST --yes; app delete blog --undo; \
+        consumer delete shop --yes; app delete shop --undo";
+    fixture.operate(&in_acme(after)).await;
+    assert_has(&fixture.lose_and_restore().await, &["worker/shop in acme was undeleted"]);
+
+    let bindings = fixture.operate("-a acme consumer bindings").await;
+    assert!(bindings.contains("prod/KEPT") && !bindings.contains("LOST") && !bindings.contains("shop"), "{bindings}");
+    assert_has(&fixture.operate("-a acme --format json app show blog").await, &["NODE_OPTIONS"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_names_the_limits_that_it_reverts() {
     let mut fixture = Fixture::start().await;
     fixture.operate("-a acme store create shop").await;
