@@ -61,7 +61,6 @@ const SYSTEM: &[&str] = &[
     "IFS",
     "PS4",
     "DYLD_*",
-    "DEVELOPER_DIR",
     "GCONV_PATH",
     "LOCPATH",
     "GLIBC_TUNABLES",
