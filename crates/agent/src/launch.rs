@@ -76,8 +76,8 @@ impl Launch {
         launch.fill_with_usable(&edge, arguments, None, &[]).await?;
         if launch.values.is_empty() && launch.skipped.is_empty() && !arguments.preserve_env {
             session.out.say(&format!(
-                "{0} has no readable secrets, so none are passed to the command. Bind one with `cinnabar consumer bind {0} \
-                 VAR=STORE/NAME`",
+                "{0} has no readable secrets, so none are passed to the command. Bind one with `cinnabar consumer bind \
+                 {0} VAR=STORE/NAME`",
                 arguments.consumer
             ));
         }

@@ -1,5 +1,5 @@
-//! Runs `cinnabar server bench scale`, which measures what many secrets cost a control node and an edge: the time to fill,
-//! start and bootstrap them, their memory and their disk.
+//! Runs `cinnabar server bench scale`, which measures what many secrets cost a control node and an edge: the time to
+//! fill, start and bootstrap them, their memory and their disk.
 //!
 //! Every node is a separate process. With several voters, the benchmark measures and restarts a follower. A single
 //! voter must elect itself first, which is included in its startup time. To measure a bootstrap, the benchmark deletes

@@ -1,5 +1,5 @@
-//! Runs `cinnabar server bench write --voters N`, which measures writes to a cluster of separate processes. Each write is
-//! durable on a quorum before it is acknowledged.
+//! Runs `cinnabar server bench write --voters N`, which measures writes to a cluster of separate processes. Each write
+//! is durable on a quorum before it is acknowledged.
 //!
 //! The writers run in this process. The nodes' figures come from their metrics, and their CPU time from the OS.
 

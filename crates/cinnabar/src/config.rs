@@ -41,8 +41,8 @@ pub(crate) fn inspect<C: Checks>(
         output.warn(problem);
     }
 
-    // Unusable files do not fail the check. The systemd units run `server config check` before each start, and a server can
-    // wait for some files or run without them.
+    // Unusable files do not fail the check. The systemd units run `server config check` before each start, and a server
+    // can wait for some files or run without them.
     if !files.problems.is_empty() {
         return output.line(&format!("{} is well-formed, but refers to files that {kind} cannot use", file.display()));
     }

@@ -277,3 +277,11 @@ fn context_add_validates_before_saving() {
     let removed = cinnabar(dir.path(), &["context", "remove", "prod"]);
     assert!(text(&removed.stderr).contains("no context is selected now"), "{}", text(&removed.stderr));
 }
+
+#[test]
+fn bash_completes_after_a_context_that_is_named_like_a_command() {
+    let script = r#"source <("$0" completion bash); COMP_WORDS=(cinnabar -c dev secret und); COMP_CWORD=4
+        _cinnabar cinnabar und secret; echo "${COMPREPLY[*]}""#;
+    let output = Command::new("bash").args(["-c", script, env!("CARGO_BIN_EXE_cinnabar")]).output().unwrap();
+    assert_eq!(output.stdout, b"undelete\n", "{output:?}");
+}

@@ -30,7 +30,12 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["serve", "start"], "`cinnabar server` runs a node; `cinnabar dev` runs a local cluster"),
     ("", &["agent", "template"], "`cinnabar render` writes secrets to files; `cinnabar exec` passes them to a program"),
     ("", &["kv", "put", "set", "write", "list", "ls", "import"], "see `cinnabar secret --help`"),
-    ("", &["read", "export"], "values are read as a consumer: see `cinnabar get` and `cinnabar render`"),
+    ("", &["export"], "`cinnabar app export APP` prints the variables of an app that you may read"),
+    ("", &["bindings"], "use `cinnabar consumer bindings`"),
+    ("", &["quotas", "limits"], "see `cinnabar account quota --help`"),
+    ("", &["snapshots"], "see `cinnabar backup --help`"),
+    ("", &["edges"], "`cinnabar status` lists all nodes"),
+    ("", &["read"], "values are read as a consumer: see `cinnabar get` and `cinnabar render`"),
     ("", &["rotate"], "`cinnabar secret set` rotates a secret; `cinnabar key rotate` rotates encryption keys"),
     ("", &["policy", "rbac", "user", "member"], "see `cinnabar role --help`"),
     (
@@ -50,6 +55,8 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
         &["export", "download", "pull"],
         "`cinnabar app export APP` prints the variables of an app that you may read",
     ),
+    ("secret", &["bind"], "use `cinnabar consumer bind APP STORE/NAME`"),
+    ("app", &["bind"], "use `cinnabar consumer bind APP STORE/NAME`"),
     ("store", &["rename"], "stores cannot be renamed. Create another, and fill it with `cinnabar secret copy`"),
     ("app", &["rename"], "apps cannot be renamed. Pass the output of `cinnabar app export` to `cinnabar app create`"),
     ("consumer", &["rename"], "consumers cannot be renamed. Create another, and bind its secrets"),
@@ -168,6 +175,7 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
         _ => return error,
     };
     let Some(ContextValue::String(text)) = error.get(context).cloned() else { return error };
+    drop_hidden_suggestions(&mut error);
 
     // Show the text only if it is recognisably a typo, a guessed command or an option name.
     let suggested = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::SuggestedValue];
@@ -256,13 +264,24 @@ fn find_command_words(error: &Error) -> String {
         .join(" ")
 }
 
+fn find_grammar(command: &str) -> Option<Command> {
+    command.split_whitespace().try_fold(Cli::command(), |parent, word| parent.find_subcommand(word).cloned())
+}
+
+/// clap also suggests hidden commands for a typo.
+fn drop_hidden_suggestions(error: &mut Error) {
+    let Some(parent) = find_grammar(&find_command_words(error)) else { return };
+    let Some(ContextValue::Strings(mut names)) = error.remove(ContextKind::SuggestedSubcommand) else { return };
+
+    names.retain(|name| !parent.find_subcommand(name).is_some_and(Command::is_hide_set));
+    if !names.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(names));
+    }
+}
+
 /// Returns the subcommand of `command` for which `verb` is a synonym.
 fn find_synonym(command: &str, verb: &str) -> Option<&'static str> {
-    let mut found = Cli::command();
-    for word in command.split_whitespace() {
-        found = found.find_subcommand(word)?.clone();
-    }
-
+    let found = find_grammar(command)?;
     let (_, verbs) = SYNONYMS.iter().find(|(known, _)| *known == verb)?;
     verbs.iter().copied().find(|verb| found.find_subcommand(verb).is_some())
 }
@@ -432,6 +451,13 @@ mod tests {
 
         let synonym = rejection(&["secret", "rm", "default/K"]);
         assert!(synonym.contains("'delete'") && !synonym.contains("read from stdin"), "{synonym}");
+    }
+
+    #[test]
+    fn typo_suggests_only_visible_commands() {
+        let message = rejection(&["secrets"]);
+        assert!(message.contains("'secret'") && !message.contains("secrets-store"), "{message}");
+        assert!(!rejection(&["cluster", "member"]).contains("'members'"));
     }
 
     #[test]

@@ -99,7 +99,7 @@ impl Context {
     }
 }
 
-/// An edge on this machine that `get`, `watch`, `exec` and `render` can use. The first is the default.
+/// An edge on this machine that `get`, `exec` and `render` can use. The first is the default.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EdgeContext {

@@ -243,7 +243,7 @@ pub enum Command {
     /// Save, verify and restore backups
     #[command(subcommand, name = "backup")]
     Snapshot(SnapshotCommand),
-    /// Run a node or gateway on this machine, and test its configuration
+    /// Run a node, gateway or benchmark, and test a configuration or auto-unseal
     #[command(subcommand)]
     Server(ServerCommand),
     /// Reject the clients queued on the sockets that systemd passes. The unit `cinnabar-edge-reject` runs this
@@ -251,7 +251,7 @@ pub enum Command {
     RejectClients,
     /// Print a shell completion script.
     ///
-    /// For bash: `cinnabar completion bash > ~/.local/share/bash-completion/completions/cinnabar`
+    /// For bash, add `source <(cinnabar completion bash)` to `~/.bashrc`.
     #[command(alias = "completions")]
     Completion {
         /// The shell to generate the script for
@@ -333,7 +333,7 @@ pub enum ContextCommand {
         /// Do not ask for a token; get one later with `cinnabar login`. An existing context keeps its token
         #[arg(long)]
         no_token: bool,
-        /// Comma-separated remote edges for `exec`, `get`, `watch` and `render`, each as `https://HOST:PORT`
+        /// Comma-separated remote edges for `exec`, `get` and `render`, each as `https://HOST:PORT`
         #[arg(long, value_name = "URL", value_delimiter = ',')]
         edge: Vec<String>,
         /// The file with the consumer token or JWT for those edges

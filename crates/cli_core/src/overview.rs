@@ -20,7 +20,13 @@ pub fn generate_completion(shell: clap_complete::Shell) -> Vec<u8> {
     let mut script = Vec::new();
     let mut grammar = copy_visible(&Cli::command()).version(env!("CARGO_PKG_VERSION"));
     clap_complete::generate(shell, &mut grammar, "cinnabar", &mut script);
-    script
+
+    // clap's script for bash takes any word for a command, even the context in `-c dev`.
+    let match_word = r#"case "${cmd},${i}" in"#;
+    let skip_value = "case ${before-} in -c | --context | -a | --account) before=; continue ;; esac; local before=$i";
+    String::from_utf8_lossy(&script)
+        .replacen(match_word, &format!("{skip_value}\n        {match_word}"), 1)
+        .into_bytes()
 }
 
 /// Copies a grammar without its hidden commands. clap would complete them, and cannot remove one.

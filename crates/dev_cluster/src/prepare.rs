@@ -1,9 +1,9 @@
 //! The directory of a development cluster, with its keys, certificates and configuration files. They are created once
 //! and reused.
 //!
-//! `dev` runs the cluster from the same files that `cinnabar server control --config` and `cinnabar server edge --config` read. So a
-//! cluster that was tried in one process can be split into several. It is bootstrapped like any other cluster, and its
-//! nodes renew their own certificates.
+//! `dev` runs the cluster from the same files that `cinnabar server control --config` and `cinnabar server edge
+//! --config` read. So a cluster that was tried in one process can be split into several. It is bootstrapped like any
+//! other cluster, and its nodes renew their own certificates.
 
 use std::{
     cell::RefCell,

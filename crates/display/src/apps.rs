@@ -49,8 +49,8 @@ pub fn explain_status(app: &str, variable: &v1::AppVariable) -> Option<String> {
     let name = &variable.name;
     Some(match variable.status() {
         VariableStatus::Conflict => format!(
-            "{name} is not passed, because several secrets have this name. Delete one, or choose with `cinnabar consumer bind \
-             {app} {name}=STORE/NAME`"
+            "{name} is not passed, because several secrets have this name. Delete one, or choose with `cinnabar \
+             consumer bind {app} {name}=STORE/NAME`"
         ),
         VariableStatus::Withheld if can_be_allowed(variable) => format!(
             "{name} is withheld, because it changes how programs run. Allow it with `cinnabar app allow {app} \

@@ -153,7 +153,8 @@ pub fn describe_excess(quota: &v1::Quota, size: ImportSize) -> Option<String> {
 
     if longest as u64 > quota.value_bytes_max {
         return Some(format!(
-            "a value is {longest} bytes long (limit {}). Raise the limit with `cinnabar account quota set --value-bytes`",
+            "a value is {longest} bytes long (limit {}). Raise the limit with `cinnabar account quota set \
+             --value-bytes`",
             quota.value_bytes_max
         ));
     }

@@ -40,8 +40,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              the memory, raise the limit with `cinnabar account quota set --cluster-bytes SIZE`.",
         FindingKind::StorageLow =>
             "Delete secrets, or keep fewer versions with `cinnabar store edit STORE --versions N`. Or raise the \
-             limit: `cinnabar account quota set --bytes SIZE` for an account, `--cluster-bytes SIZE` for the cluster, and \
-             `limits.index_bytes_max` for an edge.",
+             limit: `cinnabar account quota set --bytes SIZE` for an account, `--cluster-bytes SIZE` for the cluster, \
+             and `limits.index_bytes_max` for an edge.",
         FindingKind::EdgeLimitLow =>
             "Raise `limits.index_bytes_max` on the edge and restart it, or lower the cluster's limit with `cinnabar \
              account quota set --cluster-bytes SIZE`. A full edge recovers by itself once enough is deleted.",
@@ -111,7 +111,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::CertificateEnds =>
             "On the node, check `journalctl -u 'cinnabar-*' -g certificate`. Renewal is retried automatically.",
         FindingKind::KeeperFails =>
-            "Do not restart the node. Fix the keeper, then test it on the node: `cinnabar server keeper test --config FILE`",
+            "Do not restart the node. Fix the keeper, then test it on the node: `cinnabar server keeper test --config \
+             FILE`",
         FindingKind::CallersRefused =>
             "On the node, find the clients with `journalctl -u 'cinnabar-*' -g connection`. Restart them, or raise \
              the limit.",
@@ -151,8 +152,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::DashboardCertificateExpires =>
             "Renew dashboard.cert and dashboard.key on the node. No restart is needed.",
         FindingKind::BackupFails =>
-            "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar server config check \
-             --role control FILE`",
+            "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar server config \
+             check --role control FILE`",
         FindingKind::BackupUnscheduled =>
             "Copy [snapshots] from another control node's configuration, and restart the node.",
         FindingKind::EdgeCannotCall =>
@@ -170,8 +171,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Install the new version on the node and restart it. `cinnabar status` shows all versions.",
         FindingKind::LevelNotRaised => "After a few days on the new version, run `cinnabar cluster level raise`",
         FindingKind::KeysInTheClear =>
-            "Set up auto-unseal: add a [[keeper]] to the node's configuration, test it with `cinnabar server keeper test \
-             --config FILE`, and restart the node.",
+            "Set up auto-unseal: add a [[keeper]] to the node's configuration, test it with `cinnabar server keeper \
+             test --config FILE`, and restart the node.",
         FindingKind::AuthorityExposed => "Rotate the CA: `cinnabar cluster ca rotate`",
         FindingKind::FirstTokenValid =>
             "Create your own token with `cinnabar token create NAME --grant super-administrator`, save it with \
@@ -181,7 +182,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::WorkerSecretOutdated =>
             "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
         FindingKind::VariableConflict =>
-            "See the sources with `cinnabar app show APP`. Delete one, or choose with `cinnabar consumer bind APP STORE/NAME`",
+            "See the sources with `cinnabar app show APP`. Delete one, or choose with `cinnabar consumer bind APP \
+             STORE/NAME`",
         FindingKind::AppStoreDeleted =>
             "Run `cinnabar store undelete STORE`, or delete the app too: `cinnabar app delete APP`",
         FindingKind::RestartBlocked => "Its log has the cause. Restore the secret, or change the options and restart it",

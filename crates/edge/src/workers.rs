@@ -336,8 +336,8 @@ fn worker_plan(
     }))
 }
 
-/// Lists the bindings created by `cinnabar consumer bind worker/NAME`. They appear in the `env` of every version of the Worker.
-/// A binding that the version itself declares overrides one of the same name.
+/// Lists the bindings created by `cinnabar consumer bind worker/NAME`. They appear in the `env` of every version of the
+/// Worker. A binding that the version itself declares overrides one of the same name.
 fn manual_bindings(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, RecordError> {
     let consumer = ConsumerRef::worker(account, name);
     let mut bound = Vec::new();

@@ -45,7 +45,8 @@ pub enum LookupError {
     },
     /// The configuration does not let this uid act as the requested consumer.
     #[error("uid {uid} may not act as {}. Check the spelling. If it is right, add a [[peer]] rule with `cinnabar app \
-         allow APP --user USER`, or send the consumer's token", wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
+         allow APP --user USER`, or send the consumer's token",
+        wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
     PeerNotMapped { uid: u32, wanted: Option<Box<ConsumerTarget>> },
     /// The uid may act as several consumers, and the request does not name one.
     #[error("uid {uid} may act as more than one consumer: specify the consumer and its account id in the request")]

@@ -187,8 +187,8 @@ impl Plan<'_> {
 
         let context = if is_current { String::new() } else { format!("-c {} ", self.name) };
         out.line(&format!(
-            "\nNext:\n  cinnabar server control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token \
-             create edge --out edge-1.token   # then start the edge with [join]",
+            "\nNext:\n  cinnabar server control --config {}\n  cinnabar {context}status\n  cinnabar {context}node \
+             token create edge --out edge-1.token   # then start the edge with [join]",
             self.arguments.config.display()
         ))?;
         Ok(())

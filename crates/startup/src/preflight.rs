@@ -1,5 +1,5 @@
-//! Checks the files that a configuration refers to, for `server config check`. It writes nothing, runs no program and calls no
-//! keeper.
+//! Checks the files that a configuration refers to, for `server config check`. It writes nothing, runs no program and
+//! calls no keeper.
 
 use std::{
     error::Error,

@@ -129,7 +129,7 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: QuotaExceeded, name: "quota_exceeded", number: Wire::QuotaExceeded,
             code: Code::ResourceExhausted, http: 403, retryable: false, exit: 5,
-            advice: "Delete unused resources, or raise the limit; `cinnabar account quota show` shows usage and limits.",
+            advice: "Delete unused resources, or raise the limit; `cinnabar account quota show` shows the usage.",
         },
         KindFacts {
             kind: Level, name: "level", number: Wire::Level,

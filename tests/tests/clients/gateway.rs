@@ -1,6 +1,6 @@
 //! The official OpenAI and Anthropic SDKs, and a Worker, call a mock of both providers through
-//! `cinnabar server gateway`. The mock, `tests/gateway/provider.py`, responds with the suffix of the key it received, and
-//! rejects requests that carry a Cinnabar token.
+//! `cinnabar server gateway`. The mock, `tests/gateway/provider.py`, responds with the suffix of the key it received,
+//! and rejects requests that carry a Cinnabar token.
 
 use std::{fs, net::SocketAddr};
 

@@ -20,4 +20,5 @@ mod rendering;
 mod restarts;
 mod setup;
 mod sign_in;
+mod tables;
 mod times;

@@ -174,7 +174,7 @@ fn suggest_commands(cluster: &Cluster, is_current: bool, is_new: bool) -> String
     let call = command_prefix(is_current);
     format!(
         "Your turn (another terminal):\n  printf s3cret | {call} secret {write} {store}/{EXAMPLE_SECRET} --scope \
-         workers --wait\n  {call} bind worker/web {EXAMPLE_SECRET}={store}/{EXAMPLE_SECRET}\n  {call} get \
+         workers --wait\n  {call} consumer bind worker/web {EXAMPLE_SECRET}={store}/{EXAMPLE_SECRET}\n  {call} get \
          worker/web {EXAMPLE_SECRET} --edge edge-{last}      # the consumer's lookup\nThe same over REST, for \
          wrangler, SDKs and curl; no token is shown:\n  {call} context exec -- npx wrangler secrets-store secret \
          list {store} --remote\n  eval \"$({call} context env)\"      # then, in this shell:\n  printf \

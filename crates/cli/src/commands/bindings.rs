@@ -9,7 +9,7 @@ use serde::Serialize;
 use types::name_store_binding;
 use wire::v1;
 
-use super::{fetch, readers};
+use super::{consumers::warn_if_missing, fetch, readers};
 
 /// The store used when a binding names none.
 const DEFAULT_STORE: &str = "default";
@@ -160,6 +160,11 @@ pub(super) async fn list(session: &Session, consumer: Option<String>) -> Result<
         .into_iter()
         .map(BindingRow::from)
         .collect();
+    if rows.is_empty()
+        && let Some(consumer) = &consumer
+    {
+        warn_if_missing(session, &client, consumer).await;
+    }
 
     session.out.rows(&["consumer", "name", "reads", "created", "note"], &rows, |row| {
         let note = match row.excluded_secrets {

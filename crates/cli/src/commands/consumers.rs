@@ -208,6 +208,16 @@ async fn fetch_consumers(session: &Session, client: &client::Client) -> Result<V
     Ok(consumers.await?)
 }
 
+/// Explains an empty list, which the API also returns for a misspelt name.
+pub(super) async fn warn_if_missing(session: &Session, client: &client::Client, wanted: &v1::ConsumerRef) {
+    let is_wanted = |found: &v1::Consumer| found.kind == wanted.kind && found.name == wanted.name;
+    // Some callers may not list consumers. They still have their result.
+    if fetch_consumers(session, client).await.is_ok_and(|all| !all.iter().any(is_wanted)) {
+        let name = format_consumer(wanted.kind, &wanted.name);
+        session.out.warn(&format!("warning: there is no consumer {name}. To list everything, omit the name"));
+    }
+}
+
 async fn list_tokens(session: &Session, client: &client::Client, only: Option<String>) -> Result<(), Failure> {
     let to_ref =
         |found: v1::Consumer| v1::ConsumerRef { account: found.account_id, kind: found.kind, name: found.name };
@@ -234,6 +244,12 @@ async fn list_tokens(session: &Session, client: &client::Client, only: Option<St
             name: display::non_empty(token.name),
             ownership: OwnershipColumns(token.ownership),
         }));
+    }
+
+    if rows.is_empty()
+        && let Some(consumer) = &only
+    {
+        warn_if_missing(session, client, &session.consumer(consumer)?).await;
     }
 
     session.out.rows(&["token id", "created", "expires", "consumer", "name", "created by", "last used"], &rows, |row| {

@@ -3,6 +3,7 @@
 mod tree;
 
 use cli_core::{Failure, Session, fetch_all_pages};
+use client::Client;
 use display::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none};
 use serde::Serialize;
 use wire::v1;
@@ -80,8 +81,10 @@ struct TreeRow {
 }
 
 /// Fetches all nodes, and warns of those that are not registered.
-async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::UnregisteredNode>), Failure> {
-    let client = session.control()?;
+async fn fetch_nodes(
+    session: &Session,
+    client: &Client,
+) -> Result<(Vec<v1::FleetNode>, Vec<v1::UnregisteredNode>), Failure> {
     let pages = fetch_all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
         Ok((vec![(reply.nodes, reply.unregistered)], reply.next_page))
@@ -104,7 +107,7 @@ async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::U
 }
 
 pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure> {
-    let (nodes, _) = fetch_nodes(session).await?;
+    let (nodes, _) = fetch_nodes(session, &session.control()?).await?;
     let branches = display::tree::arrange(&nodes);
 
     if session.out.is_json() {
@@ -120,11 +123,11 @@ pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure
 }
 
 pub(super) async fn run(session: &Session) -> Result<(), Failure> {
-    print_rows(session, &fetch_rows(session).await?)
+    print_rows(session, &fetch_rows(session, &session.control()?).await?)
 }
 
-pub(super) async fn fetch_rows(session: &Session) -> Result<Vec<FleetRow>, Failure> {
-    let (nodes, unregistered) = fetch_nodes(session).await?;
+pub(super) async fn fetch_rows(session: &Session, client: &Client) -> Result<Vec<FleetRow>, Failure> {
+    let (nodes, unregistered) = fetch_nodes(session, client).await?;
     let mut rows: Vec<FleetRow> = nodes.into_iter().map(FleetRow::from).collect();
     // Unregistered nodes get a row only in JSON. For the table, the warning is enough.
     if session.out.is_json() {

@@ -55,7 +55,7 @@ impl From<v1::EdgeStatus> for EdgeRow {
 pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
     let status = client.status(v1::ShowStatusRequest {}).await?;
-    let nodes = match fleet::fetch_rows(session).await {
+    let nodes = match fleet::fetch_rows(session, &client).await {
         Err(failure) if failure.kind() == Some(ErrorKind::Denied) => None,
         rows => Some(rows?),
     };

@@ -142,15 +142,15 @@ const ADVICE: &[(&[&str], &str)] = &[
     // Limits.
     (
         &["byte_quota_reached"],
-        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar account quota set --bytes SIZE` raises \
-         the quota. To replace a value now, first destroy an old version: \
-         `cinnabar secret destroy STORE/NAME --exact VERSION`. See docs/operations/storage-limits.md.",
+        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar account quota set --bytes SIZE` \
+         raises the quota. To replace a value now, first destroy an old version: `cinnabar secret destroy STORE/NAME \
+         --exact VERSION`. See docs/operations/storage-limits.md.",
     ),
     (
         &["cluster_full"],
-        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar account quota set --cluster-bytes SIZE` \
-         raises the limit. To replace a value now, first destroy an old version: \
-         `cinnabar secret destroy STORE/NAME --exact VERSION`. See docs/operations/storage-limits.md.",
+        "`cinnabar store edit STORE --versions N` removes old versions, and `cinnabar account quota set \
+         --cluster-bytes SIZE` raises the limit. To replace a value now, first destroy an old version: `cinnabar \
+         secret destroy STORE/NAME --exact VERSION`. See docs/operations/storage-limits.md.",
     ),
     (
         &["too_many_bindings"],
@@ -230,7 +230,10 @@ const ADVICE: &[(&[&str], &str)] = &[
         "Check the spelling with `cinnabar consumer list`, and the account. `cinnabar app create` creates an app, and \
          `cinnabar app delete {consumer} --undo` restores a deleted one.",
     ),
-    (&[reason::BINDING_TARGET_DELETED], "To bind it again: `cinnabar consumer bind {consumer} {binding}=STORE/NAME --replace`"),
+    (
+        &[reason::BINDING_TARGET_DELETED],
+        "To bind it again: `cinnabar consumer bind {consumer} {binding}=STORE/NAME --replace`",
+    ),
     (&[reason::NOT_IN_BOUND_STORE], "`cinnabar secret list STORE` shows the names and scopes."),
     (
         &[reason::SIGNING_KEY_UNKNOWN],

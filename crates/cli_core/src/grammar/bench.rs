@@ -1,4 +1,4 @@
-//! The grammar of `bench`.
+//! The grammar of `server bench`.
 
 use std::{path::PathBuf, time::Duration};
 

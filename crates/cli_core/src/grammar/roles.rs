@@ -115,7 +115,7 @@ pub enum TokenCommand {
     /// Revoke a token on all control nodes.
     ///
     /// A partitioned control node does not receive the revocation. It returns `unavailable` for everything except its
-    /// local view (`status`, `fleet`, `cluster members`).
+    /// local view (`status`).
     Revoke {
         /// The token, by id or unique name. `-` reads the text of an operator, consumer or join token from stdin
         token: String,

@@ -171,7 +171,8 @@ pub enum SecretCommand {
     },
     /// Delete a secret. It stays recoverable for a limited time.
     ///
-    /// See `account quota show` for the retention period. A new secret with the same name does not inherit its bindings.
+    /// See `account quota show` for the retention period. A new secret with the same name does not inherit its
+    /// bindings.
     Delete {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]

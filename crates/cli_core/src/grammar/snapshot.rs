@@ -1,4 +1,4 @@
-//! The grammar of `snapshot`.
+//! The grammar of `backup`.
 
 use std::path::PathBuf;
 

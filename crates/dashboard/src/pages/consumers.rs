@@ -112,7 +112,8 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
                 td.wide { (ui::when(binding.created_ms)) }
                 td.buttons {
                     @if request.may_within("bindings.unbind") {
-                        @let command = request.command(format!("consumer unbind {} {}", name(request), quote(&binding.name)));
+                        @let command =
+                            request.command(format!("consumer unbind {} {}", name(request), quote(&binding.name)));
                         @let form = Form::new(make_url(request, "/unbind"), command).with("variable", &binding.name);
                         @let title = format!("Remove {}?", binding.name);
                         (form.confirm("Remove", &title, "The service can no longer read it."))

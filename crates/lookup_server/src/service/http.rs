@@ -246,8 +246,9 @@ impl Service {
                 wanted.map_or_else(|| "any binding".to_owned(), |wanted| format!("a binding {}", wanted.binding));
             let within = account.map(|account| format!(" in account {account}")).unwrap_or_default();
             let message = format!(
-                "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar consumer bind \
-                 KIND/NAME VAR=STORE/NAME`. For an app's variable, name the app: /v1/consumers/KIND/NAME/secrets/VAR"
+                "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar consumer \
+                 bind KIND/NAME VAR=STORE/NAME`. For an app's variable, name the app: \
+                 /v1/consumers/KIND/NAME/secrets/VAR"
             );
             self.lookup.deny_unidentified(credential.origin(), ErrorKind::NotBound);
             return Err(HttpError::Request(PublicError::new(ErrorKind::NotBound, message)));

@@ -63,8 +63,8 @@ pub struct KeeperConfig {
     /// Example: `"/run/credentials/cinnabar-control.service/pin"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin_file: Option<PathBuf>,
-    /// For `"command"` and `"pkcs11"`: environment variables to set in addition to the node's own. `server config show` prints
-    /// them, so pass secrets by file path, never by value.
+    /// For `"command"` and `"pkcs11"`: environment variables to set in addition to the node's own. `server config show`
+    /// prints them, so pass secrets by file path, never by value.
     ///
     /// Example: `{ SOFTHSM2_CONF = "/etc/cinnabar/softhsm2.conf" }`
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -40,8 +40,8 @@ pub(super) async fn run(session: &Session, arguments: &AppDelete) -> Result<(), 
         Some(preview) if preview.secrets > 0 && preview.kept == 0 => out.warn("its secrets were permanently destroyed"),
         preview => {
             out.say(&format!(
-                "`cinnabar app delete {name} --undo` restores it within the retention period (see `cinnabar account quota \
-                 show`), but not its tokens, read grants or issuer rules"
+                "`cinnabar app delete {name} --undo` restores it within the retention period (see `cinnabar account \
+                 quota show`), but not its tokens, read grants or issuer rules"
             ));
             preview.as_ref().and_then(deletion::describe_losses).inspect(|losses| out.warn(losses));
         }

@@ -322,8 +322,8 @@ fn keep_line_endings(old: &str, new: String) -> String {
 fn append_rule(text: &str, section: &str, rule: Table) -> Result<String, Failure> {
     let mut document: DocumentMut = text.parse().map_err(misused)?;
 
-    // Append to an inline array if there is one. TOML allows no `[[peer]]` after `peer = []`, which `server config show`
-    // prints.
+    // Append to an inline array if there is one. TOML allows no `[[peer]]` after `peer = []`, which `server config
+    // show` prints.
     if let Some(inline) = document.get_mut(section).and_then(Item::as_array_mut) {
         inline.push(rule.into_inline_table());
         return Ok(document.to_string());

@@ -301,8 +301,8 @@ fn warn_of_extra_steps(session: &Session, arguments: &ImportArgs, plans: &BTreeM
             plan.entries.iter().filter(|entry| plans.contains_key(&format!("{store}--{}", entry.name)))
         {
             session.out.warn(&format!(
-                "the secret {store}/{name} is not in the store {store}--{name}, so bind it too: `cinnabar consumer bind \
-                 KIND/NAME {}={store}/{name}`",
+                "the secret {store}/{name} is not in the store {store}--{name}, so bind it too: `cinnabar consumer \
+                 bind KIND/NAME {}={store}/{name}`",
                 types::name_store_binding(name)
             ));
         }

@@ -37,7 +37,7 @@ fn generate_page() -> String {
     for role in Role::ALL {
         write!(text, " {} |", role.name()).unwrap();
     }
-    text += " control node (automatic) |\n|---|---|---|---|---|---|---|---|\n";
+    writeln!(text, " control node (automatic) |\n|{}", "---|".repeat(Role::ALL.len() + 3)).unwrap();
     for right in Right::ALL {
         write!(text, "| {} | {} |", right.name(), right.permission().name()).unwrap();
         for role in Role::ALL {
