@@ -31,7 +31,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::arguments::parse_duration;
+use crate::option_values::parse_duration;
 
 pub use access::{AccessCommand, AccessTarget};
 pub use accounts::{
@@ -328,7 +328,7 @@ pub enum ContextCommand {
         #[arg(long, value_name = "FILE", required_unless_present = "ca_fingerprint")]
         ca: Option<PathBuf>,
         /// Fetch the CA from a control node, and accept it only with this fingerprint from `cluster ca show`
-        #[arg(long, value_name = "HEX", conflicts_with = "ca", value_parser = crate::arguments::parse_fingerprint)]
+        #[arg(long, value_name = "HEX", conflicts_with = "ca", value_parser = crate::option_values::parse_fingerprint)]
         ca_fingerprint: Option<types::Hash>,
         /// Do not ask for a token; get one later with `cinnabar login`. An existing context keeps its token
         #[arg(long)]

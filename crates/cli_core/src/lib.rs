@@ -18,6 +18,7 @@ mod grammar;
 pub mod job_identity;
 mod keyboard;
 mod new_token;
+pub mod option_values;
 mod output;
 mod overview;
 mod pages;

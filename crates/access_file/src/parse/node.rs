@@ -3,7 +3,7 @@
 
 use std::{fmt::Display, str::FromStr};
 
-use cli_core::arguments::parse_duration;
+use cli_core::option_values::parse_duration;
 use toml::de::DeValue;
 use types::to_millis;
 

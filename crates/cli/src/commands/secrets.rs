@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use cli_core::{Failure, FieldArgs, SecretCommand, Session, arguments, value};
+use cli_core::{Failure, FieldArgs, SecretCommand, Session, option_values, value};
 use client::{Client, ClientError};
 use display::{format_time, or_dash, some_or_dash};
 use runtime::RealClock;
@@ -423,7 +423,7 @@ fn parse_expiry(session: &Session, text: &str) -> Result<u64, Failure> {
 }
 
 fn parse_rotation(text: &str) -> Result<u64, Failure> {
-    match arguments::parse_duration(text).map(to_millis) {
+    match option_values::parse_duration(text).map(to_millis) {
         Ok(0) => {
             Err(Failure::usage("--rotate-every is 0: specify an interval such as 90d, or `never` with `secret edit`"))
         }

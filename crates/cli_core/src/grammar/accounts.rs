@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 
-use crate::arguments::{parse_byte_limit, parse_duration, parse_lifetime, parse_size};
+use crate::option_values::{parse_byte_limit, parse_duration, parse_lifetime, parse_size};
 
 const VERSION_LIMITS: std::ops::RangeInclusive<u64> = 2..=64;
 

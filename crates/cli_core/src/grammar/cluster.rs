@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 
 use super::LevelArgs;
-use crate::arguments::parse_duration;
+use crate::option_values::parse_duration;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {

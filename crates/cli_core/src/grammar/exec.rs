@@ -4,7 +4,7 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
 
-use crate::arguments::parse_duration;
+use crate::option_values::parse_duration;
 
 #[derive(Debug, Clone, Args)]
 pub struct ExecArgs {

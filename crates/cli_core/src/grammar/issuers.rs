@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use display::issuers::{PRESETS, read_claim};
 use wire::v1;
 
-use crate::arguments::parse_lifetime;
+use crate::option_values::parse_lifetime;
 
 #[derive(Debug, Args)]
 pub struct LoginArgs {

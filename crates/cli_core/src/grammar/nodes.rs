@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Subcommand, ValueEnum};
 
-use crate::arguments::{parse_duration, parse_lifetime};
+use crate::option_values::{parse_duration, parse_lifetime};
 
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use crate::arguments::parse_duration;
+use crate::option_values::parse_duration;
 
 #[derive(Debug, Subcommand)]
 pub enum RolloutCommand {

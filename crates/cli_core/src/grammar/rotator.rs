@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 
-use crate::arguments::parse_duration;
+use crate::option_values::parse_duration;
 
 #[derive(Debug, Subcommand)]
 pub enum RotatorCommand {

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::rollout::StagingArgs;
-use crate::arguments::parse_duration;
+use crate::option_values::parse_duration;
 
 #[derive(Debug, Subcommand)]
 pub enum SecretCommand {

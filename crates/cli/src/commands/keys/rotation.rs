@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cli_core::{Failure, KeySettings, RotateKek, Session, arguments::parse_duration};
+use cli_core::{Failure, KeySettings, RotateKek, Session, option_values::parse_duration};
 use display::{format_duration, format_time, non_empty, time_or_none, yes_or_no};
 use serde::Serialize;
 use tokio::time::Instant;
