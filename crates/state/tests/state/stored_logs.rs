@@ -8,6 +8,7 @@
 //! | `level-8-workers` | the script `worker_changes`: workers created at level 7 and changed at level 8 |
 //! | `level-8-issuers`, `level-8-rollouts` | each issuer command and each rollout command |
 //! | `level-9-*` | each command and modifier that is new at level 9; `level-9-upgrade` upgrades during a rollout |
+//! | `level-10-*` | each command that is new at level 10; `level-10-apps` upgrades from level 9 |
 //!
 //! Never regenerate the files of a released level. For a new level, add another log and its results. [`encode`] and
 //! [`outcome`] make them from the commands of a cluster that rises to this level.
@@ -17,7 +18,7 @@ use std::{fmt::Write as _, path::Path};
 use state::{Command, CommandKind, State};
 use types::{FeatureLevel, Hash, LogIndex};
 
-const LAST_RELEASED: FeatureLevel = FeatureLevel::new(9);
+const LAST_RELEASED: FeatureLevel = FeatureLevel::new(10);
 
 fn encode(log: &[Command]) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -76,11 +77,7 @@ fn replaying_stored_logs_gives_the_recorded_results() {
         .unwrap()
         .map(|entry| entry.unwrap().path());
 
-    // No command has the kind `SetVariables`, which only the audit log uses.
-    let mut missing: Vec<_> = CommandKind::ALL
-        .iter()
-        .filter(|kind| kind.level() == LAST_RELEASED && **kind != CommandKind::SetVariables)
-        .collect();
+    let mut missing: Vec<_> = CommandKind::ALL.iter().filter(|kind| kind.level() == LAST_RELEASED).collect();
 
     for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "log")) {
         let stored = std::fs::read(&file).unwrap();
