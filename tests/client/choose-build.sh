@@ -5,7 +5,7 @@ choose_build() {
     while :; do
         case ${1:-} in
             -a | -c | --account | --context | --format | --timeout) shift 2 ;;
-            -q | -v) shift ;;
+            -q | -v | server) shift ;;
             *) break ;;
         esac
     done
@@ -13,6 +13,7 @@ choose_build() {
     case "$* " in
         "control "* | "edge "* | "dev "* | "init "* | "join "* | "cluster init "* | "gateway "* | "token recover "*) build=full ;;
         "audit verify "* | "snapshot verify "* | "snapshot restore "* | *" --from-data "* | "config "*"--role "[ce]*) build=full ;;
+        "backup verify "* | "backup restore "*) build=full ;;
         *) build=client ;;
     esac
 }
