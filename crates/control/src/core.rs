@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    ops::Deref,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -31,7 +32,19 @@ use crate::{
     operations::sorted::SortCache,
 };
 
-pub(crate) struct Core {
+/// Dereferences to its [`Parts`], which a trait object hides from the compiler. Almost every future in this crate holds
+/// a `Core` and must be `Send`. Proving that part by part, for each future, is a fifth of the crate's compile time.
+pub(crate) struct Core(Box<dyn Deref<Target = Parts> + Send + Sync>);
+
+impl Deref for Core {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        &self.0
+    }
+}
+
+pub(crate) struct Parts {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) name: NodeName,
@@ -91,6 +104,10 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    pub(crate) fn new(parts: Parts) -> Arc<Self> {
+        Arc::new(Self(Box::new(Box::new(parts))))
+    }
+
     /// Forwards a report to the other control nodes, and returns those that did not accept it within a second.
     pub(crate) async fn forward_report<F: Future<Output = bool>>(
         &self,

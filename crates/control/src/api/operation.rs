@@ -239,13 +239,11 @@ async fn run_attached<M, R>(
     let timed_out = || Err(ApiError::new(ErrorKind::DeadlineExceeded, format!("no response within {limit:.1?}")));
     let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(timed_out);
 
-    let result = record_outcome(&core, name, &call, started, result);
-    match &result {
-        Ok(_) if operation.notes_success => audit::note_read(&core, &call, name),
-        Ok(_) => {}
-        Err(error) => audit::note_rejection(&core, &call, name, error),
+    record_outcome(&core, name, &call, started, result.as_ref().err());
+    if result.is_ok() && operation.notes_success {
+        audit::note_read(&core, &call, name);
     }
-    result
+    result.map_err(|error| report_error(&core, name, &call, error))
 }
 
 /// Runs a write operation in its own task, on this node or on one that has the keys.
@@ -261,8 +259,8 @@ async fn run_change<M: Change, R: Message + Default>(
 
     let result = dispatch_change(operation, &core, call, message).await;
 
-    record_outcome(&core, name, &received, started, result)
-        .inspect_err(|error| audit::note_rejection(&core, &received, name, error))
+    record_outcome(&core, name, &received, started, result.as_ref().err());
+    result.map_err(|error| report_error(&core, name, &received, error))
 }
 
 /// Enforces the rate and concurrency limits on writes, starts the write's task and waits for its result.
@@ -342,28 +340,25 @@ pub(crate) async fn run_detached<R: Send + 'static>(
         .unwrap_or_else(|_| Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
 }
 
-/// Records a call's duration, outcome and token, and labels its error.
-fn record_outcome<R>(
-    core: &Core,
-    operation: &'static str,
-    call: &Call,
-    started: Duration,
-    result: Result<R, ApiError>,
-) -> Result<R, ApiError> {
+/// Records a call's duration, outcome and token.
+fn record_outcome(core: &Core, operation: &'static str, call: &Call, started: Duration, error: Option<&ApiError>) {
     let token = call.lock_trace().token;
     core.used_credentials.lock().extend(token.map(state::AccessItem::OperatorToken));
 
-    let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
+    let outcome = error.map_or("ok", |error| error.kind.name());
     metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
     metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation)
         .record((core.clock.monotonic() - started).as_secs_f64());
+}
 
-    result.map_err(|error| {
-        // Log denials of authenticated callers. Unauthenticated requests are only counted, because they would flood the
-        // log.
-        if error.kind == ErrorKind::Denied {
-            tracing::info!(operation, request = call.origin.request, "permission denied");
-        }
-        error.with_request_id(call.origin.request.clone())
-    })
+/// Labels a call's error, and notes it in the audit log.
+fn report_error(core: &Core, operation: &'static str, call: &Call, error: ApiError) -> ApiError {
+    // Log denials of authenticated callers. Unauthenticated requests are only counted, because they would flood the log.
+    if error.kind == ErrorKind::Denied {
+        tracing::info!(operation, request = call.origin.request, "permission denied");
+    }
+
+    let error = error.with_request_id(call.origin.request.clone());
+    audit::note_rejection(core, call, operation, &error);
+    error
 }

@@ -10,13 +10,18 @@ mod usage;
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status, async_trait};
+use parking_lot::Mutex;
+use state::record::OperatorTokenRecord;
+use tonic::{
+    Extensions, Request, Response, Status, async_trait,
+    metadata::{AsciiMetadataValue, MetadataMap},
+};
 use wire::v1;
 
 pub(crate) use self::feed::serve_in_frames;
 use crate::{
     api::{
-        call::{Call, Credential},
+        call::{Call, Credential, Trace},
         operation::Operation,
     },
     cluster::doctor::expiry,
@@ -31,36 +36,57 @@ pub(crate) struct Services(pub(crate) Arc<Core>);
 async fn run_grpc<M: Send, R: Send>(
     core: &Arc<Core>,
     operation: &'static Operation<M, R>,
-    mut request: Request<M>,
+    request: Request<M>,
 ) -> Result<Response<R>, Status> {
-    // The admission layer has parsed the call, unless the service accepts unauthenticated clients.
-    let call = request.extensions_mut().remove::<Call>();
-    let call = call.unwrap_or_else(|| Call::from_grpc(core, request.metadata().as_ref(), request.extensions().get()));
-    let label = call.origin.request.parse();
-    let token = match call.credential {
-        Credential::Token(hash) => core.consensus.local_state().operator_by_token(hash).ok().flatten(),
-        _ => None,
-    };
+    let (metadata, extensions, message) = request.into_parts();
+    let call = take_call(core, &metadata, extensions);
+    let labels = Labels::prepare(core, &call);
 
-    let trace = call.trace.clone();
-    let mut response = Response::new(operation.run(core, call, request.into_inner()).await?);
+    let reply = operation.run(core, call, message).await?;
+    Ok(Response::from_parts(labels.into_metadata(core), reply, Extensions::new()))
+}
 
-    for warning in trace.lock().warnings.iter().filter_map(|warning| warning.parse().ok()) {
-        response.metadata_mut().append(wire::WARNING_METADATA, warning);
-    }
-    if let Ok(label) = label {
-        response.metadata_mut().insert(wire::REQUEST_ID_METADATA, label);
-    }
-    if let Some(left) = token.and_then(|token| expiry::check_long_lived(token.created, token.expires, core.now())) {
-        response.metadata_mut().insert(wire::TOKEN_EXPIRY_METADATA, types::to_millis(left).into());
-    }
-    // Send the CA bundle's version, so that a client with an outdated bundle can fetch the new one while the old one is
-    // still valid.
-    if let Ok(Some(trust)) = core.consensus.local_state().trust() {
-        response.metadata_mut().insert(wire::TRUST_METADATA, trust.version.into());
+/// The admission layer has parsed the call, unless the service accepts unauthenticated clients.
+fn take_call(core: &Core, metadata: &MetadataMap, mut extensions: Extensions) -> Call {
+    extensions.remove::<Call>().unwrap_or_else(|| Call::from_grpc(core, metadata.as_ref(), extensions.get()))
+}
+
+/// What a response's metadata needs from its call, which the operation consumes.
+struct Labels {
+    request_id: Option<AsciiMetadataValue>,
+    token: Option<OperatorTokenRecord>,
+    trace: Arc<Mutex<Trace>>,
+}
+
+impl Labels {
+    fn prepare(core: &Core, call: &Call) -> Self {
+        let token = match call.credential {
+            Credential::Token(hash) => core.consensus.local_state().operator_by_token(hash).ok().flatten(),
+            _ => None,
+        };
+        Self { request_id: call.origin.request.parse().ok(), token, trace: call.trace.clone() }
     }
 
-    Ok(response)
+    fn into_metadata(self, core: &Core) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        for warning in self.trace.lock().warnings.iter().filter_map(|warning| warning.parse().ok()) {
+            metadata.append(wire::WARNING_METADATA, warning);
+        }
+        if let Some(request_id) = self.request_id {
+            metadata.insert(wire::REQUEST_ID_METADATA, request_id);
+        }
+        if let Some(left) =
+            self.token.and_then(|token| expiry::check_long_lived(token.created, token.expires, core.now()))
+        {
+            metadata.insert(wire::TOKEN_EXPIRY_METADATA, types::to_millis(left).into());
+        }
+        // Send the CA bundle's version, so that a client with an outdated bundle can fetch the new one while the old one is
+        // still valid.
+        if let Ok(Some(trust)) = core.consensus.local_state().trust() {
+            metadata.insert(wire::TRUST_METADATA, trust.version.into());
+        }
+        metadata
+    }
 }
 
 macro_rules! serve {

@@ -56,6 +56,16 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     operation: &'static str,
     message: M,
 ) -> Result<R, ApiError> {
+    decode_reply(hand_over_encoded(&core, &call, operation, encode_message(message)).await?)
+}
+
+/// This is not generic, so it is compiled once instead of once for each write operation.
+async fn hand_over_encoded(
+    core: &Core,
+    call: &Call,
+    operation: &'static str,
+    content: Bytes,
+) -> Result<Bytes, ApiError> {
     let Credential::Token(token) = call.credential else {
         return Err(ApiError::new(
             ErrorKind::Locked,
@@ -64,14 +74,14 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     };
 
     // Authenticate the caller before forwarding. The receiving node checks the caller again.
-    core.find(&call, |_, _| Ok(())).await?;
+    core.find(call, |_, _| Ok(())).await?;
 
     let is_idempotent = call.sent.is_some();
-    match try_each_node(&core, &call, token, rank_members(&core), operation, message, is_idempotent).await {
+    match try_each_node(core, call, token, rank_members(core), operation, content, is_idempotent).await {
         Ok(reply) => {
             // Wait briefly for this node to apply the write, so that the caller can read it here. A timeout is
             // harmless, because reads consult the leader anyway.
-            timeout(&*core.clock, APPLY_TIMEOUT.min(call.time_left(&core)), core.newest_state()).await;
+            timeout(&*core.clock, APPLY_TIMEOUT.min(call.time_left(core)), core.newest_state()).await;
             Ok(reply)
         }
         Err(HandOverError::Rejected(error)) => Err(error),
@@ -99,13 +109,23 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     };
 
     let nodes = rank_members(core).into_iter().filter(|(node, _)| *node == leader).collect();
-    try_each_node(core, call, token, nodes, operation, message, false).await.map_err(|failure| match failure {
+    let result = try_each_node(core, call, token, nodes, operation, encode_message(message), false).await;
+    let reply = result.map_err(|failure| match failure {
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => explain_lost_response(node, &reason),
         HandOverError::NotAccepted => {
             ApiError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed")
         }
-    })
+    })?;
+    decode_reply(reply)
+}
+
+fn encode_message(message: impl Message) -> Bytes {
+    Bytes::from_owner(Zeroizing::new(message.encode_to_vec()))
+}
+
+fn decode_reply<R: Message + Default>(reply: Bytes) -> Result<R, ApiError> {
+    R::decode(reply).map_err(|_| unreadable("response"))
 }
 
 fn explain_lost_response(node: NodeId, reason: &str) -> ApiError {
@@ -126,9 +146,9 @@ pub(crate) async fn remove_this_node(
         return Err(ApiError::new(ErrorKind::Denied, "only an operator may remove a node from the cluster"));
     };
 
-    let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
-    let result = try_each_node(core, call, token, rank_members(core), operation, message, true).await;
-    result.map_err(|failure| match failure {
+    let content = encode_message(v1::ClusterRemoveRequest { node: core.node.to_string(), force });
+    let result = try_each_node(core, call, token, rank_members(core), operation, content, true).await;
+    let reply = result.map_err(|failure| match failure {
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => {
             let message = format!(
@@ -142,25 +162,24 @@ pub(crate) async fn remove_this_node(
                  another control node";
             ApiError::new(ErrorKind::Unavailable, message)
         }
-    })
+    })?;
+    decode_reply(reply)
 }
 
 /// Tries the nodes in order until one executes the request. An idempotent request moves on to the next node even after
 /// a lost response. Each node then gets only a share of the remaining time, so that an unresponsive one cannot use it
 /// all.
-async fn try_each_node<M: Message, R: Message + Default>(
+async fn try_each_node(
     core: &Core,
     call: &Call,
     token: [u8; 32],
     nodes: Vec<(NodeId, String)>,
     operation: &'static str,
-    message: M,
+    content: Bytes,
     is_idempotent: bool,
-) -> Result<R, HandOverError> {
+) -> Result<Bytes, HandOverError> {
     // Do not audit the request on this node, because the node that it is forwarded to writes the audit entry.
     call.lock_trace().audited_elsewhere = true;
-    let content = Bytes::from_owner(Zeroizing::new(message.encode_to_vec()));
-    drop(message);
 
     let mut failure = HandOverError::NotAccepted;
     let deadline = core.clock.monotonic().saturating_add(call.time_left(core));
@@ -188,7 +207,7 @@ async fn try_each_node<M: Message, R: Message + Default>(
         match send_to_node(core, call, node, &address, request, attempt_timeout).await {
             Ok(reply) => {
                 metrics::counter!("cinnabar_control_handed_over_total").increment(1);
-                return R::decode(reply).map_err(|_| HandOverError::Rejected(unreadable("response")));
+                return Ok(reply);
             }
             Err(HandOverError::Rejected(error)) if error.kind == ErrorKind::Locked => {}
             Err(HandOverError::NotAccepted) => {}

@@ -54,7 +54,7 @@ use crate::{
         usage, usage_reports,
         watermarks::{self, Exchange, PeerReports, PeersService},
     },
-    core::Core,
+    core::{Core, Parts},
     keys::keepers,
     node::{
         backups::Backups,
@@ -200,7 +200,7 @@ impl Control {
         .await?;
 
         // Assemble the state that all requests and jobs share.
-        let core = Arc::new(Core {
+        let core = Core::new(Parts {
             jobs: Jobs::new(config.node.name.to_string(), (*tasks).clone(), clock.clone(), entropy.clone()),
             cluster,
             node,
