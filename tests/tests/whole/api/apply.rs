@@ -5,7 +5,7 @@ mod properties;
 mod races;
 mod review;
 
-use std::fs;
+use std::{fs, path::PathBuf};
 
 use access_file::{AccessFile, Plan, Removals};
 use client::Client;
@@ -59,8 +59,18 @@ impl Fixture {
 
     /// Restores the saved backup with the audit log since then, and returns the restore's report.
     async fn lose_and_restore(&mut self) -> String {
+        self.export_audit_log().await;
+        self.restore_with_exported_log().await
+    }
+
+    async fn export_audit_log(&self) -> PathBuf {
+        let file = self.fleet.dir().join("audit.jsonl");
+        self.operate(&format!("audit export {}", file.display())).await;
+        file
+    }
+
+    async fn restore_with_exported_log(&mut self) -> String {
         let dir = self.fleet.dir().display().to_string();
-        self.operate(&format!("audit export {dir}/audit.jsonl")).await;
         self.fleet.kill("control-1");
         self.fleet.lose_disk("control-1");
 
@@ -430,6 +440,30 @@ async fn restore_gives_an_undeleted_app_only_the_bindings_that_came_back() {
     let bindings = fixture.operate("-a acme consumer bindings").await;
     assert!(bindings.contains("prod/KEPT") && !bindings.contains("LOST") && !bindings.contains("shop"), "{bindings}");
     assert_has(&fixture.operate("-a acme --format json app show blog").await, &["NODE_OPTIONS"]);
+}
+
+/// The CLI of 0.2.0 exports each entry's stored bytes, but not the field `changes`.
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_the_bindings_of_an_undeleted_app_with_an_older_export() {
+    let mut fixture = Fixture::start().await;
+    fixture.apply(0, "", &file("[stores.shared]\n[apps.blog]\nstores = [\"shared\"]")).await;
+    fixture.save_backup().await;
+    fixture.operate("-a acme app delete blog --yes\n-a acme app delete blog --undo").await;
+
+    let export = fixture.export_audit_log().await;
+    let mut lines = String::new();
+    let mut removed = 0;
+    for line in fs::read_to_string(&export).unwrap().lines() {
+        let mut entry: Value = serde_json::from_str(line).unwrap();
+        removed += usize::from(entry.as_object_mut().unwrap().remove("changes").is_some());
+        lines += &entry.to_string();
+        lines.push('\n');
+    }
+    assert!(removed > 0);
+    fs::write(&export, lines).unwrap();
+
+    fixture.restore_with_exported_log().await;
+    assert_has(&fixture.operate("-a acme consumer bindings blog").await, &["blog/*", "shared/*"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
