@@ -7,7 +7,7 @@ use tests::{
     process::{Fleet, Role, until},
     support::{
         fleet::{
-            hash_files, log, metric, other_controls, restore_disk_image, save_disk_image, until_diagnosed,
+            hash_files, log, metric, other_controls, restore_disk_image, save_disk_image, text, until_diagnosed,
             until_healthy, until_served_fresh,
         },
         repair::{
@@ -72,6 +72,39 @@ async fn each_voter_repairs_its_corrupt_log() {
     assert_version_everywhere(&fleet, 1).await;
     until_healthy(&fleet).await;
     until_diagnosed(&fleet, &[("corruption_found", "control-1")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_starts_after_its_corrupt_audit_log_is_moved_aside() {
+    let mut fleet = start_cluster(3, 0, SHORT_LOG).await;
+    let operator = fleet.operator();
+    let mut version = 1;
+    // Replaying the Raft log cannot recreate the entries that a snapshot covers.
+    while !log(&fleet, "control-1").contains("wrote a snapshot file") {
+        (version, _) = operator.set("DB", version.to_string().as_bytes()).await;
+    }
+
+    fleet.stop("control-1").await;
+    let audit = fleet.data("control-1").join("audit");
+    let segment = hash_files(&audit).into_keys().find(|path| path.extension() == Some("seg".as_ref())).unwrap();
+    flip_bit(&segment, 10);
+    fleet.launch("control-1");
+    assert!(!fleet.server("control-1").until_exit().await.success());
+    assert!(log(&fleet, "control-1").contains("cannot open the audit log"));
+
+    fleet.kill("control-1");
+    fs::rename(&audit, audit.with_extension("corrupt")).unwrap();
+    fleet.start_node("control-1").await;
+    (version, _) = operator.set("DB", b"later").await;
+    assert_version_everywhere(&fleet, version).await;
+    until_healthy(&fleet).await;
+
+    let export = text(&fleet.dir().join("audit.jsonl"));
+    fleet.cli.ok(&["audit", "export", &export]).await;
+    let verified = fleet.cli.ok(&["--format", "json", "audit", "verify", &export]).await.json();
+    assert_eq!(verified["node"], 1);
+    assert_eq!(verified["first"], 1);
+    assert!(verified["entries"].as_u64().unwrap() > version);
 }
 
 #[tokio::test(flavor = "multi_thread")]
