@@ -31,6 +31,7 @@ use runtime::{
     listen::ListenerHealth,
     tls::ServerTls,
 };
+use rustix::time::{ClockId, clock_gettime};
 use state::{State, limits::PAGE_MAX};
 use types::{LogIndex, NodeId};
 use wire::{
@@ -58,11 +59,11 @@ const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 const PUBLISH_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE_PER_EDGE: Duration = Duration::from_millis(15);
-/// The pause after a scan of all secrets, as a multiple of the scan's duration. The pause is at least
+/// The pause after a scan of all secrets, as a multiple of the scan's CPU time. The pause is at least
 /// [`SCAN_INTERVAL`].
 const SCAN_PAUSE_FACTOR: u32 = 100;
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// A `doctor` request rescans all secrets only if the last scan took no longer than this.
+/// A `doctor` request rescans all secrets only if the last scan took no more CPU time than this.
 const QUICK_SCAN_MAX: Duration = Duration::from_millis(250);
 /// Secret counts are capped at this value, because a higher one would not be more useful.
 const COUNTED_MAX: usize = 10_000;
@@ -114,7 +115,7 @@ pub(crate) async fn diagnose_voters(
 
 /// Rescans all tokens and secrets if the last scan was quick, so that an operator sees the effect of a fix immediately.
 pub(crate) async fn rescan_if_quick(core: &Arc<Core>, state: &State) -> Result<(), ApiError> {
-    if core.doctor.scan().took > QUICK_SCAN_MAX {
+    if core.doctor.scan().cpu_time > QUICK_SCAN_MAX {
         return Ok(());
     }
 
@@ -124,7 +125,7 @@ pub(crate) async fn rescan_if_quick(core: &Arc<Core>, state: &State) -> Result<(
 }
 
 fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
-    let started = core.clock.monotonic();
+    let started = read_thread_cpu_time();
     let now = core.now();
 
     let is_first = |operator: &state::Operator| {
@@ -151,9 +152,14 @@ fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
         exposed,
         cases,
         overdue,
-        took: core.clock.monotonic().saturating_sub(started),
+        cpu_time: read_thread_cpu_time().saturating_sub(started),
     });
     Ok(())
+}
+
+/// A scan's cost is not its elapsed time: one scan on a busy or paused machine would leave findings stale for minutes.
+fn read_thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 /// Starts the jobs that report this node's condition to its peers and export findings as metrics.
@@ -289,7 +295,7 @@ pub(crate) async fn wait_for_last_report(core: &Core) {
 async fn refresh_scan(core: &Arc<Core>) -> JobResult {
     let counting = core.clone();
     run_blocking(move || run_scan(&counting, &counting.consensus.local_state())).await?.map_err(corrupt)?;
-    Ok(Outcome::RunAgainIn(SCAN_INTERVAL.max(core.doctor.scan().took * SCAN_PAUSE_FACTOR)))
+    Ok(Outcome::RunAgainIn(SCAN_INTERVAL.max(core.doctor.scan().cpu_time * SCAN_PAUSE_FACTOR)))
 }
 
 async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKind)>) -> JobResult {
@@ -346,4 +352,18 @@ fn log_lagging(findings: &[v1::Finding], before: &[(String, FindingKind)]) -> Ve
         tracing::info!(node, "a lagging member has caught up or is gone");
     }
     lagging
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scan_that_waits_for_a_core_still_counts_as_quick() {
+        let started = read_thread_cpu_time();
+        std::thread::sleep(QUICK_SCAN_MAX);
+
+        let cost = read_thread_cpu_time().saturating_sub(started);
+        assert!(!cost.is_zero() && cost < QUICK_SCAN_MAX, "{cost:?}");
+    }
 }

@@ -59,7 +59,7 @@ pub(super) struct Scan {
     /// The findings about Workers and rollouts.
     pub(super) cases: Vec<(wire::v1::FindingKind, String)>,
     pub(super) overdue: usize,
-    pub(super) took: Duration,
+    pub(super) cpu_time: Duration,
 }
 
 impl DoctorState {
