@@ -9,14 +9,16 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median
 
 from cluster import Cluster, read_cpu_seconds, read_heap_mib, start_cluster, stop, wait_until, wait_until_idle
 
-PAIRS = 5
+ROUNDS = 5
 SERVICES = 10
 SERVICE_SECRETS = 35
 # The time that memory gets to settle before it is read.
@@ -26,21 +28,24 @@ SETTLE_SECONDS = 15
 @dataclass
 class Builds:
     new: str
-    old: str
+    old: str | None
+
+    def list_all(self) -> list[str]:
+        return [self.old, self.new] if self.old else [self.new]
 
 
 @dataclass
 class Row:
     work: str
     unit: str
-    baseline: float
-    value: float
+    # The baseline, if there is one, and then this build's figure.
+    figures: list[float]
 
 
-def alternate(baseline: Callable[[], float], value: Callable[[], float]) -> tuple[float, float]:
-    """Returns the two medians. The measurements take turns, so that a change in the machine's speed affects both."""
-    pairs = [(baseline(), value()) for _ in range(PAIRS)]
-    return median(first for first, _ in pairs), median(second for _, second in pairs)
+def alternate(measurements: list[Callable[[], float]]) -> list[float]:
+    """Returns each one's median. The measurements take turns, so that a change in the machine's speed affects all."""
+    rounds = [[measure() for measure in measurements] for _ in range(ROUNDS)]
+    return [median(figures) for figures in zip(*rounds, strict=True)]
 
 
 def read_children_cpu_seconds() -> float:
@@ -84,14 +89,14 @@ def measure_server_heap(binary: str, versions: int | None) -> ServerHeap:
 
 
 def measure_server(builds: Builds) -> Iterator[Row]:
-    old = measure_server_heap(builds.old, None)
+    baseline = [measure_server_heap(builds.old, None)] if builds.old else []
     new = measure_server_heap(builds.new, None)
     limited = measure_server_heap(builds.new, 10)
 
-    yield Row("heap of one supervised service", "MiB", old.services / SERVICES, new.services / SERVICES)
-    for heap, note in [(new, ""), (limited, ", limit of 10 versions")]:
-        yield Row(f"heap of one server{note}", "MiB", old.services + old.edge_followed, heap.services + heap.edge_followed)
-        yield Row("the same after a restart of the edge", "MiB", old.services + old.edge_restarted, heap.services + heap.edge_restarted)
+    yield Row("heap of one supervised service", "MiB", [heap.services / SERVICES for heap in [*baseline, new]])
+    for heaps, note in [([*baseline, new], ""), ([*baseline, limited], ", limit of 10 versions")]:
+        yield Row(f"heap of one server{note}", "MiB", [heap.services + heap.edge_followed for heap in heaps])
+        yield Row("the same after a restart of the edge", "MiB", [heap.services + heap.edge_restarted for heap in heaps])
 
 
 def time_exec(cluster: Cluster) -> float:
@@ -103,11 +108,12 @@ def time_exec(cluster: Cluster) -> float:
 
 
 def measure_exec(builds: Builds) -> Iterator[Row]:
-    with start_cluster(builds.old) as old, start_cluster(builds.new) as new:
-        for cluster in (old, new):
+    with ExitStack() as stack:
+        clusters = [stack.enter_context(start_cluster(binary)) for binary in builds.list_all()]
+        for cluster in clusters:
             cluster.create_store("service", SERVICE_SECRETS, 64)
             cluster.create_reader("service")
-        yield Row("CPU time of `exec` with 35 secrets", "ms", *alternate(lambda: time_exec(old), lambda: time_exec(new)))
+        yield Row("CPU time of `exec` with 35 secrets", "ms", alternate([partial(time_exec, cluster) for cluster in clusters]))
 
 
 def measure_heap_of_reads(binary: str) -> float:
@@ -133,7 +139,7 @@ def measure_heap_of_reads(binary: str) -> float:
 
 
 def measure_reads(builds: Builds) -> Iterator[Row]:
-    yield Row("heap added by reading 20,000 values", "MiB", measure_heap_of_reads(builds.old), measure_heap_of_reads(builds.new))
+    yield Row("heap added by reading 20,000 values", "MiB", [measure_heap_of_reads(binary) for binary in builds.list_all()])
 
 
 def time_import(cluster: Cluster, store: str) -> float:
@@ -149,8 +155,8 @@ def measure_import(builds: Builds) -> Iterator[Row]:
         cluster.create_store("small", 500, 256)
         cluster.create_store("large", 10_000, 256)
         wait_until_idle(cluster.control.pid)
-        times = alternate(lambda: time_import(cluster, "small"), lambda: time_import(cluster, "large"))
-        yield Row("CPU time of importing one value into 10,000 secrets (baseline: into 500)", "ms", *times)
+        times = alternate([partial(time_import, cluster, store) for store in ("small", "large")])
+        yield Row("CPU time of importing one value into 10,000 secrets (baseline: into 500)", "ms", times)
 
 
 def run_wrk(url: str, token: str) -> float:
@@ -187,21 +193,22 @@ def measure_https(builds: Builds) -> Iterator[Row]:
         cluster.create_store("one", 1, 256)
         token = cluster.create_reader("one")
         nginx, edge = (f"https://{host}/v1/secrets/one/KEY_0" for host in (start_nginx(cluster), cluster.read_setting("edge-1", "grpc")))
-        rates = alternate(lambda: run_wrk(nginx, token), lambda: run_wrk(edge, token))
-        yield Row("HTTPS lookups, 64 callers (baseline: nginx)", "a second", *rates)
+        rates = alternate([partial(run_wrk, url, token) for url in (nginx, edge)])
+        yield Row("HTTPS lookups, 64 callers (baseline: nginx)", "a second", rates)
 
 
 def compare_bench(builds: Builds, arguments: str, works: dict[str, str]) -> Iterator[Row]:
-    """Runs `cinnabar bench` with both builds in turn. `works` maps the names of its rows to ours."""
-    reports: dict[str, list[dict[str, float]]] = {"old": [], "new": []}
-    for _ in range(PAIRS):
-        for name, binary in [("old", builds.old), ("new", builds.new)]:
+    """Runs `cinnabar bench` with each build in turn. `works` maps the names of its rows to ours."""
+    binaries = builds.list_all()
+    all_reports: list[list[dict[str, float]]] = [[] for _ in binaries]
+    for _ in range(ROUNDS):
+        for binary, reports in zip(binaries, all_reports, strict=True):
             command = [binary, "bench", *arguments.split(), "--rounds", "1", "--format", "json", "--quiet"]
             rows = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["rows"]
-            reports[name].append({row["what"]: row["also"]["cpu us"] for row in rows if row["what"] in works})
+            reports.append({row["what"]: row["also"]["cpu us"] for row in rows if row["what"] in works})
 
     for what, work in works.items():
-        yield Row(work, "us", median(report[what] for report in reports["old"]), median(report[what] for report in reports["new"]))
+        yield Row(work, "us", [median(report[what] for report in reports) for reports in all_reports])
 
 
 def measure_writes(builds: Builds) -> Iterator[Row]:
@@ -225,14 +232,15 @@ def time_restart(cluster: Cluster) -> float:
 
 
 def measure_restart(builds: Builds) -> Iterator[Row]:
-    with start_cluster(builds.old) as old, start_cluster(builds.new) as new:
-        for cluster in (old, new):
+    with ExitStack() as stack:
+        clusters = [stack.enter_context(start_cluster(binary)) for binary in builds.list_all()]
+        for cluster in clusters:
             cluster.create_store("many", 100_000, 256)
             cluster.create_reader("many")
             wait_until_idle(cluster.edge.pid)
             stop(cluster.edge)
-        times = alternate(lambda: time_restart(old), lambda: time_restart(new))
-        yield Row("CPU time of an edge's restart, 100,000 secrets", "ms", *times)
+        times = alternate([partial(time_restart, cluster) for cluster in clusters])
+        yield Row("CPU time of an edge's restart, 100,000 secrets", "ms", times)
 
 
 SECTIONS = {
@@ -251,22 +259,28 @@ def format_figure(figure: float) -> str:
     return f"{figure:,.0f}" if figure >= 100 else f"{figure:.1f}"
 
 
+def format_row(row: Row) -> str:
+    cells = [f"{format_figure(figure)} {row.unit}" for figure in row.figures]
+    if len(cells) == 1:
+        return f"| {row.work} | | {cells[0]} | |"
+    return f"| {row.work} | {cells[0]} | {cells[1]} | {row.figures[1] / row.figures[0]:.2f} |"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench-footprint")
     parser.add_argument("binary")
-    parser.add_argument("beside")
+    parser.add_argument("--beside")
     parser.add_argument("--only", default=",".join(SECTIONS))
     arguments = parser.parse_args()
     names = arguments.only.split(",")
     if not set(names) <= SECTIONS.keys():
         parser.error(f"--only takes some of {','.join(SECTIONS)}")
 
-    print(f"{os.cpu_count()} cores. The baseline is the other build, unless a row names another.\n")
+    print(f"{os.cpu_count()} cores. The baseline is the build from --beside, unless a row names another.\n")
     print("| work | baseline | this build | ratio |\n|---|---|---|---|")
     for name in names:
         for row in SECTIONS[name](Builds(arguments.binary, arguments.beside)):
-            baseline, value = (f"{format_figure(figure)} {row.unit}" for figure in (row.baseline, row.value))
-            print(f"| {row.work} | {baseline} | {value} | {row.value / row.baseline:.2f} |", flush=True)
+            print(format_row(row), flush=True)
 
 
 if __name__ == "__main__":
