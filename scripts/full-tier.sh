@@ -3,11 +3,13 @@
 
 # `tools` is last, because it replaces the binary that the others test.
 # shellcheck disable=SC2034
-all_parts=(failover drills procedures clients ecosystem rotator simulation upgrade keepers gateway kubernetes helm systemd laptop macos tools)
+all_parts=(failover drills capacity procedures clients ecosystem rotator simulation upgrade keepers gateway kubernetes helm systemd laptop macos
+    tools)
 
 # The heavy tests of each part. `drills` takes all others, so that no new test is left out.
 declare -A filters=(
     [failover]='test(/^cluster::(faults|network|full_disk|stalls|elections)::/)'
+    [capacity]='test(/^cluster::(memory::|rotation::heavy_rotation_and_reseal_are_invisible)/)'
     [procedures]='test(/^cluster::manual::/)'
     [clients]='((binary(=clients) - test(/^(keepers|released)::/)) | (package(tests) & test(/^api::/)))'
     [ecosystem]='(binary(=clients) & test(/^(vault|writers)::/))'
@@ -50,6 +52,12 @@ part_failover() {
 
 part_drills() {
     run_heavy "not ($(IFS='|' && echo "${filters[*]}"))"
+}
+
+# Without optimisation, filling a cluster takes longer than a test may run. `helm` reuses this build.
+part_capacity() {
+    (unset RUSTC_WORKSPACE_WRAPPER && CINNABAR_PROFILE=release build_cinnabar) &&
+        CINNABAR_BINARY=$(CINNABAR_PROFILE=release cinnabar_binary) run_heavy "${filters[capacity]}" --success-output immediate
 }
 
 part_procedures() {
