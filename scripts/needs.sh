@@ -133,8 +133,9 @@ build_cinnabar() {
             *) echo "== building Cinnabar with all optimisations. On two cores, this takes about half an hour." >&2 ;;
         esac
     fi
-    # Incremental builds would make the first build slower.
-    CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar >&2
+    # Incremental builds would make the first build slower. Huge pages, which rustc's allocator uses only on request, make it faster.
+    CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} MALLOC_CONF=${MALLOC_CONF:-thp:always} \
+        cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar >&2
 }
 
 # Prints the path of the client for CINNABAR_PROFILE. It has a build directory of its own, so that it never replaces the full binary.
