@@ -399,17 +399,21 @@ fn heavy_cache_of_large_requests_is_limited_in_bytes() {
     let mut fixture = bootstrap();
     let names = make_names(1000);
     fixture.allow_secrets(1000);
-    fixture.limit_versions(2);
     fixture.create_all(&names, 1);
 
-    let mut sizes = Vec::new();
-    for number in 0..800 {
-        let body = fixture.make_batch(&names, 1);
-        fixture.apply(operator("root"), Some(request(&number.to_string(), "same")), body).result.unwrap();
-        sizes.push(fixture.measure_requests());
+    // Unchanged values are quick to apply, and their cached response is as large as that of new ones.
+    let mut body = fixture.make_batch(&names, 1);
+    let CommandBody::SetValues { values, .. } = &mut body else { panic!("a batch sets values") };
+    for value in values {
+        value.same_as = Some(Version::new(1));
     }
+    let mut send = |number: u64| {
+        fixture.apply(operator("root"), Some(request(&number.to_string(), "same")), body.clone()).result.unwrap();
+        fixture.measure_requests()
+    };
 
-    assert!(sizes[0] * 800 > REQUEST_BYTES_MAX + 10 * sizes[0]);
-    assert!(sizes.iter().all(|size| *size < REQUEST_BYTES_MAX + 2 * sizes[0]));
-    assert!(sizes[799] > REQUEST_BYTES_MAX - 2 * sizes[0]);
+    let one = send(0);
+    let sizes: Vec<_> = (1..REQUEST_BYTES_MAX / one + 20).map(send).collect();
+    assert!(sizes.iter().all(|size| *size < REQUEST_BYTES_MAX + 2 * one));
+    assert!(*sizes.last().unwrap() > REQUEST_BYTES_MAX - 2 * one);
 }
