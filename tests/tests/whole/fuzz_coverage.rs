@@ -66,6 +66,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ("control/src/cluster/issuers/provider.rs", "a response of bounded length, which the JSON library only reformats"),
     ("state/src/rejection/template.rs", "messages that `apply` wrote, split only with standard string methods"),
     ("wire/src/codec.rs", "counts fields that the protobuf library skips; covered by the message targets"),
+    ("control/src/cluster/hand_over.rs", "replies that the protobuf library decodes; covered by the message targets"),
     ("control/src/api/rest/response.rs", "a response that the node has just serialised itself"),
     ("control/src/audit/filter.rs", "one word out of a list"),
     ("control/src/audit/reads.rs", "ids of one length, numbers and names, each checked by its type"),
