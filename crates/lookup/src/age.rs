@@ -7,7 +7,7 @@
 //! The wall clock can be earlier than a time that this node has already seen, in a checkpoint or on its own clock.
 //! Either the clock is slow now, or it was fast before. The replica is not necessarily stale. Until the clock catches
 //! up, only a lower bound of the age is known. The bound ignores this node's earlier clock readings, because they may
-//! have been wrong.
+//! have been wrong. It includes the current reading, or a small step back would make an expired replica serve again.
 //!
 //! **Invariants**
 //! 1. The age never falls while no checkpoint arrives and nobody sets the wall clock.
@@ -117,7 +117,8 @@ impl Checkpoint {
 
         let wall = clock.wall();
         let least = self.passed.since(self.time).saturating_add(elapsed);
-        if wall >= self.high_water { Age::Known(wall.since(self.time).max(least)) } else { Age::AtLeast(least) }
+        let age = wall.since(self.time).max(least);
+        if wall >= self.high_water { Age::Known(age) } else { Age::AtLeast(age) }
     }
 
     /// Returns how far the wall clock is behind the latest time that this node has seen.
@@ -198,12 +199,22 @@ mod tests {
     }
 
     #[test]
+    fn small_clock_step_back_keeps_downtime_in_the_age() {
+        let downtime = Duration::from_secs(30 * 86_400);
+        let clock = ManualClock::at(at(10_000).plus(downtime));
+        let wall_mark = clock.wall().plus(Duration::from_secs(1));
+        let checkpoint = Checkpoint::restored(at(10_000), wall_mark, at(10_000), &clock);
+
+        assert_eq!(checkpoint.age(&clock), Age::AtLeast(downtime));
+    }
+
+    #[test]
     fn previously_fast_clock_does_not_cause_staleness() {
         let clock = ManualClock::at(at(11_000));
         let days = Duration::from_secs(8 * 86_400);
         let checkpoint = Checkpoint::restored(at(10_000), at(10_000).plus(days), at(10_500), &clock);
 
-        assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_millis(500)));
+        assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_secs(1)));
         assert!(checkpoint.age(&clock).may_be_within(Duration::from_secs(7 * 86_400)));
         assert_eq!(checkpoint.now(&clock), at(10_000).plus(days), "but nothing that had expired comes back");
     }
