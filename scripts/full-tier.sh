@@ -97,23 +97,27 @@ part_simulation() {
     run_heavy "${filters[simulation]}" && count "$(target_folder)/debug/simulate" --seeds 20 --from "$CINNABAR_DRILL_SEED"
 }
 
-# Sets CINNABAR_RELEASE_BINARY to a build of the last release.
-need_release() {
-    local release
-    if [[ -z ${CINNABAR_RELEASE_BINARY:-} ]]; then
-        # Each directory is named for its commit or tag.
-        release=$(find tests/released -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | xargs git rev-list --topo-order --max-count 1) || {
-            echo "test: this clone lacks the released commits. Fetch its whole history, or set CINNABAR_RELEASE_BINARY." >&2
-            return 1
-        }
-        install_once "$(target_folder)/clients/release" "Cinnabar $release" build_release "$release" || return 1
-        export CINNABAR_RELEASE_BINARY
-        CINNABAR_RELEASE_BINARY=$(target_folder)/clients/release/cinnabar
-    fi
+# Each directory is named for its commit.
+find_last_release() {
+    find tests/released -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | xargs git rev-list --topo-order --max-count 1 || {
+        echo "test: this clone lacks the released commits. Fetch its whole history, or set CINNABAR_RELEASE_BINARY." >&2
+        return 1
+    }
+}
+
+# install_release COMMIT: builds that release once, and prints the path of its binary.
+install_release() {
+    local commit=${1:0:7} directory
+    directory=$(target_folder)/clients/release-$commit
+    install_once "$directory" "Cinnabar $commit" build_release "$commit" >&2 && echo "$directory/cinnabar"
 }
 
 part_upgrade() {
-    need_release && run_heavy "${filters[upgrade]}" --success-output immediate && count scripts/try-release "$CINNABAR_RELEASE_BINARY"
+    local commit binary=${CINNABAR_RELEASE_BINARY:-}
+    if [[ -z $binary ]]; then
+        commit=$(find_last_release) && binary=$(install_release "$commit") || return 1
+    fi
+    CINNABAR_RELEASE_BINARY=$binary run_heavy "${filters[upgrade]}" --success-output immediate && count scripts/try-release "$binary"
 }
 
 # build_release COMMIT DIRECTORY: it needs a build directory of its own, because cargo would take its crates for today's.
@@ -130,10 +134,11 @@ part_gateway() {
     count scripts/try-gateway
 }
 
+# `check-chart` upgrades the chart of 0.2.0, so it needs that release even if there is a later one.
 part_kubernetes() {
-    local failed_here=0
+    local binary failed_here=0
     count scripts/check-kubernetes || failed_here=1
-    need_release && count scripts/check-chart "$CINNABAR_RELEASE_BINARY" && return "$failed_here"
+    binary=$(install_release 954f22e) && count scripts/check-chart "$binary" && return "$failed_here"
 }
 
 part_helm() {
