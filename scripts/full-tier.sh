@@ -6,6 +6,8 @@
 all_parts=(failover drills capacity procedures clients ecosystem rotator simulation upgrade keepers gateway kubernetes helm systemd laptop macos
     tools)
 
+release_0_2=954f22e
+
 # The heavy tests of each part. `drills` takes all others, so that no new test is left out.
 declare -A filters=(
     [failover]='test(/^cluster::(faults|network|full_disk|stalls|elections)::/)'
@@ -99,25 +101,36 @@ part_simulation() {
 
 # Each directory is named for its commit.
 find_last_release() {
-    find tests/released -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | xargs git rev-list --topo-order --max-count 1 || {
-        echo "test: this clone lacks the released commits. Fetch its whole history, or set CINNABAR_RELEASE_BINARY." >&2
-        return 1
-    }
+    find tests/released -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | xargs git rev-list --topo-order --max-count 1 ||
+        report_missing_history
+}
+
+report_missing_history() {
+    echo "test: this clone lacks the released commits. Fetch its whole history." >&2
+    return 1
 }
 
 # install_release COMMIT: builds that release once, and prints the path of its binary.
 install_release() {
     local commit=${1:0:7} directory
+    git cat-file -e "$commit" || report_missing_history || return 1
     directory=$(target_folder)/clients/release-$commit
     install_once "$directory" "Cinnabar $commit" build_release "$commit" >&2 && echo "$directory/cinnabar"
 }
 
+# The migration to apps can only be tested from 0.2.0, the last release without them.
 part_upgrade() {
-    local commit binary=${CINNABAR_RELEASE_BINARY:-}
+    local commit before_apps binary=${CINNABAR_RELEASE_BINARY:-}
     if [[ -z $binary ]]; then
         commit=$(find_last_release) && binary=$(install_release "$commit") || return 1
     fi
-    CINNABAR_RELEASE_BINARY=$binary run_heavy "${filters[upgrade]}" --success-output immediate && count scripts/try-release "$binary"
+    before_apps=$(install_release "$release_0_2") || return 1
+    upgrade_from "$before_apps" "${filters[upgrade]}" && upgrade_from "$binary" "${filters[upgrade]} - test(::apps::)"
+}
+
+# upgrade_from BINARY FILTER
+upgrade_from() {
+    CINNABAR_RELEASE_BINARY=$1 run_heavy "$2" --success-output immediate && count scripts/try-release "$1"
 }
 
 # build_release COMMIT DIRECTORY: it needs a build directory of its own, because cargo would take its crates for today's.
@@ -138,7 +151,7 @@ part_gateway() {
 part_kubernetes() {
     local binary failed_here=0
     count scripts/check-kubernetes || failed_here=1
-    binary=$(install_release 954f22e) && count scripts/check-chart "$binary" && return "$failed_here"
+    binary=$(install_release "$release_0_2") && count scripts/check-chart "$binary" && return "$failed_here"
 }
 
 part_helm() {
