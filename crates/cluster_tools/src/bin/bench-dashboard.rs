@@ -46,8 +46,7 @@ async fn fill(operator: &Operator, count: usize) {
             name: name_secret(number),
             value: vec![b'v'; 64],
             comment: comment.into(),
-            allow_empty: false,
-            scopes: Vec::new(),
+            ..Default::default()
         };
 
         let secrets = (start..count.min(start + BATCH)).map(new_secret).collect();
