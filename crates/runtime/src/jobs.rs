@@ -30,8 +30,8 @@ pub struct Job {
     pub backoff: Backoff,
     /// If set, shutdown waits for the current run instead of cancelling it.
     pub writes_files: bool,
-    /// How long a run may take before it is reported as hung. The run is not cancelled, because cancelling would not
-    /// interrupt a blocked system call.
+    /// How long a run may go without finishing or calling [`report_progress`] before it is reported as hung. The run is
+    /// not cancelled, because cancelling would not interrupt a blocked system call.
     pub hung_after: Duration,
 }
 
@@ -88,8 +88,23 @@ struct LoggedError {
 }
 
 struct Run {
-    started_at: Duration,
+    progressed_at: Duration,
     hung_after: Duration,
+}
+
+struct CurrentJob {
+    jobs: Jobs,
+    job: Job,
+}
+
+tokio::task_local! {
+    static CURRENT_JOB: CurrentJob;
+}
+
+/// Reports that the calling job has finished a part of its work, so that a long run does not count as hung. Does
+/// nothing outside a job's task.
+pub fn report_progress() {
+    let _ = CURRENT_JOB.try_with(|current| current.jobs.restart_hang_timer(&current.job));
 }
 
 /// The job runner of one node. Clones share the list of failing jobs.
@@ -128,7 +143,12 @@ impl Jobs {
 
     /// Runs a job until the node stops. Each run gets `state`.
     pub fn start<S: Send + 'static>(&self, job: Job, state: S, run: impl FnMut(&mut S) -> Step<'_> + Send + 'static) {
-        self.tasks.spawn(job.name, Box::pin(self.clone().repeat(job, state, run)));
+        self.spawn_task(job, Box::pin(self.clone().repeat(job, state, run)));
+    }
+
+    fn spawn_task(&self, job: Job, task: BoxFuture<'static, ()>) {
+        let current = CurrentJob { jobs: self.clone(), job };
+        self.tasks.spawn(job.name, Box::pin(CURRENT_JOB.scope(current, task)));
     }
 
     /// Runs `check` periodically. If `job.delay` is zero, the first run happens before this method returns, so any
@@ -165,10 +185,15 @@ impl Jobs {
         });
     }
 
+    fn restart_hang_timer(&self, job: &Job) {
+        let run = Run { progressed_at: self.clock.monotonic(), hung_after: job.hung_after };
+        self.running.lock().insert(job.name, run);
+    }
+
     fn list_hung(&self) -> BTreeMap<&'static str, String> {
         let now = self.clock.monotonic();
         let running = self.running.lock();
-        let hung = running.iter().filter(|(_, run)| now >= run.started_at + run.hung_after);
+        let hung = running.iter().filter(|(_, run)| now >= run.progressed_at + run.hung_after);
         hung.map(|(name, run)| (*name, format!("hung for more than {}", roughly(run.hung_after)))).collect()
     }
 
@@ -203,9 +228,7 @@ impl Jobs {
                 continue;
             }
 
-            self.running
-                .lock()
-                .insert(job.name, Run { started_at: self.clock.monotonic(), hung_after: job.hung_after });
+            self.restart_hang_timer(&job);
             let result = if job.writes_files {
                 Some(run(&mut state).await)
             } else {

@@ -332,9 +332,12 @@ impl Core {
         Ok(state)
     }
 
-    /// Proposes a command with this node as the principal.
+    /// Proposes a command with this node as the principal. A background job whose commands commit is not hung, however
+    /// many it needs.
     pub(crate) async fn propose_own(&self, body: CommandBody) -> Result<Reply, ApiError> {
-        self.propose(&own_call(self), Principal::Node { node: self.node }, body).await
+        let reply = self.propose(&own_call(self), Principal::Node { node: self.node }, body).await?;
+        runtime::jobs::report_progress();
+        Ok(reply)
     }
 
     /// Returns the recorded response to an earlier request with the same id and content, if there is one.

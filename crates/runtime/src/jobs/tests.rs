@@ -144,3 +144,24 @@ async fn hung_job_is_reported_until_it_finishes() {
     node.advance(10).await;
     assert_eq!(node.jobs.describe_failing() + &readiness.report(), "");
 }
+
+#[tokio::test]
+async fn job_is_hung_only_after_its_own_progress_stops() {
+    let node = Node::new();
+    node.jobs.start(Job::new("backup", SECOND), (), |()| Box::pin(std::future::pending()));
+    node.jobs.start(Job::new("purge", SECOND), node.clock.clone(), |clock| {
+        Box::pin(async {
+            for _ in 0..3 {
+                clock.sleep(SECOND * 40).await;
+                report_progress();
+            }
+            std::future::pending().await
+        })
+    });
+
+    node.advance(175).await;
+    assert!(node.jobs.describe_failing().starts_with("backup: hung"));
+
+    node.advance(10).await;
+    assert!(node.jobs.describe_failing().starts_with("backup, purge: hung"));
+}

@@ -1,12 +1,17 @@
-//! Hung disks whose effects appear only after a long timeout.
+//! Slow and hung disks whose effects appear only after a long timeout.
 
 use std::time::Duration;
 
+use runtime::RealClock;
+use seams::Clock;
 use tests::{
-    process::{Disks, Fleet, FleetOptions, until},
-    support::stalls::{HUNG, stall_quorum, until_denied},
+    process::{Disks, Fleet, FleetOptions, Operator, until, until_within},
+    support::{
+        fleet::log,
+        stalls::{HUNG, stall_quorum, start_cluster, until_denied},
+    },
 };
-use wire::ErrorKind;
+use wire::{ErrorKind, v1};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_hung_disk_suspends_lookups_on_control_node() {
@@ -39,4 +44,46 @@ async fn heavy_hung_disk_suspends_lookups_on_control_node() {
 async fn heavy_leader_reports_a_stall_when_most_disks_hang() {
     stall_quorum(2).await;
     stall_quorum(3).await;
+}
+
+/// Each step of a purge removes a few hundred secrets and waits for one slow sync.
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_long_purge_is_not_reported_as_hung() {
+    let fleet = start_cluster(1, 0).await;
+    let operator = fleet.operator();
+    let client = &operator.client;
+    fill_store(&operator, 12_000).await;
+
+    fleet.delay_syncs("control-1", Duration::from_secs(2));
+    let request = v1::DeleteStoreRequest { store: Some(operator.store()), force: true, ..Default::default() };
+    client.delete_store(request).await.unwrap();
+
+    let clock = RealClock::new();
+    let began = clock.monotonic();
+    until_within(Duration::from_secs(600), "the purge to finish", async || {
+        match client.show_quota(v1::ShowQuotaRequest { account: Fleet::ACCOUNT.into() }).await {
+            Ok(quota) if quota.secrets == 0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    assert!(clock.monotonic() > began + Duration::from_secs(65), "the purge must outlast the limit for hung jobs");
+
+    let log = log(&fleet, "control-1");
+    assert!(!log.contains("background jobs are hung"), "{log}");
+}
+
+async fn fill_store(operator: &Operator, count: u64) {
+    let quota =
+        v1::SetQuotaRequest { account: Fleet::ACCOUNT.into(), secrets_max: Some(2 * count), ..Default::default() };
+    operator.client.set_quota(quota).await.unwrap();
+
+    let template = v1::NewSecret { value: b"value".into(), scopes: vec!["workers".into()], ..Default::default() };
+    let secrets: Vec<_> =
+        (0..count).map(|number| v1::NewSecret { name: format!("KEY_{number}"), ..template.clone() }).collect();
+    for batch in secrets.chunks(100) {
+        let request =
+            v1::CreateSecretsRequest { store: Some(operator.store()), secrets: batch.to_vec(), ..Default::default() };
+        operator.client.create_secrets(request).await.unwrap();
+    }
 }
