@@ -54,6 +54,7 @@ mod reports;
 mod serve;
 mod sign;
 mod signers;
+mod skew;
 mod snapshot;
 mod window;
 

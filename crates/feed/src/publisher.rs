@@ -23,6 +23,7 @@ use wire::internal as proto;
 use crate::{
     Acks, Offload, Signers, SigningKey,
     fanout::{Fanout, SignatureSource, Touched},
+    skew::{SKEW_MAX, SkippedTicks},
     window::WindowLimits,
 };
 
@@ -117,9 +118,7 @@ struct Applied {
     /// Whether the newest state was passed to the fanout without computing its state root.
     lacks_state_root: bool,
     tick: Option<PendingTick>,
-    /// The monotonic time since which this node has skipped checkpoints because of clock skew. Logging a warning moves
-    /// this time into the future, which delays the next warning.
-    unsigned_since: Option<Duration>,
+    skipped_ticks: Option<SkippedTicks>,
 }
 
 /// The last tick, until it is passed to the fanout.
@@ -133,14 +132,6 @@ const DELAY_PER_STREAM: Duration = Duration::from_micros(500);
 
 /// Below this many records, the state root is cheap enough to compute even without subscribers.
 const SMALL_STATE_RECORDS: usize = 10_000;
-
-/// The largest difference between a tick's time and this node's clock at which the node still signs a checkpoint.
-const SKEW_MAX: Duration = Duration::from_secs(1);
-
-/// How long checkpoints may be skipped before a warning is logged. A node that starts or joins replays old ticks, and
-/// skipping those is normal.
-const REPLAY_MAX: Duration = Duration::from_secs(10);
-const WARN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Exports the counters used by alerts as zero. Prometheus detects an increase only if it has an earlier sample.
 fn register_counters() {
@@ -164,7 +155,7 @@ impl Publisher {
             released_at: None,
             lacks_state_root: false,
             tick: None,
-            unsigned_since: None,
+            skipped_ticks: None,
         };
 
         let publisher =
@@ -211,28 +202,29 @@ impl Publisher {
     /// `time` by more than a second: the node is then replaying an old log, or one of the clocks is wrong.
     pub fn ticked(&self, state: &State, time: UnixMillis) {
         let wall = self.fanout.clock.wall();
-        let skew = wall.since(time).max(time.since(wall));
+        let lag = wall.since(time);
+        let skew = lag.max(time.since(wall));
 
         let mut applied = self.applied.lock();
         if skew > SKEW_MAX {
-            self.report_skipped_checkpoint(&mut applied, skew);
+            self.report_skipped_checkpoint(&mut applied, skew, lag);
             return;
         }
 
         applied.state = state.clone();
         applied.tick = Some(PendingTick { state: state.propagated().clone(), time });
-        applied.unsigned_since = None;
+        applied.skipped_ticks = None;
 
         self.release(&mut applied);
         self.fanout.drop_old(time);
     }
 
-    fn report_skipped_checkpoint(&self, applied: &mut Applied, skew: Duration) {
+    fn report_skipped_checkpoint(&self, applied: &mut Applied, skew: Duration, lag: Duration) {
         metrics::counter!("cinnabar_feed_checkpoints_unsigned_total").increment(1);
 
         let now = self.fanout.clock.monotonic();
-        if now.saturating_sub(*applied.unsigned_since.get_or_insert(now)) >= REPLAY_MAX {
-            applied.unsigned_since = Some(now + WARN_INTERVAL);
+        let skipped = applied.skipped_ticks.get_or_insert(SkippedTicks::new(now, lag));
+        if skipped.record_tick(now, lag) {
             tracing::warn!(
                 skew_ms = skew.as_millis() as u64,
                 "skipped a checkpoint because its timestamp is too far from this node's clock: run `cinnabar doctor`"
