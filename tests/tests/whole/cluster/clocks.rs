@@ -7,8 +7,10 @@ use tests::{
     support::{
         clocks::{DAY, start},
         fleet::{until_diagnosed, until_healthy, until_served_fresh},
+        stalls::until_denied,
     },
 };
+use wire::ErrorKind;
 
 async fn until_ok(fleet: &Fleet, stdin: &[u8], arguments: &[&str]) {
     until(&arguments.join(" "), async || match fleet.cli.pipe(stdin, arguments).await {
@@ -66,4 +68,21 @@ async fn resetting_cluster_time_undoes_a_clock_jump() {
     fleet.kill("edge-1");
     fleet.start_node("edge-1").await;
     until_served_fresh(&fleet, "edge-1", b"three").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_edge_denies_lookups_after_its_clock_steps_back() {
+    let (_dir, clock, mut fleet) = start(&[]).await;
+    until_served_fresh(&fleet, "edge-1", b"one").await;
+    for node in ["edge-1", "relay-1", "control-1"] {
+        fleet.stop(node).await;
+    }
+
+    // Both times are past the default `edge_offline_max` of seven days.
+    for ahead in [8 * DAY, 8 * DAY - 3_600] {
+        clock.set_ahead(ahead);
+        fleet.launch("edge-1");
+        until_denied(&fleet, "edge-1", "DB", ErrorKind::TooStale).await;
+        fleet.stop("edge-1").await;
+    }
 }
