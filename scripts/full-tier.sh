@@ -6,8 +6,6 @@
 all_parts=(failover drills capacity procedures clients ecosystem rotator simulation upgrade keepers gateway kubernetes helm systemd laptop macos
     tools)
 
-release_0_2=954f22e
-
 # The heavy tests of each part. `drills` takes all others, so that no new test is left out.
 declare -A filters=(
     [failover]='test(/^cluster::(faults|network|full_disk|stalls|elections)::/)'
@@ -124,7 +122,7 @@ part_upgrade() {
     if [[ -z $binary ]]; then
         commit=$(find_last_release) && binary=$(install_release "$commit") || return 1
     fi
-    before_apps=$(install_release "$release_0_2") || return 1
+    before_apps=$(install_release "${release_0_2:?}") || return 1
     upgrade_from "$before_apps" "${filters[upgrade]}" && upgrade_from "$binary" "${filters[upgrade]} - test(::apps::)"
 }
 

@@ -76,6 +76,10 @@ use_clippy() {
 # shellcheck disable=SC2034
 all_tests=(--lib --bins --test '*')
 
+# The commit of version 0.2.0 from which tests upgrade clusters and charts.
+# shellcheck disable=SC2034
+release_0_2=954f22e
+
 # Builds cargo-nextest, which runs the tests, below target/clients if the machine does not have it.
 need_nextest() {
     cargo nextest --version >/dev/null 2>&1 && return
