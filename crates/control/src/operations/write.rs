@@ -332,8 +332,9 @@ impl Core {
         Ok(state)
     }
 
-    /// Proposes a command with this node as the principal. A background job whose commands commit is not hung, however
-    /// many it needs.
+    /// Proposes a command with this node as the principal.
+    ///
+    /// Each commit counts as progress of the calling background job, so a long job is not reported as hung.
     pub(crate) async fn propose_own(&self, body: CommandBody) -> Result<Reply, ApiError> {
         let reply = self.propose(&own_call(self), Principal::Node { node: self.node }, body).await?;
         runtime::jobs::report_progress();
