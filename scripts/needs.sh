@@ -137,8 +137,8 @@ build_cinnabar() {
             *) echo "== building Cinnabar with all optimisations. On two cores, this takes about half an hour." >&2 ;;
         esac
     fi
-    # Incremental builds would make the first build slower. Huge pages, which rustc's allocator uses only on request, make it faster.
-    CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} MALLOC_CONF=${MALLOC_CONF:-thp:always} \
+    # Huge pages, which rustc's allocator uses only on request, make the build faster.
+    MALLOC_CONF=${MALLOC_CONF:-thp:always} \
         cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar >&2
 }
 
@@ -149,7 +149,7 @@ client_binary() {
 
 build_client() {
     need_rust
-    CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar \
+    cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar \
         --no-default-features --target-dir "$(target_folder)/client-only" >&2
 }
 

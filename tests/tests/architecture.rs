@@ -133,6 +133,7 @@ fn members() -> Vec<Package> {
 }
 
 /// A package that is built, with its enabled features.
+#[derive(PartialEq)]
 struct BuiltPackage {
     name: String,
     licence: String,
@@ -144,14 +145,14 @@ struct BuiltPackage {
 /// needs.
 fn list_built_packages(pruned: Option<&str>) -> Vec<BuiltPackage> {
     match pruned {
-        Some(name) => list_tree(&["--workspace", "--prune", name]),
-        None => list_tree(&["--workspace"]),
+        Some(name) => list_tree("normal,build", &["--workspace", "--prune", name]),
+        None => list_tree("normal,build", &["--workspace"]),
     }
 }
 
-fn list_tree(selection: &[&str]) -> Vec<BuiltPackage> {
+fn list_tree(edges: &str, selection: &[&str]) -> Vec<BuiltPackage> {
     let mut command = Command::new(env!("CARGO"));
-    command.current_dir(root()).args(["tree", "--locked", "--edges", "normal,build", "--prefix", "none"]);
+    command.current_dir(root()).args(["tree", "--locked", "--edges", edges, "--prefix", "none"]);
     command.args(["--format", "{p}|{l}|{f}"]).args(selection);
 
     let output = command.output().expect("cargo is there");
@@ -317,7 +318,7 @@ fn client_build_has_no_server() {
     const SERVER_PARTS: [&str; 8] =
         ["control", "edge", "gateway", "lookup_server", "openraft", "seal", "sled", "state"];
     let count_server_parts = |selection: &[&str]| {
-        let packages = list_tree(selection);
+        let packages = list_tree("normal,build", selection);
         SERVER_PARTS.iter().filter(|part| packages.iter().any(|package| package.name == **part)).count()
     };
 
@@ -325,52 +326,16 @@ fn client_build_has_no_server() {
     assert_eq!(count_server_parts(&["--package", "cinnabar", "--no-default-features"]), 0);
 }
 
-/// Simulated components and deliberate bugs are for tests only. Cargo unifies features across all packages of a build,
-/// so `scripts/run` builds only the `cinnabar` package.
+/// Cargo compiles a library again if its features change, and everything that depends on it.
 #[test]
-fn product_build_enables_no_test_features() {
-    let output = Command::new(env!("CARGO"))
-        .current_dir(root())
-        .env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION")
-        .args([
-            "tree",
-            "--package",
-            "cinnabar",
-            "--locked",
-            "--edges",
-            "normal,build",
-            "--prefix",
-            "none",
-            "--format",
-            "{p}|{f}",
-        ])
-        .output()
-        .expect("cargo is there");
-    assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
-    let text = String::from_utf8(output.stdout).expect("cargo writes UTF-8");
+fn tests_reuse_the_libraries_of_the_product() {
+    let product = list_tree("normal,no-proc-macro", &["--package", "cinnabar"]);
+    let tested = list_tree("normal,dev,no-proc-macro", &[]);
+    assert!(product.len() > 100, "cargo tree listed only {} packages", product.len());
 
-    let features = |name: &str| {
-        let prefix = format!("{name} v");
-        let line = text
-            .lines()
-            .find(|line| line.starts_with(&prefix))
-            .unwrap_or_else(|| panic!("{name} is no part of cinnabar"));
-        line.trim_end_matches(" (*)").split_once('|').expect("the format has two fields").1.to_owned()
-    };
-    assert_eq!(
-        ["types", "seams", "runtime", "feed", "lookup", "consensus", "control", "storage"].map(features),
-        [""; 8]
-    );
-
-    // This file builds the product for users, and all other scripts call its functions.
-    let text = fs::read_to_string(root().join("scripts/needs.sh")).expect("a script can be read");
-    let builds: Vec<_> = text.lines().filter(|line| line.contains("cargo build")).collect();
-    let builds_product_only =
-        |line: &&str| line.contains("--package cinnabar --bin cinnabar") && line.matches("--bin ").count() == 1;
-    assert!(
-        !builds.is_empty() && builds.iter().all(builds_product_only),
-        "the product would be built with test features: {builds:?}"
-    );
+    let changed: BTreeSet<_> =
+        product.iter().filter(|package| !tested.contains(package)).map(|package| &package.name).collect();
+    assert!(changed.is_empty(), "enable the tests' features of {changed:?} in crates/cinnabar/Cargo.toml");
 }
 
 /// Every deliberate bug needs a line in the product that switches it on, and a test that names it.

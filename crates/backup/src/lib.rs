@@ -64,7 +64,6 @@
 //! **Failure**: [`BackupError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate
 //! error.
 
-#[cfg(any(test, feature = "sim"))]
 pub mod fixture;
 mod format;
 mod read;

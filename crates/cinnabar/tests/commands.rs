@@ -7,6 +7,8 @@ use std::{
     process::{Command, Output},
 };
 
+use types::mutation::{self, Mutation};
+
 fn cinnabar(dir: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
     command
@@ -19,6 +21,17 @@ fn cinnabar(dir: &Path, arguments: &[&str]) -> Output {
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
+}
+
+/// One private function enables deliberate bugs. It is generic, so only a program that calls it has its symbol.
+#[test]
+fn binary_has_no_code_that_enables_a_deliberate_bug() {
+    let symbol = ["mutation", "run_with"].map(|name| format!("{}{name}", name.len())).concat();
+    let search = |program: &Path| Command::new("grep").args(["-qF", &symbol]).arg(program).status().unwrap().code();
+
+    assert!(mutation::with(Mutation::AppliedTwice, || mutation::is_on(Mutation::AppliedTwice)));
+    assert_eq!(search(&std::env::current_exe().unwrap()), Some(0), "this test calls it");
+    assert_eq!(search(Path::new(env!("CARGO_BIN_EXE_cinnabar"))), Some(1));
 }
 
 #[test]

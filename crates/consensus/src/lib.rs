@@ -85,7 +85,6 @@ pub use health::Health;
 pub use integrity::DataFault;
 pub use members::{ChangeError, Membership, Overview, Progress, Status};
 pub use network::Change;
-#[cfg(feature = "fuzz")]
 pub use network::{Form, forms};
 pub use openraft::AsyncRuntime as Runtime;
 pub use options::{Applied, Bootstrap, IntegrityOptions, Limits, Options, Timing};

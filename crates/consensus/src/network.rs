@@ -13,7 +13,6 @@
 
 mod calls;
 mod commits;
-#[cfg(feature = "fuzz")]
 mod forms;
 mod forwards;
 mod leader_check;
@@ -24,7 +23,6 @@ use std::{future::Future, sync::Arc, time::Duration};
 use bytes::Bytes;
 #[cfg(test)]
 pub(crate) use calls::encode_append;
-#[cfg(feature = "fuzz")]
 pub use forms::{Form, forms};
 pub use forwards::Change;
 pub(crate) use forwards::{

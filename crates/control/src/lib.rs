@@ -35,7 +35,6 @@ mod keys;
 mod node;
 mod operations;
 
-#[cfg(feature = "fuzz")]
 pub use api::rest::forms::{Form as RestForm, Read as RestRead, forms as rest_forms};
 pub use api::{need::Need, operation::Declaration, rpcs::rpcs};
 pub use audit::exported as exported_audit_entry;

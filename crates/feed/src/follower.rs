@@ -8,7 +8,6 @@
 mod backlog;
 mod core;
 mod failover;
-#[cfg(feature = "fuzz")]
 mod forms;
 mod mark;
 mod mutated;
@@ -38,7 +37,6 @@ use storage::{Drive, table::Visit};
 use types::{ClusterId, FeatureLevel, Position, UnixMillis};
 use wire::internal as proto;
 
-#[cfg(feature = "fuzz")]
 pub use self::forms::{FORMS, Form};
 pub use self::{
     core::{Base, DurablePosition, FollowerCore, HandleOutcome},

@@ -68,7 +68,6 @@ pub use follower::{
     FollowerStatus, HandleOutcome, Handoff, HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish,
     SnapshotJob, SnapshotProgress, StreamHook, SyncState, Tables, VerifiedCheckpoint,
 };
-#[cfg(feature = "fuzz")]
 pub use follower::{FORMS, Form};
 pub use frames::{ByteStream, FrameServer, subscribe_in_frames};
 pub use messages::Frame;

@@ -39,7 +39,6 @@ mod ready_value;
 mod report;
 mod rollout_health;
 
-#[cfg(any(test, feature = "sim"))]
 pub mod fixture;
 mod serving;
 mod tree;

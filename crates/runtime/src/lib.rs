@@ -42,7 +42,6 @@ mod sampler;
 pub mod subprocess;
 mod tasks;
 pub mod telemetry;
-#[cfg(any(test, feature = "test-pki"))]
 pub mod test_pki;
 #[cfg(target_os = "linux")]
 pub mod tls;

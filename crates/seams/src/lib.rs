@@ -1,8 +1,7 @@
 //! Traits that separate Cinnabar's logic from its environment: clock, randomness, tasks, disk, table and transport.
 //!
 //! Consensus, log, state and replication are written against these traits. In production they run on tokio, sockets,
-//! files and sled. In tests, the same code runs in a deterministic single-threaded simulation ([`sim`], behind the
-//! feature `sim`).
+//! files and sled. In tests, the same code runs in a deterministic single-threaded simulation ([`sim`]).
 //!
 //! **Invariants**
 //! 1. This crate does no real I/O. The production implementations are in `runtime`, `disk` and `storage`.
@@ -15,7 +14,6 @@ mod entropy;
 mod table;
 mod transport;
 
-#[cfg(feature = "sim")]
 pub mod sim;
 
 pub use clock::{Clock, Spawn, sleep_aligned, timeout};

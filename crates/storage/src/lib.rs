@@ -25,7 +25,6 @@ pub mod values;
 
 pub use log::{Done, Drive, LogError, LogOptions, LogReader, LogTail, LogWriter, Slot, TornEnd, completion, read_tail};
 pub use snapshot::{SnapshotDir, SnapshotError, SnapshotInfo, SnapshotReader, SnapshotWriter};
-#[cfg(any(test, feature = "sim"))]
 pub use table::MemTable;
 pub use table::{
     Durable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_empty,

@@ -26,7 +26,6 @@
 //! There are no cross-table transactions, and no old versions of records.
 
 mod behind;
-#[cfg(any(test, feature = "sim"))]
 mod memory;
 mod open;
 mod sled;
@@ -35,7 +34,6 @@ mod sled;
 mod tests;
 
 pub use behind::{Deferred, Durable, WriteBehind, WriteBehindError, WriteBehindOptions};
-#[cfg(any(test, feature = "sim"))]
 pub use memory::MemTable;
 pub use open::{OpenedTable, SetAside, Visit, discard_and_open, open_empty, open_or_set_aside};
 use seams::{TableBatch, TableError};

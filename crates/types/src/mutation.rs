@@ -1,9 +1,9 @@
 //! A mutation is a deliberate bug that a test must catch. Each one stands for a class of bug that would break a promise
 //! of the product.
 //!
-//! The product checks `if mutation::is_on(Mutation::X)` where the bug would be. Without this crate's `sim` feature the
-//! result is a constant, so a release contains none of these bugs. With the feature, a test enables one mutation for
-//! its own thread (see `with`).
+//! The product checks `if mutation::is_on(Mutation::X)` where the bug would be. Without debug assertions the result is
+//! a constant, so an optimised build contains none of these bugs. In a debug build, only [`with`] enables one, and the
+//! `cinnabar` binary does not contain that function.
 //!
 //! This module is here, and not beside the simulated clock and disk in `seams`, because `state` may not use `seams`.
 //! All other crates import it as `seams::mutation`.
@@ -11,6 +11,8 @@
 //! Some of these bugs do no harm while everything else works. A missing check of a hash chain, a signature, a
 //! snapshot's root hash or a repeated checkpoint matters only when someone changes the data in transit. A missing limit
 //! on a replica's age matters only when nothing arrives for a long time.
+
+use std::cell::Cell;
 
 /// A deliberate bug. Each doc says which part misbehaves, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -175,57 +177,52 @@ impl Mutation {
     ];
 }
 
-/// Whether a deliberate bug is enabled in this thread. Always false without the `sim` feature.
-#[cfg(not(feature = "sim"))]
+/// Whether this build contains the deliberate bugs.
+pub const ARE_COMPILED: bool = cfg!(debug_assertions);
+
+// Each simulation runs in a single thread. A thread-local switch keeps one test's deliberate bug from affecting the
+// tests that run in parallel.
+thread_local!(static ON: Cell<Option<Mutation>> = const { Cell::new(None) });
+
+/// Whether a deliberate bug is enabled in this thread.
+#[cfg(debug_assertions)]
+pub fn is_on(mutation: Mutation) -> bool {
+    ON.get() == Some(mutation)
+}
+
+/// Always false, because this build has no deliberate bugs.
+#[cfg(not(debug_assertions))]
 #[inline(always)]
 pub const fn is_on(_mutation: Mutation) -> bool {
     false
 }
 
-#[cfg(feature = "sim")]
-pub use switch::{is_on, with, without};
-
-#[cfg(feature = "sim")]
-mod switch {
-    use std::cell::Cell;
-
-    use super::Mutation;
-
-    // Each simulation runs in a single thread. A thread-local switch keeps one test's deliberate bug from affecting the
-    // tests that run in parallel.
-    thread_local!(static ON: Cell<Option<Mutation>> = const { Cell::new(None) });
-
-    /// Whether a deliberate bug is enabled in this thread.
-    pub fn is_on(mutation: Mutation) -> bool {
-        ON.get() == Some(mutation)
-    }
-
-    /// Runs `run` with a deliberate bug enabled in this thread. Work that `run` hands to other threads is not affected.
-    pub fn with<T>(mutation: Mutation, run: impl FnOnce() -> T) -> T {
-        run_with(Some(mutation), run)
-    }
-
-    /// Runs `run` with all deliberate bugs disabled. The simulation's checker uses this, so that the bug does not
-    /// affect the expected results too.
-    pub fn without<T>(run: impl FnOnce() -> T) -> T {
-        run_with(None, run)
-    }
-
-    fn run_with<T>(mutation: Option<Mutation>, run: impl FnOnce() -> T) -> T {
-        struct RestoreOnDrop(Option<Mutation>);
-        impl Drop for RestoreOnDrop {
-            fn drop(&mut self) {
-                ON.set(self.0);
-            }
-        }
-
-        // The guard restores the previous setting even if `run` panics, as a test usually does when it catches the bug.
-        let _guard = RestoreOnDrop(ON.replace(mutation));
-        run()
-    }
+/// Runs `run` with a deliberate bug enabled in this thread, if they [`ARE_COMPILED`]. Work that `run` hands to other
+/// threads is not affected.
+pub fn with<T>(mutation: Mutation, run: impl FnOnce() -> T) -> T {
+    run_with(Some(mutation), run)
 }
 
-#[cfg(all(test, feature = "sim"))]
+/// Runs `run` with all deliberate bugs disabled. The simulation's checker uses this, so that the bug does not
+/// affect the expected results too.
+pub fn without<T>(run: impl FnOnce() -> T) -> T {
+    run_with(None, run)
+}
+
+fn run_with<T>(mutation: Option<Mutation>, run: impl FnOnce() -> T) -> T {
+    struct RestoreOnDrop(Option<Mutation>);
+    impl Drop for RestoreOnDrop {
+        fn drop(&mut self) {
+            ON.set(self.0);
+        }
+    }
+
+    // The guard restores the previous setting even if `run` panics, as a test usually does when it catches the bug.
+    let _guard = RestoreOnDrop(ON.replace(mutation));
+    run()
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -21,7 +21,6 @@ mod bindings;
 mod body;
 mod codes;
 mod deleted;
-#[cfg(feature = "fuzz")]
 pub(crate) mod forms;
 mod headers;
 mod identity;

@@ -61,6 +61,11 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
 
+    if mutation.is_some() && !mutation::ARE_COMPILED {
+        eprintln!("this build has no deliberate bugs. Set CINNABAR_SIM_PROFILE=simulation");
+        return ExitCode::from(2);
+    }
+
     let focused = mutation.and_then(mutants::find_plan).unwrap_or(Plan::MIXED);
     let plan = if arguments.unseen_rollback {
         Plan::UNSEEN_ROLLBACK
