@@ -1,6 +1,6 @@
 //! A mutation fuzzer for every decoder of files, messages and configuration.
 //!
-//! A [`Target`] lists the source files that it covers, provides valid seeds, and runs one input. [`fuzz`] mutates the
+//! A [`Target`] provides valid seeds for a decoder, and runs one input through it. [`fuzz`] mutates the
 //! seeds by flipping bits, changing lengths and numbers, truncating and splicing. Checksums would stop most mutations
 //! before the decoder, so a target can recompute them ([`Target::repair`]). An input that triggers new behaviour, such
 //! as a different error, is kept for further mutation. This guides the search without coverage instrumentation.

@@ -3,7 +3,6 @@
 pub mod canary;
 pub mod clients;
 pub mod fuzz;
-pub mod imports;
 pub mod linear;
 pub mod process;
 pub mod support;

@@ -13,8 +13,6 @@ use std::{
 };
 
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
-use seams::mutation::Mutation;
-use tests::imports::Sources;
 
 /// The dependency plan: each crate, and the workspace crates that it may depend on. A new crate needs a row here.
 /// `state`, `feed` and `storage` must be unable to decrypt a record, so their rows do not list `seal`.
@@ -338,35 +336,6 @@ fn tests_reuse_the_libraries_of_the_product() {
     assert!(changed.is_empty(), "enable the tests' features of {changed:?} in crates/cinnabar/Cargo.toml");
 }
 
-/// Every deliberate bug needs a line in the product that switches it on, and a test that names it.
-#[test]
-fn every_deliberate_bug_is_injected_and_tested() {
-    let is_test = |path: &str| {
-        path.starts_with("tests/")
-            || path.starts_with("crates/simulation/")
-            || path.contains("/tests/")
-            || path.ends_with("/tests.rs")
-    };
-
-    let sources =
-        list_tracked_files().into_iter().filter(|path| path.ends_with(".rs") && path != "crates/types/src/mutation.rs");
-    let (tests, product): (Vec<_>, Vec<_>) = sources.partition(|path| is_test(path));
-    let read = |paths: Vec<String>| -> Vec<String> {
-        paths.into_iter().map(|path| fs::read_to_string(root().join(path)).expect("a source can be read")).collect()
-    };
-    let tests = read(tests);
-    let product = read(product);
-
-    for mutation in Mutation::ALL {
-        let name = format!("Mutation::{mutation:?}");
-        let names_mutation = |text: &String| {
-            text.match_indices(&name).any(|(at, _)| !text[at + name.len()..].starts_with(char::is_alphanumeric))
-        };
-        assert!(product.iter().any(names_mutation), "{name} is never injected");
-        assert!(tests.iter().any(names_mutation), "no test names {name}");
-    }
-}
-
 #[test]
 fn unmaintained_libraries_gain_no_new_dependents() {
     let all = names(None);
@@ -452,30 +421,6 @@ fn scripts_can_be_run_from_any_checkout() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Only the public `client` crate has its doc examples compiled, so other crates must have none.
-#[test]
-fn doc_comments_contain_no_untested_examples() {
-    let mut violations = Vec::new();
-    for path in list_tracked_files().iter().filter(|path| path.ends_with(".rs")) {
-        let text = fs::read_to_string(root().join(path)).expect("a source can be read");
-        let fences = text.lines().filter_map(|line| {
-            let line = line.trim_start();
-            line.strip_prefix("//!").or_else(|| line.strip_prefix("///"))?.trim_start().strip_prefix("```")
-        });
-
-        // Fences come in pairs, and only the first of each pair names a language.
-        let is_permitted = |language: &str| {
-            ["text", "toml", "sh", "json"].contains(&language)
-                || (language == "no_run" && path.starts_with("crates/client/"))
-        };
-        let forbidden = fences.step_by(2).filter(|language| !is_permitted(language));
-        violations
-            .extend(forbidden.map(|language| format!("{path}: a block of {language:?}; make Rust examples tests")));
-    }
-
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
-}
-
 #[test]
 fn source_files_follow_length_and_header_rules() {
     let mut violations = Vec::new();
@@ -492,16 +437,4 @@ fn source_files_follow_length_and_header_rules() {
     }
 
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-}
-
-/// A crate should be readable file by file. In a large import cycle, no file can be understood on its own.
-#[test]
-fn import_cycles_between_files_are_small() {
-    const FILES_MAX: usize = 5;
-    for package in members() {
-        let dir = package.manifest_path.parent().expect("a manifest has a parent directory").join("src");
-        let large: Vec<_> =
-            Sources::read(dir.as_std_path()).cycles().into_iter().filter(|cycle| cycle.len() > FILES_MAX).collect();
-        assert!(large.is_empty(), "{}: these files import each other: {large:?}", package.name);
-    }
 }

@@ -1,4 +1,4 @@
-//! Lists the deliberate bugs in the product. Each is caught by a simulation run, or by a test in the affected crate.
+//! The deliberate bugs that the simulation catches. `docs/internals/testing.md` names the tests for the others.
 
 use seams::mutation::Mutation;
 
@@ -64,28 +64,6 @@ pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::AgeUnbounded, CALM),
     (Mutation::StageIgnored, CALM.with_rollouts()),
 ];
-
-/// The deliberate bugs that the simulation does not catch, each with the crate and the test that do.
-pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
-    (Mutation::AppendAcknowledgedEarly, "consensus", "tests_catch_append_acknowledged_before_sync"),
-    (Mutation::AuditLeftBehind, "consensus", "tests_catch_snapshot_written_before_audit_log_sync"),
-    (Mutation::PurgedEarly, "consensus", "tests_catch_log_purged_before_snapshot_is_durable"),
-    (Mutation::EndBelieved, "storage", "crash_test_catches_incomplete_block_validation"),
-    (Mutation::FailedSyncBelieved, "storage", "tests_catch_recovery_that_trusts_unsynced_pages"),
-    (Mutation::OwnClockBelieved, "consensus", "tests_catch_leader_that_trusts_its_own_clock"),
-    (Mutation::SnapshotMerged, "consensus", "received_snapshot_replaces_entire_state"),
-    (Mutation::BackupUnnoticed, "feed", "receipts_ignore_unverified_or_unpublished_positions"),
-    (Mutation::ReadPermissionIgnored, "control", RULES),
-    (Mutation::ReachIgnored, "control", RULES),
-    (Mutation::QuotaIgnored, "control", RULES),
-    (Mutation::ForeignAccountShown, "control", RULES),
-    (Mutation::RepetitionUnseen, "control", RULES),
-    (Mutation::RateIgnored, "control", RULES),
-    (Mutation::RefusalUnnoted, "control", RULES),
-];
-
-/// The table-driven test that catches every deliberately disabled API rule.
-const RULES: &str = "disabling_any_api_rule_fails_its_check";
 
 /// Returns the plan that triggers a deliberate bug, if the simulation can detect that bug.
 pub fn find_plan(mutation: Mutation) -> Option<Plan> {

@@ -14,11 +14,10 @@ use types::{Hash, LogIndex, NodeId, Position, UnixMillis};
 
 use super::{Outcome, Target, hex, replicated::CLUSTER};
 
-pub(super) const TARGETS: &[Target] =
-    &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], export_seeds, fuzz_export)
-        .with_words(WORDS)
-        // Allow extra allocations, because every input line may produce an error message.
-        .with_limits(8 << 10, 8 << 20)];
+pub(super) const TARGETS: &[Target] = &[Target::new("audit_export", export_seeds, fuzz_export)
+    .with_words(WORDS)
+    // Allow extra allocations, because every input line may produce an error message.
+    .with_limits(8 << 10, 8 << 20)];
 
 const NODE: NodeId = NodeId::new(7);
 

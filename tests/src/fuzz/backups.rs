@@ -13,12 +13,8 @@ use super::{
 };
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("backup", &["backup/src/format.rs", "backup/src/read.rs"], || vec![backup(&[record()])], fuzz_framing)
-        .with_repair(repair)
-        .with_limits(8 << 10, 4 << 20),
-    Target::new("backup_content", &["backup/src/format.rs", "backup/src/verify.rs"], content_seeds, fuzz_content)
-        .with_limits(8 << 10, 4 << 20)
-        .suite_inputs(200),
+    Target::new("backup", || vec![backup(&[record()])], fuzz_framing).with_repair(repair).with_limits(8 << 10, 4 << 20),
+    Target::new("backup_content", content_seeds, fuzz_content).with_limits(8 << 10, 4 << 20).suite_inputs(200),
 ];
 
 const ID: [u8; 16] = [4; 16];

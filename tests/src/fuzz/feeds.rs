@@ -16,20 +16,8 @@ use super::{
 };
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new(
-        "feed_stored",
-        &[
-            "feed/src/follower/record.rs",
-            "feed/src/follower/mark.rs",
-            "feed/src/follower/past.rs",
-            "feed/src/head.rs",
-            "feed/src/follower/table.rs",
-        ],
-        seeds,
-        fuzz_stored,
-    )
-    .with_repair(repair),
-    Target::new("snapshot_chunk", &["feed/src/snapshot.rs"], chunk_seeds, fuzz_chunk).with_limits(8 << 10, 8 << 20),
+    Target::new("feed_stored", seeds, fuzz_stored).with_repair(repair),
+    Target::new("snapshot_chunk", chunk_seeds, fuzz_chunk).with_limits(8 << 10, 8 << 20),
 ];
 
 /// Round-trips one of the edge's file formats. The input's first byte selects the format.

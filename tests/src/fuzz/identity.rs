@@ -7,23 +7,10 @@ use runtime::tls::{PeerCertificate, PeerIdentity};
 use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new(
-        "spiffe_name",
-        &["runtime/src/tls/identity.rs", "types/src/consumer.rs", "types/src/route.rs"],
-        name_seeds,
-        fuzz_name,
-    )
-    .with_words(&["spiffe://", "/node/", "/account/", "/", "%2f"]),
-    Target::new("certificate", &["runtime/src/tls/identity.rs"], || vec![material().certificate.clone()], certificate)
-        .with_limits(4096, 1 << 20),
-    Target::new("certificate_request", &["enrol/src/keys.rs"], || vec![material().request.clone()], request)
-        .with_limits(4096, 1 << 20),
-    Target::new(
-        "joining_files",
-        &["enrol/src/peers.rs", "enrol/src/bootstrap.rs", "keeper/src/format.rs"],
-        || material().files.clone(),
-        fuzz_file,
-    ),
+    Target::new("spiffe_name", name_seeds, fuzz_name).with_words(&["spiffe://", "/node/", "/account/", "/", "%2f"]),
+    Target::new("certificate", || vec![material().certificate.clone()], certificate).with_limits(4096, 1 << 20),
+    Target::new("certificate_request", || vec![material().request.clone()], request).with_limits(4096, 1 << 20),
+    Target::new("joining_files", || material().files.clone(), fuzz_file),
 ];
 
 struct Material {

@@ -6,10 +6,9 @@ use types::UnixMillis;
 
 use super::{Outcome, Target};
 
-pub(super) const TARGETS: &[Target] =
-    &[Target::new("issuer_text", &["oidc/src/token.rs", "oidc/src/keys.rs"], seeds, read)
-        .with_words(&[".", "=", "\"", "null", "[", "http://", "\"d\":1,", "RSA"])
-        .with_limits(2048, 1 << 20)];
+pub(super) const TARGETS: &[Target] = &[Target::new("issuer_text", seeds, read)
+    .with_words(&[".", "=", "\"", "null", "[", "http://", "\"d\":1,", "RSA"])
+    .with_limits(2048, 1 << 20)];
 
 const URL: &str = "https://a.example";
 /// A JSON Web Key Set whose only key is not on the curve, so no signature verifies.

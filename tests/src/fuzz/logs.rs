@@ -21,26 +21,13 @@ use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotDir, SnapshotReader, S
 use super::{Outcome, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new(
-        "segment_log",
-        &["storage/src/log/format.rs", "storage/src/log/marks.rs", "storage/src/log/recover.rs"],
-        log_seeds,
-        fuzz_log,
-    )
-    .with_repair(repair_log)
-    .with_limits(40 << 10, 4 << 20),
-    Target::new(
-        "snapshot_file",
-        &["storage/src/snapshot/format.rs", "storage/src/snapshot/read.rs"],
-        snapshot_seeds,
-        fuzz_snapshot,
-    )
-    .with_repair(repair_snapshot)
-    .with_limits(LENGTH_MAX, 4 << 20),
-    Target::new("value_file", &["storage/src/values.rs"], value_seeds, fuzz_value).with_repair(repair_value),
-    Target::new("table_record", &["storage/src/table/sled.rs"], table_record_seeds, fuzz_table_record)
-        .with_repair(repair_table_record),
-    Target::new("chain_points", &["feed/src/chain_points.rs"], chain_point_seeds, |bytes| {
+    Target::new("segment_log", log_seeds, fuzz_log).with_repair(repair_log).with_limits(40 << 10, 4 << 20),
+    Target::new("snapshot_file", snapshot_seeds, fuzz_snapshot)
+        .with_repair(repair_snapshot)
+        .with_limits(LENGTH_MAX, 4 << 20),
+    Target::new("value_file", value_seeds, fuzz_value).with_repair(repair_value),
+    Target::new("table_record", table_record_seeds, fuzz_table_record).with_repair(repair_table_record),
+    Target::new("chain_points", chain_point_seeds, |bytes| {
         round_trip(bytes, feed::decode_chain_points, |points| feed::encode_chain_points(points).to_vec(), "marks")
     })
     .with_repair(repair_trailing_crc),

@@ -9,18 +9,8 @@ use openraft_rt_tokio::TokioRuntime;
 use super::{Outcome, Target, replicated::history, target::round_trip_form};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new(
-        "raft_stored",
-        &["consensus/src/format.rs", "consensus/src/snapshot.rs"],
-        || seeds(0..4),
-        |bytes| fuzz_format(bytes, 0..4),
-    ),
-    Target::new(
-        "raft_sent",
-        &["consensus/src/network/calls.rs", "consensus/src/network/forwards.rs"],
-        || seeds(4..forms().len()),
-        |bytes| fuzz_format(bytes, 4..forms().len()),
-    ),
+    Target::new("raft_stored", || seeds(0..4), |bytes| fuzz_format(bytes, 0..4)),
+    Target::new("raft_sent", || seeds(4..forms().len()), |bytes| fuzz_format(bytes, 4..forms().len())),
 ];
 
 fn forms() -> &'static [Form] {

@@ -17,20 +17,14 @@ use super::{Outcome, Target};
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "requests",
-        &["wire/src/parse.rs"],
         || seeds(&[REQUESTS, OPERATION_REQUESTS]),
         |bytes| read(&[REQUESTS, OPERATION_REQUESTS], bytes),
     )
     .with_words(WORDS),
-    Target::new(
-        "replies",
-        &["wire/src/error.rs"],
-        || seeds(&[REPLIES, OPERATION_REPLIES]),
-        |bytes| read(&[REPLIES, OPERATION_REPLIES], bytes),
-    )
-    .with_words(WORDS),
-    Target::new("frames", &["wire/src/frames.rs"], frames, frame).with_words(WORDS),
-    Target::new("feed_sent", &["wire/src/parse.rs"], || seeds(&[FEED]), |bytes| read(&[FEED], bytes)).with_words(WORDS),
+    Target::new("replies", || seeds(&[REPLIES, OPERATION_REPLIES]), |bytes| read(&[REPLIES, OPERATION_REPLIES], bytes))
+        .with_words(WORDS),
+    Target::new("frames", frames, frame).with_words(WORDS),
+    Target::new("feed_sent", || seeds(&[FEED]), |bytes| read(&[FEED], bytes)).with_words(WORDS),
 ];
 
 const WORDS: &[&str] =

@@ -12,24 +12,14 @@ use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, Position, Re
 use super::{Outcome, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("command", &["state/src/command.rs", "state/src/format.rs"], || history().commands.clone(), command),
-    Target::new("change_set", &["state/src/change_set.rs"], || history().change_sets.clone(), change_set),
-    Target::new(
-        "record",
-        &["state/src/format.rs", "state/src/propagated/readers.rs", "state/src/state/issuers.rs"],
-        records,
-        record,
-    ),
-    Target::new("key", &["state/src/key.rs", "state/src/key/codec.rs"], keys, key),
-    Target::new(
-        "audit_entry",
-        &["state/src/format.rs", "state/src/audit.rs", "consensus/src/audit/parts.rs"],
-        || history().audit.clone(),
-        audit_entry,
-    ),
-    Target::new("statement", &["state/src/statement.rs", "state/src/generation.rs"], statements, statement),
-    Target::new("state", &["state/src/state/load.rs"], states, state).with_limits(24 << 10, 4 << 20),
-    Target::new("sealed_value", &["types/src/sealed.rs"], || vec![sealed()], sealed_value),
+    Target::new("command", || history().commands.clone(), command),
+    Target::new("change_set", || history().change_sets.clone(), change_set),
+    Target::new("record", records, record),
+    Target::new("key", keys, key),
+    Target::new("audit_entry", || history().audit.clone(), audit_entry),
+    Target::new("statement", statements, statement),
+    Target::new("state", states, state).with_limits(24 << 10, 4 << 20),
+    Target::new("sealed_value", || vec![sealed()], sealed_value),
 ];
 
 /// The output of replaying the golden logs, used as seeds.

@@ -21,14 +21,11 @@ use types::{ClusterId, NodeId};
 
 use super::{Outcome, Target};
 
-const FILES: &[&str] =
-    &["control/src/api/rest/bindings.rs", "control/src/api/rest/body.rs", "control/src/api/rest/forms.rs"];
-
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("rest_parts", FILES, part_seeds, fuzz_part).with_words(WORDS).with_limits(16 << 10, 1 << 20),
+    Target::new("rest_parts", part_seeds, fuzz_part).with_words(WORDS).with_limits(16 << 10, 1 << 20),
     // Allow extra allocations: the node's other threads allocate concurrently, and the audit log is read in
     // multi-megabyte chunks.
-    Target::new("rest_request", FILES, request_seeds, fuzz_request)
+    Target::new("rest_request", request_seeds, fuzz_request)
         .with_words(WORDS)
         .with_limits(8 << 10, 96 << 20)
         .suite_inputs(200),

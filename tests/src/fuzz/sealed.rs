@@ -22,13 +22,11 @@ use super::{Outcome, Target, round_trip};
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "key_wrap",
-        &["seal/src/root.rs", "seal/src/deks.rs"],
         || vec![tagged(0, material().kek_wrap.clone()), tagged(1, material().dek_wrap.clone())],
         fuzz_key_wrap,
     ),
     Target::new(
         "envelope",
-        &["seal/src/envelope.rs", "seal/src/authority.rs", "seal/src/backup.rs"],
         || {
             vec![
                 tagged(0, material().envelope.clone()),
@@ -38,16 +36,10 @@ pub(super) const TARGETS: &[Target] = &[
         },
         envelope,
     ),
-    Target::new("opened_value", &["seal/src/value.rs"], || vec![material().value.clone()], fuzz_value),
-    Target::new(
-        "node_public_key",
-        &["seal/src/envelope.rs"],
-        || vec![material().node.public().encode()],
-        fuzz_public_key,
-    ),
+    Target::new("opened_value", || vec![material().value.clone()], fuzz_value),
+    Target::new("node_public_key", || vec![material().node.public().encode()], fuzz_public_key),
     Target::new(
         "key_file",
-        &["seal/src/envelope.rs", "seal/src/file_root.rs", "feed/src/sign.rs"],
         || {
             let signing = feed::SigningKey::generate(&SimEntropy::new(5));
             vec![
@@ -59,7 +51,7 @@ pub(super) const TARGETS: &[Target] = &[
         fuzz_key_file,
     )
     .with_repair(repair_key_file),
-    Target::new("token_text", &["seal/src/token.rs", "seal/src/recovery.rs"], token_seeds, token)
+    Target::new("token_text", token_seeds, token)
         .with_words(&["cbo_", "cbc_", "cbj_", "cbr_", "aaaa", "7777", "=", " ", "\u{130}", "cbt_"])
         .with_repair(repair_token),
 ];

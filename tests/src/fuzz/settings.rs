@@ -7,36 +7,15 @@ use runtime::config::{self, Checks, ControlConfig, EdgeConfig};
 use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new(
-        "control_toml",
-        &["runtime/src/config.rs", "runtime/src/config/units.rs", "types/src/text.rs"],
-        || samples("control"),
-        fuzz_config::<ControlConfig>,
-    )
-    .with_words(WORDS)
-    .with_limits(16 << 10, 8 << 20),
-    Target::new(
-        "edge_toml",
-        &["runtime/src/config.rs", "runtime/src/config/peers.rs"],
-        || samples("edge"),
-        fuzz_config::<EdgeConfig>,
-    )
-    .with_words(WORDS)
-    .with_limits(16 << 10, 8 << 20),
-    Target::new("contexts_toml", &["cli_core/src/context.rs"], contexts, context)
+    Target::new("control_toml", || samples("control"), fuzz_config::<ControlConfig>)
         .with_words(WORDS)
         .with_limits(16 << 10, 8 << 20),
-    Target::new("access_toml", &["access_file/src/parse.rs"], access_files, access_file)
+    Target::new("edge_toml", || samples("edge"), fuzz_config::<EdgeConfig>)
         .with_words(WORDS)
         .with_limits(16 << 10, 8 << 20),
-    Target::new(
-        "import_file",
-        &["import_file/src/lib.rs", "import_file/src/env.rs", "import_file/src/json.rs"],
-        import_seeds,
-        fuzz_import,
-    )
-    .with_words(IMPORT_WORDS)
-    .with_limits(16 << 10, 8 << 20),
+    Target::new("contexts_toml", contexts, context).with_words(WORDS).with_limits(16 << 10, 8 << 20),
+    Target::new("access_toml", access_files, access_file).with_words(WORDS).with_limits(16 << 10, 8 << 20),
+    Target::new("import_file", import_seeds, fuzz_import).with_words(IMPORT_WORDS).with_limits(16 << 10, 8 << 20),
 ];
 
 const WORDS: &[&str] = &[

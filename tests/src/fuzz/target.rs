@@ -26,8 +26,6 @@ pub enum Outcome {
 pub struct Target {
     /// The name of the target and of its corpus file.
     pub name: &'static str,
-    /// The source files covered, relative to `crates`.
-    pub reads: &'static [&'static str],
     /// Returns valid inputs to mutate.
     pub seeds: fn() -> Vec<Vec<u8>>,
     /// Feeds one input to the decoder.
@@ -44,15 +42,9 @@ pub struct Target {
 }
 
 impl Target {
-    pub(super) const fn new(
-        name: &'static str,
-        reads: &'static [&'static str],
-        seeds: fn() -> Vec<Vec<u8>>,
-        run: fn(&[u8]) -> Outcome,
-    ) -> Self {
+    pub(super) const fn new(name: &'static str, seeds: fn() -> Vec<Vec<u8>>, run: fn(&[u8]) -> Outcome) -> Self {
         Self {
             name,
-            reads,
             seeds,
             run,
             repair: None,
@@ -65,7 +57,7 @@ impl Target {
 
     /// Creates an unregistered target, for testing the engine itself.
     pub const fn for_tests(name: &'static str, run: fn(&[u8]) -> Outcome) -> Self {
-        Self::new(name, &[], || vec![vec![0; 16]], run)
+        Self::new(name, || vec![vec![0; 16]], run)
     }
 
     pub(super) const fn with_repair(self, repair: fn(&mut [u8])) -> Self {

@@ -8,22 +8,12 @@ use types::vault_path::KvVersion;
 use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new(
-        "vault_request",
-        &["lookup_server/src/service/vault/request.rs", "types/src/vault_path.rs"],
-        request_seeds,
-        fuzz_request,
-    )
-    .with_words(&["/", "%2F", "%FF", "..", "?list=true", "data", "metadata", "role.", "_x", "--"])
-    .with_limits(8192, 1 << 20),
-    Target::new(
-        "vault_response",
-        &["import_file/src/vault.rs", "import_file/src/fields.rs"],
-        response_seeds,
-        fuzz_response,
-    )
-    .with_words(&["\"data\":", "{", "}", "null", ",", "\\u", " "])
-    .with_limits(2048, 1 << 20),
+    Target::new("vault_request", request_seeds, fuzz_request)
+        .with_words(&["/", "%2F", "%FF", "..", "?list=true", "data", "metadata", "role.", "_x", "--"])
+        .with_limits(8192, 1 << 20),
+    Target::new("vault_response", response_seeds, fuzz_response)
+        .with_words(&["\"data\":", "{", "}", "null", ",", "\\u", " "])
+        .with_limits(2048, 1 << 20),
 ];
 
 fn request_seeds() -> Vec<Vec<u8>> {

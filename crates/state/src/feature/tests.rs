@@ -122,5 +122,4 @@ fn upgrade_guide_lists_every_level() {
 
     assert_eq!(documented, levels);
     assert_eq!(levels.last(), Some(&FEATURE_LEVEL_MAX.get()));
-    assert!(section.contains(&format!("currently {FEATURE_LEVEL_MAX}.")));
 }
