@@ -18,6 +18,7 @@
 
 mod audits;
 mod backups;
+mod connections;
 mod corpus;
 mod engine;
 mod feeds;
@@ -56,6 +57,7 @@ pub fn targets() -> Vec<&'static Target> {
         identity::TARGETS,
         issuers::TARGETS,
         settings::TARGETS,
+        connections::TARGETS,
         vault::TARGETS,
     ];
     all.into_iter().flatten().collect()

@@ -19,6 +19,7 @@ mod access_log;
 mod bind;
 mod credentials;
 mod dispatch;
+pub mod fuzz;
 mod grpc;
 mod health;
 mod http;

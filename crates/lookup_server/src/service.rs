@@ -56,7 +56,7 @@ use self::{
 pub use self::{credential::Credential, http::build_error_response};
 pub(crate) use self::{
     frames::FrameLimits,
-    plain_get::{GET, PlainResponder},
+    plain_get::{GET, HEADERS_MAX, PlainGet, PlainResponder},
 };
 
 /// The overhead in bytes that is charged for each reply, in addition to its values.

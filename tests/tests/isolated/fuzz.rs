@@ -115,7 +115,7 @@ targets! {
     rest_parts rest_request
     spiffe_name certificate certificate_request joining_files issuer_text
     control_toml edge_toml contexts_toml access_toml import_file audit_export
-    vault_request vault_response
+    vault_request vault_response http2_authority plain_get
 }
 
 #[test]

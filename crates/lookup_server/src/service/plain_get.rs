@@ -28,17 +28,17 @@ use super::{
 /// A connection that begins with these bytes may take the fast path.
 pub(crate) const GET: [u8; 4] = *b"GET ";
 const READ_BYTES: usize = 2 << 10;
-const HEADERS_MAX: usize = 24;
+pub(crate) const HEADERS_MAX: usize = 24;
 /// A request with any of these headers goes to the HTTP server, because they change how it is parsed or handled.
 const SPECIAL_HEADERS: [&str; 5] = ["content-length", "transfer-encoding", "expect", "upgrade", "if-none-match"];
 
 /// A `GET` without a body.
 pub(crate) struct PlainGet<'a> {
     /// The path and the query.
-    pub(super) target: &'a str,
+    pub(crate) target: &'a str,
     headers: &'a [Header<'a>],
     /// The length of the whole request.
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// An API that has a fast path.
@@ -167,7 +167,7 @@ impl PlainResponder for Service {
 
 impl<'a> PlainGet<'a> {
     /// Parses a plain `GET`. Returns `None` for any other kind of request, and for an incomplete one.
-    fn read(received: &'a [u8], headers: &'a mut [Header<'a>]) -> Option<Self> {
+    pub(crate) fn read(received: &'a [u8], headers: &'a mut [Header<'a>]) -> Option<Self> {
         let mut request = Request::new(headers);
         let Ok(Status::Complete(bytes)) = request.parse(received) else { return None };
         let target = request.path.filter(|path| path.starts_with("/v1/") && !path.contains('#'))?;
@@ -189,7 +189,7 @@ impl<'a> PlainGet<'a> {
         Some(Self { target, headers: request.headers, bytes })
     }
 
-    pub(super) fn header(&self, name: &str) -> Option<&'a [u8]> {
+    pub(crate) fn header(&self, name: &str) -> Option<&'a [u8]> {
         self.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
     }
 
