@@ -22,9 +22,11 @@ pub mod option_values;
 mod output;
 mod overview;
 mod pages;
+mod prompt;
 mod saved_backup;
 mod session;
 pub mod system;
+mod terminal;
 pub mod trust;
 pub mod value;
 
@@ -53,3 +55,4 @@ pub use overview::generate_completion;
 pub use pages::fetch_all_pages;
 pub use saved_backup::{LogEnd, SavedBackup, choose_backup_destination};
 pub use session::{Session, make_quick_client, read_proxy};
+pub use terminal::discard_pending_input;

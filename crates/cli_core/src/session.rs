@@ -378,7 +378,10 @@ impl Session {
             .and_then(|()| std::io::stdin().lock().read_line(&mut response));
         match prompted {
             Ok(_) if matches!(response.trim(), "y" | "Y" | "yes") => Ok(()),
-            _ => Err(Failure::failed("nothing was done")),
+            _ => {
+                crate::discard_pending_input();
+                Err(Failure::failed("nothing was done"))
+            }
         }
     }
 }

@@ -9,10 +9,11 @@ use std::{
 };
 
 use import_file::locked;
+use rustix::termios::{QueueSelector, tcflush};
 use types::{CURLY_QUOTES, describe_invisible, is_visible, prefixes};
 use zeroize::Zeroizing;
 
-use crate::{Failure, SourceArgs, arguments::explain_unreadable};
+use crate::{Failure, SourceArgs, arguments::explain_unreadable, discard_pending_input, prompt::read_hidden_line};
 
 /// The read limit: the longest value, plus CRLF, plus one byte, so that an oversized value is rejected instead of
 /// truncated.
@@ -146,14 +147,13 @@ const OTHER_KEYS: [(&str, &str); 3] = [
 
 fn read_or_prompt(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if file.is_none() && io::stdin().is_terminal() {
-        let typed = rpassword::prompt_password(format!("{prompt}: "));
-        return typed
-            .map(|typed| Zeroizing::new(typed.into_bytes()))
-            .map_err(|error| Failure::usage(format!("cannot prompt for the value: {error}")));
+        return read_hidden_line(prompt);
     }
     read_with_timeout(timeout, file.unwrap_or(Path::new("-")), READ_BYTES_MAX, prompt)
 }
 
+/// Linux silently drops the rest of a longer line that is typed or pasted.
+const TERMINAL_LINE_BYTES: usize = 4095;
 /// How long to wait for input before printing what the command is waiting for.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
@@ -168,13 +168,18 @@ fn read_with_timeout(
     let source = path.to_owned();
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
     let (sender, receiver) = sync_channel(1);
-    std::thread::spawn(move || sender.send(open(&source).and_then(|opened| read_at_most(opened, bytes_max))));
+    std::thread::spawn(move || sender.send(read_path(&source, bytes_max)));
 
     let notice_delay = NOTICE_DELAY.min(timeout);
     let mut read = receiver.recv_timeout(notice_delay);
     if matches!(read, Err(RecvTimeoutError::Timeout)) && timeout > notice_delay {
         let _ = writeln!(io::stderr(), "waiting for the {what} from {shown} (until end of input)");
         read = receiver.recv_timeout(timeout - notice_delay);
+    }
+
+    if read.is_err() && path == Path::new("-") {
+        // An unfinished line would go to the shell. This fails if stdin is no terminal.
+        let _ = tcflush(io::stdin(), QueueSelector::IFlush);
     }
 
     match read {
@@ -186,8 +191,27 @@ fn read_with_timeout(
     }
 }
 
-fn open(path: &Path) -> io::Result<Box<dyn Read>> {
-    if path == Path::new("-") { Ok(Box::new(io::stdin().lock())) } else { Ok(Box::new(fs::File::open(path)?)) }
+fn read_path(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    if path == Path::new("-") {
+        read_source(io::stdin().lock(), bytes_max)
+    } else {
+        read_source(fs::File::open(path)?, bytes_max)
+    }
+}
+
+fn read_source(mut source: impl Read + IsTerminal, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    let bytes = read_at_most(&mut source, bytes_max)?;
+    if !source.is_terminal() {
+        return Ok(bytes);
+    }
+
+    if bytes.len() == bytes_max {
+        discard_pending_input();
+    }
+    if bytes.split(|byte| *byte == b'\n').any(|line| line.len() == TERMINAL_LINE_BYTES) {
+        return Err(io::Error::other("the terminal cut off a long line: use a file or a pipe"));
+    }
+    Ok(bytes)
 }
 
 /// Describes content that is hard to see and almost never intended, such as a byte-order mark. It would make services

@@ -15,6 +15,7 @@ mod lifecycle;
 mod listeners;
 mod old_tls;
 mod pipes;
+mod prompts;
 mod reloading;
 mod rendering;
 mod restarts;

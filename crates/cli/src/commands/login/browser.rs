@@ -93,7 +93,10 @@ async fn await_pasted(out: Output, read_response: impl Fn(&str) -> SignInResult)
     loop {
         match read_response(lines.recv().await?.trim().split(['?', '#']).nth(1).unwrap_or_default()) {
             Err(SignInError::NotOurs) => out.warn("that is not the final address of this sign-in: try again"),
-            response => return Some(response),
+            response => {
+                cli_core::discard_pending_input();
+                return Some(response);
+            }
         }
     }
 }
