@@ -6,15 +6,12 @@ use serde_json::json;
 use tests::{
     clients::{Programs, Signer, run_github_job},
     process::Fleet,
+    support::manual::{find_block, find_commands},
 };
 
 const GUIDE: &str = include_str!("../../../docs/guides/access-from-git.md");
 const REFERENCE: &str = include_str!("../../../docs/reference/access-file.md");
 const SCHEMA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/access.schema.json");
-
-fn find_block<'a>(page: &'a str, language: &str) -> &'a str {
-    page.split("```").find_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).unwrap()
-}
 
 struct Repository {
     fleet: Fleet,
@@ -60,11 +57,11 @@ async fn guide_plans_on_a_pull_request_and_applies_on_merge() {
     let repository = Repository { fleet, github };
     let cli = &repository.fleet.cli;
 
-    let file = find_block(GUIDE, "toml");
+    let file = &find_block(GUIDE, "toml");
     let plan = cli.pipe(file.as_bytes(), &["apply", "-f", "-", "--dry-run"]).await;
-    assert_eq!(plan.stdout, find_block(GUIDE, "console").split_once('\n').unwrap().1);
-    for command in GUIDE.lines().filter_map(|line| line.strip_prefix("       $ cinnabar ")) {
-        cli.ok(&Vec::from_iter(command.split(' '))).await;
+    assert_eq!(plan.stdout, find_block(GUIDE, "plan").split_once('\n').unwrap().1);
+    for command in find_commands(GUIDE, "grants") {
+        cli.ok(&Vec::from_iter(command.split(' ').skip(1))).await;
     }
 
     // The first version has a rule, so an administrator applies it.

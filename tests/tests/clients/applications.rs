@@ -8,7 +8,10 @@ use std::{
 use runtime::config::UnitRule;
 use tests::{
     process::{CONSUMER, Cluster, STORE, until},
-    support::applications::{Service, cinnabar},
+    support::{
+        applications::{Service, cinnabar},
+        manual::find_block,
+    },
 };
 
 /// Queries an edge's socket with curl, as a developer would. Returns the status and the body.
@@ -141,8 +144,7 @@ async fn examples_in_service_access_guide_work() {
         ("js", "node", "", "7\n"),
         ("sh", "sh", "echo \"$DB\"", "hunter2\n"),
     ] {
-        let (_, block) = page.split_once(&format!("```{language}\n")).unwrap();
-        let (source, _) = block.split_once("```").unwrap();
+        let source = find_block(&page, language);
         let source = format!("{}{then_print}\n", source.replace("/run/cinnabar/edge.sock", &socket));
 
         let eval_flag = if program == "node" { "--eval" } else { "-c" };

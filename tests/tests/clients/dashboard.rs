@@ -7,7 +7,10 @@ use tests::{
     canary::{Needle, Search, format_leaks, random_alphanumeric},
     clients::{Daemon, Programs, Provider, create_certificate},
     process::{CONSUMER, Fleet, FleetOptions, Ports, consumer_ref},
-    support::dashboard::{WORKER, fetch_newest, start},
+    support::{
+        dashboard::{WORKER, fetch_newest, start},
+        manual::find_block,
+    },
 };
 use wire::v1;
 
@@ -111,10 +114,7 @@ async fn heavy_dashboard_works_behind_nginx() {
     fleet.cli.ok(&["quota", "set", "--secrets", "110"]).await;
 
     // Start nginx with the configuration from the guide.
-    let manual = include_str!("../../../docs/guides/dashboard.md")
-        .split("```")
-        .find_map(|block| block.strip_prefix("nginx"))
-        .unwrap();
+    let manual = &find_block(include_str!("../../../docs/guides/dashboard.md"), "nginx");
     let replacements = [
         ("control-1.example.com:7443", &*dashboard_address.to_string()),
         ("listen 443", &format!("listen {proxy_address}")),

@@ -13,7 +13,10 @@ use seams::Clock;
 use tests::{
     clients::{Wrangler, workerd},
     process::{Fleet, FleetOptions, Ports, Runner, Server, Tier, until, until_within},
-    support::api::{TestCluster, run_wrangler, text},
+    support::{
+        api::{TestCluster, run_wrangler, text},
+        manual::find_block,
+    },
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -206,8 +209,8 @@ impl Fixture {
     }
 
     async fn roll_out(&self, name: &str, value: &str) -> v1::Rollout {
-        let guide = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/rollouts.md")).unwrap();
-        let stages = guide.split_whitespace().skip_while(|word| *word != "--stages").nth(1).unwrap();
+        let example = find_block(include_str!("../../../docs/guides/rollouts.md"), "start");
+        let stages = example.split_whitespace().skip_while(|word| *word != "--stages").nth(1).unwrap();
         let fleet = &self.cluster.fleet;
         let operator = self.cluster.fleet.operator();
 

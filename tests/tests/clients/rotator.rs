@@ -16,7 +16,10 @@ use serde_json::Value;
 use tests::{
     clients::{Programs, Wrangler, installed},
     process::{Fleet, FleetOptions, Ports, binary, until, until_within},
-    support::api::text,
+    support::{
+        api::text,
+        manual::{find_block, find_commands},
+    },
 };
 
 const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords.md");
@@ -59,12 +62,8 @@ struct Fixture {
     ports: Ports,
 }
 
-fn guide_block(language: &str) -> &'static str {
-    GUIDE.split("```").find_map(|block| block.strip_prefix(language)).unwrap()
-}
-
-fn guide_commands() -> Vec<String> {
-    GUIDE.lines().filter_map(|line| line.strip_prefix("    $ ")).map(|line| line.replace("@default", "@shop")).collect()
+fn guide_step(label: &str) -> String {
+    find_commands(GUIDE, label).join("\n").replace("@default", "@shop")
 }
 
 impl Fixture {
@@ -112,19 +111,22 @@ impl Fixture {
         .await;
         if kind.starts_with("postgres") {
             fixture
-                .run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", guide_block("sql")))
+                .run(&format!(
+                    "setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'\n{}admin\nadmin\nEND",
+                    find_block(GUIDE, "sql")
+                ))
                 .await;
         }
 
         // Adapt the guide's configuration to this cluster.
         let controls: Vec<_> =
             (1..=controls).map(|number| fixture.fleet.address(&format!("control-{number}")).to_string()).collect();
-        let config = guide_block("toml")
+        let config = find_block(GUIDE, "toml")
             .replace("5432", &port)
             .replace("db.example.com", "127.0.0.1")
             .replace("secrets.example.com:7400", &controls.join("\", \""))
             .replace("/usr/share/cinnabar/rotators", RECIPES);
-        fixture.write("rotator.toml", &format!("check_every = '1s'{config}"));
+        fixture.write("rotator.toml", &format!("check_every = '1s'\n{config}"));
         fixture.write("service", SERVICE);
 
         // Create the app, and run the guide's first commands.
@@ -142,7 +144,7 @@ impl Fixture {
             )
             .await;
         fixture.run("umask 077; cinnabar consumer token create shop --wait --format json | jq -r .token >token").await;
-        fixture.run(&guide_commands()[..2].join("\n")).await;
+        fixture.run(&guide_step("enable")).await;
         fixture
     }
 
@@ -269,8 +271,7 @@ fn join_states(group: &Value) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn rotator_keeps_database_users_still_in_use() {
     let mut fixture = Fixture::start("postgres", 1, 2).await;
-    let guide = guide_commands();
-    assert!(fixture.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
+    assert!(fixture.run(&guide_step("rotate")).await.contains("waiting for the overlap"));
 
     for command in [
         "secret set shop/DATABASE_URL <<<old",
@@ -281,7 +282,7 @@ async fn rotator_keeps_database_users_still_in_use() {
     }
 
     let _rotator = fixture.spawn("rotator", RUN);
-    fixture.run(&format!("{} && cinnabar secret create default/SYNC --wait <<<value", guide[5])).await;
+    fixture.run(&format!("{} && cinnabar secret create default/SYNC --wait <<<value", guide_step("retire"))).await;
     fixture.shorten_overlap().await;
     let old = fixture.assert_only_login().await;
 
@@ -307,7 +308,7 @@ async fn rotator_keeps_database_users_still_in_use() {
     assert_eq!(fixture.run(r#"psql "$(<behind.url)" -Atc 'SHOW search_path'"#).await.trim(), r#""a b", public"#);
     drop(behind);
 
-    fixture.run(&guide[6..].join("\n")).await;
+    fixture.run(&guide_step("leaked")).await;
     assert_ne!(fixture.assert_only_login().await, leaked);
     assert!(fixture.run("cinnabar audit list --format json").await.contains(&format!("revoked {leaked}")));
     fixture.assert_no_password_is_stored().await;
@@ -453,7 +454,7 @@ async fn heavy_password_rotation_causes_no_failed_connections() {
     assert_eq!(crashes, crash_points.len());
     fixture.retire_old_users().await;
     fixture.wait_for_users("current unmanaged", &[]).await;
-    fixture.run(&guide_commands()[5]).await;
+    fixture.run(&guide_step("retire")).await;
     fixture.assert_only_login().await;
 
     for name in ["direct", "pooled"] {
@@ -469,7 +470,7 @@ async fn heavy_rotator_recovers_after_backups_are_restored() {
     let mut fixture = Fixture::start("postgres", 1, 1).await;
     fixture.shorten_overlap().await;
     let rotator = fixture.spawn("rotator", RUN);
-    fixture.run(&format!("{ROTATE} --wait; {}", guide_commands()[5])).await;
+    fixture.run(&format!("{ROTATE} --wait; {}", guide_step("retire"))).await;
     fixture.assert_only_login().await;
 
     let service = fixture.start_service("web", "edge-1", "--on-change restart", "$PORT").await;
@@ -638,7 +639,7 @@ async fn heavy_rotator_reports_misconfiguration_and_outages() {
     );
 
     fixture.run("admin psql -c 'ALTER ROLE shop NOREPLICATION'").await;
-    fixture.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", guide_commands()[5])).await;
+    fixture.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", guide_step("retire"))).await;
     let leaked = fixture.assert_only_login().await;
 
     // A database replica is down.

@@ -4,7 +4,10 @@ use serde_json::{Value, json};
 use tests::{
     clients::{Programs, RecordedRequest, RecordingProxy, Wrangler, installed},
     process::Run,
-    support::api::{TestCluster, assert_wrangler_fails, text},
+    support::{
+        api::{TestCluster, assert_wrangler_fails, text},
+        manual::find_block,
+    },
 };
 
 use crate::workers::project;
@@ -81,7 +84,7 @@ async fn first_example_of_the_guide_creates_and_then_updates() {
     let cluster = TestCluster::new(1).await;
     let guide = include_str!("../../../docs/guides/write-from-a-program.md");
     let program = cluster.fleet.dir().join("put.py");
-    std::fs::write(&program, guide.split("```").nth(1).unwrap().strip_prefix("python").unwrap()).unwrap();
+    std::fs::write(&program, find_block(guide, "put")).unwrap();
 
     let library = format!("PYTHONPATH={}", installed(&format!("python-{PYTHON}")).display());
     let path = format!("PATH={}", std::env::var("PATH").unwrap());

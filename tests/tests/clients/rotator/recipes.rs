@@ -86,7 +86,7 @@ async fn heavy_postgres_problems_stop_rotation_but_not_a_leak_response() {
     let _session = fixture.spawn("session", "psql postgres://shop:initial@127.0.0.1:$PORT/shop");
     let _rotator = fixture.spawn("rotator", RUN);
     fixture.wait_for_users("current unmanaged", &["last session"]).await;
-    assert!(fixture.run(&format!("{} 2>&1", guide_commands()[5])).await.contains("last known session"));
+    assert!(fixture.run(&format!("{} 2>&1", guide_step("retire"))).await.contains("last known session"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,7 +95,7 @@ async fn heavy_retired_postgres_owner_loses_only_its_password() {
     let log_in = "psql postgres://shop:initial@127.0.0.1:$PORT/shop -c ''";
     let restore = "admin psql -c \"ALTER ROLE shop PASSWORD 'initial' VALID UNTIL 'infinity'\"";
 
-    let warning = fixture.run(&format!("{ROTATE}; {RUN} --once; {} 2>&1; {RUN} --once", guide_commands()[5])).await;
+    let warning = fixture.run(&format!("{ROTATE}; {RUN} --once; {} 2>&1; {RUN} --once", guide_step("retire"))).await;
     assert!(warning.contains("original-value is waiting for"), "{warning}");
     fixture.expect(2, log_in).await;
     assert_eq!(fixture.run("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = 'shop'\"").await, "t\n");

@@ -12,7 +12,7 @@ const FETCH: &str = "cinnabar -q secret create default/SYNC$RANDOM --wait <<<val
 async fn start_rotated() -> (Fixture, Process) {
     let fixture = Fixture::start("postgres", 1, 1).await;
     let rotator = fixture.spawn("rotator", RUN);
-    fixture.run(&format!("{ENABLE}; {ROTATE} --wait; {}", guide_commands()[5])).await;
+    fixture.run(&format!("{ENABLE}; {ROTATE} --wait; {}", guide_step("retire"))).await;
     fixture.assert_only_login().await;
     (fixture, rotator)
 }
