@@ -111,13 +111,9 @@ impl Environment {
 
     /// Stops a cluster and removes its files.
     pub(crate) async fn tear_down(&self, cluster: Cluster) -> Result<()> {
-        let dir = cluster.prepared().control.parent().map(Path::to_owned);
+        let dir = cluster.prepared().dir.clone();
         cluster.stop().await;
-
-        match dir {
-            Some(dir) => std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display())),
-            None => Ok(()),
-        }
+        std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))
     }
 
     /// Removes the directory while nodes are still running. They may keep writing, so this can take several attempts.

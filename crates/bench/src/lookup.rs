@@ -54,7 +54,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
     let token = records.bind(arguments.secrets, arguments.consumers, &bar).await?;
     let pod_token = records.admit_pod(environment.clock.wall()).await?;
     let tokens = [("a consumer's token", token.as_str()), ("a pod's token", pod_token.as_str())];
-    records.wait_live(cluster.control.position()).await?;
+    records.wait_live(cluster.position()?).await?;
     bar.finish_and_clear();
 
     let (_, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
@@ -79,7 +79,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
         for &callers in &arguments.callers {
             let connections = callers.min(arguments.connections) as usize;
             let client = environment.callers().client(|| cluster::consumer(&socket, connections))?;
-            wait_for_first_response(environment, &client, &records, cluster.control.position()).await?;
+            wait_for_first_response(environment, &client, &records, cluster.position()?).await?;
 
             let with_tokens = tokens.map(|(kind, token)| Transport::HttpWithToken { kind, token });
             for transport in [&TRANSPORTS[..], &with_tokens[..]].concat() {

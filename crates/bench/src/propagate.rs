@@ -74,12 +74,12 @@ async fn measure_cluster(
 
     let bar = environment.bar("creating records", u64::from(arguments.secrets));
     let records = Records::populate(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
-    records.wait_live(cluster.control.position()).await?;
+    records.wait_live(cluster.position()?).await?;
     bar.finish_and_clear();
     let resident = crate::usage::memory(std::process::id()).0.saturating_sub(before);
 
     let client = environment.callers().client(|| cluster.operator(1))?;
-    milestones.begin(cluster.control.position());
+    milestones.begin(cluster.position()?);
     let bar = environment.bar(format!("writing, {edges} edges"), changes as u64);
     let writer =
         Writer { environment, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };

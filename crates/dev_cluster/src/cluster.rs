@@ -1,9 +1,14 @@
-//! Runs a control node, relays and edges in this process, from the files that `prepare` creates.
+//! Runs a control plane, relays and edges from the files that `prepare` creates.
 
-use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context, Result};
-use client::{Client, Config, Tls, Token};
+use client::{Client, Config};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
 use enrol::{Layout, Proof};
@@ -13,20 +18,21 @@ use runtime::{
     config::{self, ControlConfig, DashboardConfig, EdgeConfig},
     telemetry::Metrics,
 };
-use seal::JoinToken;
 use seams::{Clock, Disk};
 use startup::joining;
 use wire::v1;
-use zeroize::Zeroizing;
 
-use crate::prepare::Prepared;
+use crate::{
+    admission::join_with_token,
+    prepare::{DASHBOARD_PORT, Prepared},
+    voters::Voters,
+};
 
 /// How long a stopping node may take to finish its work.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How soon after starting the control node must respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-const DASHBOARD_PORT: u16 = 7443;
 
 /// Hooks that let a benchmark measure a cluster from the inside. By default there are none.
 #[derive(Clone, Default)]
@@ -38,19 +44,25 @@ pub struct Watchers {
     pub edges: Vec<Arc<dyn edge::EdgeObserver>>,
 }
 
+enum ControlPlane {
+    /// One voter in this process.
+    Sole(Box<Control>),
+    Replicated(Voters),
+}
+
 pub struct Cluster {
     prepared: Prepared,
     metrics: Metrics,
     watchers: Watchers,
     dashboard: Option<dashboard::Server>,
-    pub control: Control,
+    control: ControlPlane,
     /// A relay or an edge that is down is `None`.
     pub relays: Vec<Option<Edge>>,
     pub edges: Vec<Option<Edge>>,
 }
 
 impl Cluster {
-    /// Starts the control node, then the relays, and then the edges.
+    /// Starts the control plane, then the relays, and then the edges.
     pub async fn start(prepared: Prepared, metrics: Metrics) -> Result<Self> {
         Self::start_watched(prepared, metrics, Watchers::default(), |_| ()).await
     }
@@ -62,11 +74,16 @@ impl Cluster {
         watchers: Watchers,
         on_edge_started: impl Fn(usize),
     ) -> Result<Self> {
-        let mut options = ControlOptions::new(config::load(&prepared.control)?, metrics.clone());
-        options.disk = watchers.disk.clone().unwrap_or(options.disk);
-        options.observer.clone_from(&watchers.control);
-        // Box this large future, so that it does not inflate the future of every caller.
-        let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
+        // Box these large futures, so that they do not inflate the future of every caller.
+        let control = if let [file] = prepared.controls.as_slice() {
+            let mut options = ControlOptions::new(config::load(file)?, metrics.clone());
+            options.disk = watchers.disk.clone().unwrap_or(options.disk);
+            options.observer.clone_from(&watchers.control);
+            let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
+            ControlPlane::Sole(Box::new(control))
+        } else {
+            ControlPlane::Replicated(Box::pin(Voters::start(&prepared, &metrics)).await?)
+        };
 
         let mut cluster =
             Self { prepared, metrics, watchers, dashboard: None, control, relays: Vec::new(), edges: Vec::new() };
@@ -101,37 +118,22 @@ impl Cluster {
         }
     }
 
-    /// Creates a join token as an operator would, and joins the edge with it. The token is saved to a file, because
-    /// resuming an interrupted join requires the same token.
     async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
         let file = config.keys.signers.with_extension("join.token");
-        if let Ok(earlier) = enrol::read_token(&file)
-            && joining::edge_with_proof(config, KeyStore::edge(config), &self.metrics, Proof::JoinToken(&earlier))
-                .await
-                .is_ok()
-        {
-            return Ok(());
-        }
-
         let role = if config.only_relays() { v1::NodeRole::Relay } else { v1::NodeRole::Edge };
-        let request = v1::CreateJoinTokenRequest { role: role.into(), ..Default::default() };
-        let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
-        runtime::write_secret_file(&file, token.as_bytes())?;
 
-        joining::edge_with_proof(
-            config,
-            KeyStore::edge(config),
-            &self.metrics,
-            Proof::JoinToken(&JoinToken::parse(&token)?),
-        )
-        .await?;
-        Ok(())
+        join_with_token(&self.operator(1)?, role, &file, async |token| {
+            joining::edge_with_proof(config, KeyStore::edge(config), &self.metrics, Proof::JoinToken(token)).await?;
+            Ok(())
+        })
+        .await
     }
 
-    /// Serves the dashboard and returns its origin. Without `[dashboard]` in the configuration, it listens on loopback:
-    /// on the default port, or on any other if that is taken. Call this only once.
-    pub async fn open_dashboard(&mut self) -> Result<String> {
-        let config: ControlConfig = config::load(&self.prepared.control)?;
+    /// Serves the dashboard of a sole voter; other voters serve their own. Without `[dashboard]` in the configuration,
+    /// it listens on loopback: on the default port, or on any other if that is taken. Call this only once.
+    pub async fn open_dashboard(&mut self) -> Result<()> {
+        let ControlPlane::Sole(control) = &self.control else { return Ok(()) };
+        let config: ControlConfig = config::load(&self.prepared.controls[0])?;
         let bind_plain =
             async |port| dashboard::Listener::bind(&DashboardConfig::plain((Ipv4Addr::LOCALHOST, port).into())).await;
         let listener = match &config.dashboard {
@@ -144,8 +146,8 @@ impl Cluster {
         };
 
         let origin = listener.origin().to_owned();
-        self.dashboard = Some(listener.serve(self.control.open_to_dashboard(&origin), &config.connections));
-        Ok(origin)
+        self.dashboard = Some(listener.serve(control.open_to_dashboard(&origin), &config.connections));
+        Ok(())
     }
 
     /// The files that the cluster was started from.
@@ -203,28 +205,40 @@ impl Cluster {
             .collect()
     }
 
-    pub fn operator_token(&self) -> Result<Zeroizing<String>> {
-        let bytes = Zeroizing::new(runtime::read_secret_file(&self.prepared.operator_token)?);
-        Ok(Zeroizing::new(std::str::from_utf8(&bytes).context("the operator token file is corrupt")?.trim().to_owned()))
+    /// The control node, if it is the only one.
+    pub fn sole_voter(&self) -> Option<&Control> {
+        match &self.control {
+            ControlPlane::Sole(control) => Some(control),
+            ControlPlane::Replicated(_) => None,
+        }
     }
 
-    /// The CA certificate as PEM text.
-    pub fn ca_pem(&self) -> Result<String> {
-        let pem = runtime::read_checked_file(&self.prepared.ca)
-            .with_context(|| format!("cannot read {}", self.prepared.ca.display()))?;
-        Ok(String::from_utf8(pem)?)
+    /// The control nodes, if there are several.
+    pub fn voters(&mut self) -> Option<&mut Voters> {
+        match &mut self.control {
+            ControlPlane::Sole(_) => None,
+            ControlPlane::Replicated(voters) => Some(voters),
+        }
     }
 
-    /// A client for the control node with the first operator's token.
+    pub fn control_addresses(&self) -> Vec<SocketAddr> {
+        match &self.control {
+            ControlPlane::Sole(control) => vec![control.address()],
+            ControlPlane::Replicated(voters) => voters.addresses(),
+        }
+    }
+
+    /// The position of the sole voter. Several voters have no common one.
+    pub fn position(&self) -> Result<types::Position> {
+        Ok(self.sole_voter().context("the cluster has several voters")?.position())
+    }
+
+    /// A client for the control plane with the first operator's token.
     pub fn operator(&self, connections: usize) -> Result<Client> {
-        let tls = Tls { ca_pem: self.ca_pem()?, ..Tls::default() };
-        let config = Config::tls([self.control.address().to_string()], tls)
-            .token(Token::new(self.operator_token()?)?)
-            .connections(connections);
-        Ok(Client::new(config)?)
+        Ok(Client::new(self.prepared.configure_operator(&self.control_addresses())?.connections(connections))?)
     }
 
-    /// Stops the dashboard, the edges, the relays, and then the control node.
+    /// Stops the dashboard, the edges, the relays, and then the control plane.
     pub async fn stop(mut self) {
         if let Some(dashboard) = self.dashboard.take() {
             dashboard.shutdown().await;
@@ -235,7 +249,10 @@ impl Cluster {
         for number in 0..self.relays.len() {
             self.stop_relay(number).await;
         }
-        self.control.shutdown(DRAIN_TIMEOUT).await;
+        match self.control {
+            ControlPlane::Sole(control) => _ = control.shutdown(DRAIN_TIMEOUT).await,
+            ControlPlane::Replicated(voters) => voters.stop(DRAIN_TIMEOUT).await,
+        }
     }
 }
 

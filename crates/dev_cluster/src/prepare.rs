@@ -15,21 +15,22 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Validity, certificates_pem};
 use keeper::KeyFiles;
 use node_admin::identity::{FIRST_NODE, bootstrap_cluster};
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{
-        self, Checks, ConsumerPattern, ControlConfig, EdgeConfig, EdgeListen, FileMode, LogConfig, LogFormat, PeerRule,
-        Registered, RegisteredRole, RelayConfig, TlsFiles,
+        self, Checks, ConsumerPattern, ControlConfig, DashboardConfig, EdgeConfig, EdgeListen, FileMode, HostPort,
+        LogConfig, LogFormat, PeerRule, Registered, RegisteredRole, RelayConfig, TlsFiles,
     },
     tls::{PeerIdentity, first_certificate},
     write_checked_file, write_secret_file,
 };
 use seams::{Clock, Disk, Entropy};
 use types::{AccountId, ClusterId, NodeId, ParseIdError};
+use zeroize::Zeroizing;
 
 /// The distance between the default ports of consecutive edges.
 const PORTS_PER_EDGE: u16 = 10;
@@ -45,17 +46,33 @@ pub const RELAYS_MAX: u16 = 90;
 /// The lifetime of node certificates. It is long so that a cluster that was stopped for weeks starts without renewing
 /// them first.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+pub(crate) const DASHBOARD_PORT: u16 = 7443;
 const VAULT_PORT: u16 = 8200;
 const CA: &str = "tls/ca.pem";
 /// DEVELOPMENT: the CA key stays in a file, so that certificates can be issued while no control node runs.
 const CA_KEY: &str = "tls/ca.key";
 const OPERATOR_TOKEN: &str = "keys/operator.token";
+/// Holds the number of voters, if there are several.
+const VOTERS: &str = "voters";
+
+/// How many nodes of each kind a cluster has.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    /// Applies only to a new cluster. Adding voters would change what its data needs in order to start.
+    pub voters: u16,
+    /// The edges are spread evenly over the relays. Each falls back on the next relay, and knows no control node.
+    pub relays: u16,
+    pub edges: u16,
+}
 
 /// The files of a prepared cluster.
+#[derive(Clone)]
 pub struct Prepared {
     /// The account that the development context uses.
     pub account: AccountId,
-    pub control: PathBuf,
+    pub dir: PathBuf,
+    /// The first of the voters bootstraps the cluster, and the others join it.
+    pub controls: Vec<PathBuf>,
     pub relays: Vec<PathBuf>,
     pub edges: Vec<PathBuf>,
     pub ca: PathBuf,
@@ -64,6 +81,23 @@ pub struct Prepared {
 }
 
 impl Prepared {
+    pub fn read_operator_token(&self) -> Result<Zeroizing<String>> {
+        let bytes = Zeroizing::new(runtime::read_secret_file(&self.operator_token)?);
+        Ok(Zeroizing::new(std::str::from_utf8(&bytes).context("the operator token file is corrupt")?.trim().to_owned()))
+    }
+
+    pub fn read_ca_pem(&self) -> Result<String> {
+        let pem = runtime::read_checked_file(&self.ca).with_context(|| format!("cannot read {}", self.ca.display()))?;
+        Ok(String::from_utf8(pem)?)
+    }
+
+    /// Configures a client for these control nodes, with the first operator's token.
+    pub fn configure_operator(&self, addresses: &[SocketAddr]) -> Result<client::Config> {
+        let tls = client::Tls { ca_pem: self.read_ca_pem()?, ..client::Tls::default() };
+        let token = client::Token::new(self.read_operator_token()?)?;
+        Ok(client::Config::tls(addresses.iter().map(ToString::to_string), tls).token(token))
+    }
+
     /// Turns on `listen.vault` at the first edge, and returns its address.
     pub fn enable_vault_api(&self) -> Result<SocketAddr> {
         let file = self.edges.first().context("the cluster has no edge")?;
@@ -103,12 +137,12 @@ pub enum Admission {
 
 /// Creates everything that is missing in `dir`. All paths are rewritten, because the directory may have moved.
 pub fn prepare(dir: &Path, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
-    prepare_tree(dir, 0, edges, ports, admission)
+    prepare_shape(dir, Shape { voters: 1, relays: 0, edges }, ports, admission)
 }
 
-/// Like [`prepare`], with nodes of the role `relay` between the control node and the edges. The edges are spread evenly
-/// over the relays. Each falls back on the next relay, and knows no control node.
-pub fn prepare_tree(dir: &Path, relays: u16, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
+/// Like [`prepare`], with several voters or with relays.
+pub fn prepare_shape(dir: &Path, shape: Shape, ports: Ports, admission: Admission) -> Result<Prepared> {
+    let Shape { voters, relays, edges } = shape;
     ensure!(relays <= RELAYS_MAX, "a development cluster supports at most {RELAYS_MAX} relays");
 
     RealDisk.create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -119,22 +153,41 @@ pub fn prepare_tree(dir: &Path, relays: u16, edges: u16, ports: Ports, admission
     let dir = Dir { path: &path, cluster, account, chooser: PortChooser { ports, held: RefCell::default() } };
 
     let control_file = path.join("control.toml");
-    let mut control = dir.configure_control(&control_file)?;
+    if !control_file.exists() && voters > 1 {
+        write_secret_file(&path.join(VOTERS), format!("{voters}\n").as_bytes())?;
+    }
+    let voters = dir.count_voters()?;
+
+    let mut control = dir.configure_control(&control_file, 0, voters)?;
+    dir.locate_first_identity(&mut control);
     dir.bootstrap_once(&control)?;
     dir.extend_legacy_ca()?;
 
+    let mut controls = vec![control_file.clone()];
+    let mut endpoints = vec![HostPort::from(control.listen.grpc)];
+    for number in 1..voters {
+        let file = path.join(format!("control-{}.toml", number + 1));
+        let mut joining = dir.configure_control(&file, number, voters)?;
+        joining.join.endpoints.clone_from(&endpoints);
+        write_config(&file, &joining)?;
+        controls.push(file);
+        endpoints.push(joining.listen.grpc.into());
+    }
+
     control.register.clear();
-    let relays =
-        (0..relays).map(|number| dir.prepare_relay(&mut control, number, admission)).collect::<Result<Vec<_>>>()?;
+    let relays = (0..relays)
+        .map(|number| dir.prepare_relay(&mut control, number, &endpoints, admission))
+        .collect::<Result<Vec<_>>>()?;
     let (relays, addresses): (Vec<_>, Vec<_>) = relays.into_iter().unzip();
     let edges = (0..edges)
-        .map(|number| dir.prepare_edge(&mut control, number, &addresses, admission))
+        .map(|number| dir.prepare_edge(&mut control, number, &endpoints, &addresses, admission))
         .collect::<Result<_>>()?;
     write_config(&control_file, &control)?;
 
     Ok(Prepared {
         account,
-        control: control_file,
+        dir: path.clone(),
+        controls,
         relays,
         edges,
         ca: path.join(CA),
@@ -150,7 +203,20 @@ struct Dir<'a> {
 }
 
 impl Dir<'_> {
-    fn configure_control(&self, file: &Path) -> Result<ControlConfig> {
+    fn count_voters(&self) -> Result<u16> {
+        let file = self.path.join(VOTERS);
+        match std::fs::read_to_string(&file) {
+            Ok(text) => match text.trim().parse() {
+                Ok(voters @ (3 | 5)) => Ok(voters),
+                _ => bail!("{} is corrupt: it must hold the number of voters, 3 or 5", file.display()),
+            },
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(1),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
+        }
+    }
+
+    fn configure_control(&self, file: &Path, number: u16, voters: u16) -> Result<ControlConfig> {
+        let name = format!("control-{}", number + 1);
         let mut control = ControlConfig { log: quiet_log(), ..ControlConfig::default() };
         if file.exists() {
             control = config::load(file)?;
@@ -159,18 +225,33 @@ impl Dir<'_> {
             // throughput.
             control.rates.writes_per_second = 0;
             control.certificates.lifetime = CERTIFICATE_LIFETIME;
-            control.listen.grpc = self.chooser.choose_fixed_port(control.listen.grpc)?;
-            control.listen.health = self.chooser.choose_private_port(control.listen.health)?;
+            control.node.name = name.parse()?;
+
+            let shift = |address: SocketAddr| SocketAddr::new(address.ip(), address.port() + 2 * number);
+            control.listen.grpc = self.chooser.choose_fixed_port(shift(control.listen.grpc))?;
+            control.listen.health = self.chooser.choose_private_port(shift(control.listen.health))?;
+            // A sole voter gets its dashboard from `Cluster::open_dashboard`.
+            if voters > 1 {
+                let listen = self.chooser.choose_fixed_port((Ipv4Addr::LOCALHOST, DASHBOARD_PORT + number).into())?;
+                control.dashboard = Some(DashboardConfig::plain(listen));
+            }
         }
 
-        control.node.id = Some(FIRST_NODE);
         control.node.cluster = Some(self.cluster);
-        control.node.data_dir = self.path.join("control-1");
+        control.node.data_dir = self.path.join(&name);
+        control.tls = self.tls_files(&name, &format!("tls/{name}.ca.pem"));
+        control.keys.root = self.path.join(format!("keys/{name}.root.key"));
+        control.keys.signing = self.path.join(format!("keys/{name}.signing.key"));
+        control.keys.node = self.path.join(format!("keys/{name}.node.key"));
+        Ok(control)
+    }
+
+    /// The files of the voter that bootstraps the cluster have other names.
+    fn locate_first_identity(&self, control: &mut ControlConfig) {
+        control.node.id = Some(FIRST_NODE);
         control.tls = self.tls_files(&format!("node-{FIRST_NODE}"), CA);
         control.keys.root = self.path.join("keys/root.key");
         control.keys.signing = self.path.join("keys/signing.key");
-        control.keys.node = self.path.join("keys/control-1.node.key");
-        Ok(control)
     }
 
     /// Bootstraps the cluster, and saves to files what `cluster init` would give to the operator. Does nothing if the
@@ -218,6 +299,7 @@ impl Dir<'_> {
         &self,
         control: &mut ControlConfig,
         number: u16,
+        endpoints: &[HostPort],
         admission: Admission,
     ) -> Result<(PathBuf, SocketAddr)> {
         let name = format!("relay-{}", number + 1);
@@ -232,7 +314,7 @@ impl Dir<'_> {
             None => self.chooser.choose_fixed_port(preferred)?,
         };
         node.relay.get_or_insert(RelayConfig::at(listen)).only = true;
-        node.control.endpoints = vec![control.listen.grpc.into()];
+        node.control.endpoints = endpoints.to_vec();
 
         Ok((self.admit(control, node, NodeId::new(FIRST_RELAY + u64::from(number)), admission)?, listen))
     }
@@ -242,6 +324,7 @@ impl Dir<'_> {
         &self,
         control: &mut ControlConfig,
         number: u16,
+        endpoints: &[HostPort],
         relays: &[SocketAddr],
         admission: Admission,
     ) -> Result<PathBuf> {
@@ -253,7 +336,7 @@ impl Dir<'_> {
 
         let upstreams = relays.iter().cycle().skip(usize::from(number)).take(relays.len().min(2));
         edge.control.relays = upstreams.map(|relay| (*relay).into()).collect();
-        edge.control.endpoints = if relays.is_empty() { vec![control.listen.grpc.into()] } else { Vec::new() };
+        edge.control.endpoints = if relays.is_empty() { endpoints.to_vec() } else { Vec::new() };
 
         // DEVELOPMENT: this machine's user may read as every consumer of the account.
         edge.peer = vec![PeerRule {

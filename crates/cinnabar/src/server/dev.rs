@@ -1,4 +1,4 @@
-//! Runs `cinnabar dev`: a whole cluster in this process, for trying Cinnabar and developing programs against it.
+//! Runs `cinnabar dev`: a whole cluster on this machine, for trying Cinnabar and developing programs against it.
 
 use std::{
     error::Error,
@@ -10,10 +10,11 @@ use std::{
 use cli_core::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboard, Output, failed};
 use dev_cluster::{
     cluster::Cluster,
-    prepare::{self, Admission, Ports},
+    prepare::{self, Admission, Ports, Shape},
+    voters::Voter,
 };
 use runtime::{
-    RealClock,
+    DataLockError, RealClock,
     config::{LogConfig, LogFormat},
     process,
 };
@@ -37,8 +38,8 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     let clock = RealClock::new();
 
     let admission = if arguments.prepare { Admission::Registered } else { Admission::JoinToken };
-    let prepared = prepare::prepare_tree(&arguments.data, arguments.relays, arguments.edges, Ports::Default, admission)
-        .map_err(failed)?;
+    let shape = Shape { voters: 1, relays: arguments.relays, edges: arguments.edges };
+    let prepared = prepare::prepare_shape(&arguments.data, shape, Ports::Default, admission).map_err(failed)?;
     if arguments.vault {
         let address = prepared.enable_vault_api().map_err(failed)?;
         out.line(&format!("for Vault's clients: VAULT_ADDR=https://{address} VAULT_CACERT={}", prepared.ca.display()))?;
@@ -49,7 +50,7 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         let others = if arguments.relays == 0 { "the edges" } else { "the relays and the edges" };
         out.line(&format!(
             "prepared {data}: start `cinnabar server control --config {}`, then {others}",
-            prepared.control.display()
+            prepared.controls[0].display()
         ))?;
         out.say(&format!(
             "this cluster has no account or context yet: run `cinnabar dev --data {data}` once to create them"
@@ -97,7 +98,8 @@ fn explain_start_failure(error: anyhow::Error) -> Failure {
     let is_port_in_use = |cause: &(dyn Error + 'static)| {
         cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
     };
-    let is_running = error.chain().any(is_port_in_use);
+    let is_running =
+        error.chain().any(is_port_in_use) || matches!(error.downcast_ref(), Some(DataLockError::InUse { .. }));
 
     let hint = "`cinnabar dev` appears to be running in this directory already. Use that cluster, stop it, or choose \
                 another directory with --data";
@@ -136,7 +138,8 @@ async fn self_test_and_serve(
         out.line(&format!("  for a new link, run `{} dashboard`", command_prefix(is_current)))?;
     } else {
         let relay = if cluster.relays.is_empty() { "" } else { "   x stops or starts relay-1" };
-        out.line(&format!("  keys: d shows a new link   k kills edge-1   r restarts it{relay}   q quits"))?;
+        let voters = if cluster.sole_voter().is_some() { "" } else { " and any voter that you kill" };
+        out.line(&format!("  keys: d shows a new link   k kills edge-1   r restarts it{voters}{relay}   q quits"))?;
     }
 
     watch(cluster, clock, out, &mut keyboard).await
@@ -190,10 +193,12 @@ fn suggest_commands(cluster: &Cluster, is_current: bool, is_new: bool) -> String
 fn save_context(cluster: &Cluster) -> Result<bool, Failure> {
     let edges =
         cluster.sockets().map_err(failed)?.into_iter().map(|(name, socket)| EdgeContext { name, socket }).collect();
+    let addresses: Vec<_> = cluster.control_addresses().iter().map(ToString::to_string).collect();
     let context = Context {
-        control: cluster.control.address().to_string(),
-        ca: cluster.ca_pem().map_err(failed)?,
-        token: cluster.operator_token().map_err(failed)?.to_string(),
+        control: addresses[0].clone(),
+        members: if addresses.len() > 1 { addresses } else { Vec::new() },
+        ca: cluster.prepared().read_ca_pem().map_err(failed)?,
+        token: cluster.prepared().read_operator_token().map_err(failed)?.to_string(),
         account: Some(cluster.prepared().account.to_string()),
         edges,
         ..Context::default()
@@ -213,6 +218,7 @@ async fn watch(
     keyboard: &mut Option<Keyboard>,
 ) -> Result<(), Failure> {
     let mut shown: Vec<Option<Position>> = positions(cluster);
+    let mut shown_voters = None;
     loop {
         let key = async {
             match keyboard {
@@ -220,10 +226,16 @@ async fn watch(
                 None => std::future::pending().await,
             }
         };
+        let stopped = async {
+            match cluster.sole_voter() {
+                Some(control) => control.stopped().await,
+                None => std::future::pending().await,
+            }
+        };
         let pressed = tokio::select! {
             biased;
             key = key => Some(key),
-            reason = cluster.control.stopped() => {
+            reason = stopped => {
                 return Err(Failure::failed(format!("the control node stopped: {reason}")));
             }
             () = clock.sleep(POLL_INTERVAL) => None,
@@ -240,15 +252,7 @@ async fn watch(
                     (true, _) => "  edge-1 is down; edge-2 is still serving",
                 })?;
             }
-            Some('r') if cluster.edges[0].is_none() => {
-                let started = clock.monotonic();
-                cluster.start_edge(0).await.map_err(failed)?;
-                out.line(&format!(
-                    "  edge-1 is up again after {:.0} ms, from its local replica",
-                    (clock.monotonic() - started).as_secs_f64() * 1e3
-                ))?;
-            }
-            Some('r') => out.line("  edge-1 is already up")?,
+            Some('r') => restart_nodes(cluster, clock, out).await?,
             Some('x') if !cluster.relays.is_empty() => {
                 if cluster.stop_relay(0).await {
                     out.line("  relay-1 is down")?;
@@ -260,6 +264,14 @@ async fn watch(
             Some(_) | None => {}
         }
 
+        let voters = describe_voters(cluster);
+        if let Some(line) = &voters
+            && voters != shown_voters
+        {
+            out.line(&format!("  {line}"))?;
+            shown_voters = voters;
+        }
+
         let now = positions(cluster);
         if now != shown {
             out.line(&format!("  {}", describe_positions(cluster, &now)))?;
@@ -268,17 +280,41 @@ async fn watch(
     }
 }
 
+/// Starts edge-1 and the voters, as far as they are down.
+async fn restart_nodes(cluster: &mut Cluster, clock: &RealClock, out: Output) -> Result<(), Failure> {
+    if let Some(voters) = cluster.voters() {
+        voters.all.iter_mut().try_for_each(Voter::spawn).map_err(failed)?;
+    }
+    if cluster.edges[0].is_some() {
+        return out.line("  edge-1 is already up");
+    }
+
+    let started = clock.monotonic();
+    cluster.start_edge(0).await.map_err(failed)?;
+    let milliseconds = (clock.monotonic() - started).as_secs_f64() * 1e3;
+    out.line(&format!("  edge-1 is up again after {milliseconds:.0} ms, from its local replica"))
+}
+
+/// Lists the voters with their process ids, so that the user can kill or freeze one.
+fn describe_voters(cluster: &mut Cluster) -> Option<String> {
+    let states = cluster.voters()?.all.iter_mut().map(|voter| match voter.poll_pid() {
+        Some(pid) => format!("{} pid {pid}", voter.name()),
+        None => format!("{} down", voter.name()),
+    });
+    Some(states.collect::<Vec<_>>().join("   "))
+}
+
 fn positions(cluster: &Cluster) -> Vec<Option<Position>> {
     cluster.edges.iter().map(|edge| edge.as_ref().and_then(|edge| edge.status().position)).collect()
 }
 
 fn describe_positions(cluster: &Cluster, edges: &[Option<Position>]) -> String {
-    let head = cluster.control.position();
+    let head = cluster.sole_voter().map(|control| format!("control {}", control.position()));
     let held = edges.iter().enumerate().map(|(number, position)| match position {
         Some(position) => format!("edge-{} {position}", number + 1),
         None => format!("edge-{} down", number + 1),
     });
-    format!("control {head}   {}", held.collect::<Vec<_>>().join("   "))
+    head.into_iter().chain(held).collect::<Vec<_>>().join("   ")
 }
 
 #[cfg(test)]
@@ -291,12 +327,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = prepare::prepare(dir.path(), 2, Ports::Default, Admission::Registered).unwrap();
         assert!(dir.path().join("control.toml").exists());
-        let control = std::fs::read(&first.control).unwrap();
+        let control = std::fs::read(&first.controls[0]).unwrap();
         let root = std::fs::read(dir.path().join("keys/root.key")).unwrap();
 
         let second = prepare::prepare(dir.path(), 2, Ports::Default, Admission::Registered).unwrap();
         assert_eq!(first.account, second.account);
-        assert_eq!(control, std::fs::read(&second.control).unwrap());
+        assert_eq!(control, std::fs::read(&second.controls[0]).unwrap());
         assert_eq!(root, std::fs::read(dir.path().join("keys/root.key")).unwrap());
     }
 }

@@ -28,6 +28,7 @@ use crate::config::FileFindings;
 
 /// Runs a control node until it receives a shutdown signal or its voter stops.
 pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<(), Failure> {
+    dev_cluster::voters::exit_with_parent();
     let mut hangups = Hangups::listen().map_err(failed)?;
     let config: ControlConfig = config::load(&arguments.server.config).map_err(misused)?;
     let recovery_key =

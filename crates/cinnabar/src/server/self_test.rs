@@ -27,8 +27,7 @@ pub(crate) async fn run(cluster: &Cluster, clock: &dyn Clock, mut report: impl F
     create_first_records(&operator, &account).await?;
 
     let started = clock.monotonic();
-    let (version, position) =
-        write(&operator, &account, cluster.control.position()).await.context("the write failed")?;
+    let (version, position) = write(&operator, &account, cluster.position()?).await.context("the write failed")?;
     report(format_step(
         &format!("wrote {SECRET} v{version}"),
         &format!("durable at revision {}", position.revision),
@@ -50,7 +49,7 @@ pub(crate) async fn run(cluster: &Cluster, clock: &dyn Clock, mut report: impl F
     ));
 
     bind(&operator, &account).await?;
-    let head = cluster.control.position();
+    let head = cluster.position()?;
     operator.wait_live(head, LIVE_TIMEOUT).await.context("waiting for the edges failed")?;
 
     let mut read_at = Vec::new();
