@@ -29,7 +29,10 @@ mod worker;
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{
+    Args, Parser, Subcommand, ValueEnum,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 
 use crate::option_values::parse_duration;
 
@@ -123,8 +126,8 @@ pub enum Format {
 pub enum Command {
     /// Run a local development cluster.
     ///
-    /// Starts one control node and its edges in a single process on loopback, then runs a self-test. In a terminal, it
-    /// keeps running until you quit.
+    /// Starts a control plane and its edges on loopback, then runs a self-test. In a terminal, it keeps running until
+    /// you quit.
     Dev(DevArgs),
     /// Create a cluster on this machine, and start a control node and an edge.
     ///
@@ -286,6 +289,9 @@ pub struct DevArgs {
     /// The cluster's data directory
     #[arg(long, default_value = ".cinnabar/dev", value_name = "DIR")]
     pub data: PathBuf,
+    /// The number of Raft voters in a new cluster, 1 by default. With more, the self-test also kills the leader
+    #[arg(long, value_name = "N", overrides_with = "voters", value_parser = parse_voters())]
+    pub voters: Option<u16>,
     /// The number of edges
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     pub edges: u16,
@@ -304,6 +310,10 @@ pub struct DevArgs {
     /// Serve Vault's KV read API at edge-1, on port 8200 if that is free. The directory keeps this setting
     #[arg(long)]
     pub vault: bool,
+}
+
+fn parse_voters() -> impl TypedValueParser<Value = u16> {
+    PossibleValuesParser::new(["1", "3", "5"]).try_map(|number| number.parse::<u16>())
 }
 
 #[derive(Debug, Subcommand)]

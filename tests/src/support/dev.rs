@@ -76,14 +76,20 @@ impl Dev {
 
     /// Starts `dev --serve`, waits for its self-test, and writes and reads the canary. It runs until `stop` or drop.
     pub async fn serve(&mut self) {
+        self.serve_with(&[]).await;
+    }
+
+    /// Like [`serve`](Self::serve), with more options.
+    pub async fn serve_with(&mut self, options: &[&str]) {
         let data = self.path("data");
         let context = self.path("contexts.toml");
         let log = self.path("dev.log");
         let environment = [("CINNABAR_CONFIG", context.as_str())];
+        let arguments = [&["dev", "--serve", "--data", &data], options].concat();
 
         let serving = self.retry_on_port_conflict(async || {
-            let mut server =
-                Server::start("dev", &["dev", "--serve", "--data", &data], &environment, Path::new(&log), None);
+            fs::write(&log, "").unwrap();
+            let mut server = Server::start("dev", &arguments, &environment, Path::new(&log), None);
             let up = until("`dev --serve` to invite", async || match (server.exited(), server.log()) {
                 (_, log) if log.contains("Your turn") => Ok(true),
                 (Some(_), log) if log.contains("in use") => Ok(false),
@@ -105,6 +111,11 @@ impl Dev {
     /// Everything that the server has printed.
     pub fn log(&self) -> String {
         self.server.as_ref().unwrap().log()
+    }
+
+    /// Sends SIGKILL.
+    pub fn kill(&mut self) {
+        self.server.take().unwrap().kill();
     }
 
     /// Sends SIGTERM and returns the exit status.

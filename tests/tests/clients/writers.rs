@@ -176,3 +176,21 @@ async fn heavy_go_example_and_grpcurl_work() {
 
     write_through_failover(&mut fleet, &programs, &["./write"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_grpc_write_that_dev_suggests_works() {
+    let mut dev = tests::support::dev::Dev::new();
+    dev.serve_with(&["--voters", "3"]).await;
+    let log = dev.log();
+    let (_, hint) = log.split_once("the value is in Base64:\n").unwrap();
+    let (command, _) = hint.split_once("\n\n").unwrap();
+
+    let script = format!("PATH={}/files/bin\n{command}", installed("ecosystem").display());
+    dev.cli().ok(&["context", "exec", "--", "/bin/sh", "-c", &script]).await;
+
+    until("the edge to serve the value", async || {
+        let value = dev.cli().ok(&["get", "worker/web", "GREETING", "--raw"]).await.stdout;
+        if value == "hello" { Ok(()) } else { Err(value) }
+    })
+    .await;
+}

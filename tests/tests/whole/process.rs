@@ -6,6 +6,7 @@ mod apps;
 mod bad_input;
 mod canary;
 mod command_line;
+mod demonstration;
 mod durable;
 mod first_minutes;
 mod gateway;

@@ -22,7 +22,10 @@ use seams::Clock;
 use types::Position;
 use wire::{ErrorKind as CallErrorKind, v1};
 
-use super::{nodes::start_telemetry, self_test};
+use super::{
+    nodes::start_telemetry,
+    self_test::{self, SECRET, STORE},
+};
 
 /// The context that `dev` writes.
 const CONTEXT: &str = "dev";
@@ -38,8 +41,21 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     let clock = RealClock::new();
 
     let admission = if arguments.prepare { Admission::Registered } else { Admission::JoinToken };
-    let shape = Shape { voters: 1, relays: arguments.relays, edges: arguments.edges };
+    let shape = Shape { voters: arguments.voters.unwrap_or(1), relays: arguments.relays, edges: arguments.edges };
     let prepared = prepare::prepare_shape(&arguments.data, shape, Ports::Default, admission).map_err(failed)?;
+    let voters =
+        if prepared.controls.len() == 1 { "1 voter".to_owned() } else { format!("{} voters", prepared.controls.len()) };
+    if let Some(wanted) = arguments.voters
+        && usize::from(wanted) != prepared.controls.len()
+    {
+        let demonstration = if wanted > 1 { " and the failover demonstration" } else { "" };
+        out.warn(&format!(
+            "{data} keeps its data and its {voters}. For a new cluster with {wanted}{demonstration}, run this again \
+             with `--data {data}-{wanted}`",
+            data = arguments.data.components().as_path().display()
+        ));
+    }
+
     if arguments.vault {
         let address = prepared.enable_vault_api().map_err(failed)?;
         out.line(&format!("for Vault's clients: VAULT_ADDR=https://{address} VAULT_CACERT={}", prepared.ca.display()))?;
@@ -52,8 +68,9 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
             "prepared {data}: start `cinnabar server control --config {}`, then {others}",
             prepared.controls[0].display()
         ))?;
+        let joining = if prepared.controls.len() > 1 { ", and to join the other voters" } else { "" };
         out.say(&format!(
-            "this cluster has no account or context yet: run `cinnabar dev --data {data}` once to create them"
+            "this cluster has no account or context yet: run `cinnabar dev --data {data}` once to create them{joining}"
         ));
         return Ok(());
     }
@@ -69,7 +86,7 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         relays => format!("{relays} relays, "),
     };
     out.line(&format!(
-        "cinnabar dev   1 voter, {relays}{} edges, mTLS on   data {} (kept)   DEVELOPMENT: root key is a file",
+        "cinnabar dev   {voters}, {relays}{} edges, mTLS on   data {} (kept)   DEVELOPMENT: root key is a file",
         arguments.edges,
         arguments.data.display()
     ))?;
@@ -119,10 +136,7 @@ async fn self_test_and_serve(
         cluster.open_dashboard().await.map_err(failed)?;
     }
 
-    let test = self_test::run(cluster, clock, |line| {
-        let _ = out.line(&line);
-    });
-    test.await.map_err(failed)?;
+    self_test::run(cluster, clock, out).await.map_err(failed)?;
     process::notify_ready("serving");
 
     if !keep_running {
@@ -175,16 +189,23 @@ async fn describe_sign_in(cluster: &Cluster) -> String {
 fn suggest_commands(cluster: &Cluster, is_current: bool, is_new: bool) -> String {
     let last = cluster.edges.len();
     let call = command_prefix(is_current);
+    let write = if is_new { "create" } else { "set" };
+    let control = cluster.control_addresses()[0];
     format!(
-        "Your turn (another terminal):\n  printf s3cret | {call} secret {write} {store}/{EXAMPLE_SECRET} --scope \
-         workers --wait\n  {call} consumer bind worker/web {EXAMPLE_SECRET}={store}/{EXAMPLE_SECRET}\n  {call} get \
-         worker/web {EXAMPLE_SECRET} --edge edge-{last}      # the consumer's lookup\nThe same over REST, for \
-         wrangler, SDKs and curl; no token is shown:\n  {call} context exec -- npx wrangler secrets-store secret \
-         list {store} --remote\n  eval \"$({call} context env)\"      # then, in this shell:\n  printf \
-         'Authorization: Bearer %s' \"$CLOUDFLARE_API_TOKEN\" | curl -H @- --cacert \"$NODE_EXTRA_CA_CERTS\" \
-         \\\n    \"$CLOUDFLARE_API_BASE_URL/accounts/$CLOUDFLARE_ACCOUNT_ID/secrets_store/stores\"\n",
-        store = self_test::STORE,
-        write = if is_new { "create" } else { "set" },
+        r#"Your turn (another terminal):
+  printf s3cret | {call} secret {write} {STORE}/{EXAMPLE_SECRET} --scope workers --wait
+  {call} consumer bind worker/web {EXAMPLE_SECRET}={STORE}/{EXAMPLE_SECRET}
+  {call} get worker/web {EXAMPLE_SECRET} --edge edge-{last}      # the consumer's lookup
+The same over REST, for wrangler, SDKs and curl; no token is shown:
+  {call} context exec -- npx wrangler secrets-store secret list {STORE} --remote
+  eval "$({call} context env)"      # then, in this shell:
+  printf 'Authorization: Bearer %s' "$CLOUDFLARE_API_TOKEN" | curl -H @- --cacert "$NODE_EXTRA_CA_CERTS" \
+    "$CLOUDFLARE_API_BASE_URL/accounts/$CLOUDFLARE_ACCOUNT_ID/secrets_store/stores"
+A write over gRPC, in that shell; the value is in Base64:
+  grpcurl -cacert "$NODE_EXTRA_CA_CERTS" -expand-headers -H 'authorization: Bearer ${{CLOUDFLARE_API_TOKEN}}' \
+    -d '{{"secret": {{"account": "dev", "store": "{STORE}", "secret": "{SECRET}"}}, "value": "aGVsbG8="}}' \
+    {control} cinnabar.v1.Secrets/SetValue
+"#
     )
 }
 
