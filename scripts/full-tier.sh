@@ -182,7 +182,6 @@ part_tools() {
     # With `--tests`, the libraries keep the features that they were built with.
     cargo build --locked --workspace --bins --tests &&
         run_nextest default --workspace -E 'package(bench_compare)' &&
-        count "$built/fault-demo" --once &&
         count "$built/bench-api" --writers 1 --seconds 1 --secrets 10 &&
         count "$built/bench-dashboard" --secrets 10 --nodes 2 --rounds 1 &&
         count env -u RUSTC_WORKSPACE_WRAPPER -u CINNABAR_BINARY scripts/run --once

@@ -16,7 +16,6 @@ pub struct Cli {
     dir: PathBuf,
     config: PathBuf,
     pub(super) program: Option<PathBuf>,
-    echo: bool,
     environment: Vec<(String, String)>,
 }
 
@@ -40,7 +39,7 @@ impl Run {
 impl Cli {
     /// Uses `config` as the context file, and buffers command output in files under `dir`.
     pub fn new(dir: &Path, config: &Path) -> Self {
-        Self { dir: dir.to_owned(), config: config.to_owned(), program: None, echo: false, environment: Vec::new() }
+        Self { dir: dir.to_owned(), config: config.to_owned(), program: None, environment: Vec::new() }
     }
 
     /// Replaces the additional environment variables of later commands.
@@ -48,20 +47,9 @@ impl Cli {
         self.environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     }
 
-    /// With `echo`, [`ok`](Self::ok) and [`expect`](Self::expect) print each command and its output.
-    #[must_use]
-    pub fn with_echo(mut self, echo: bool) -> Self {
-        self.echo = echo;
-        self
-    }
-
     /// Uses `program` instead of the current build.
     pub(super) fn with_program(self, program: Option<PathBuf>) -> Self {
         Self { program, ..self }
-    }
-
-    pub(crate) const fn echoes(&self) -> bool {
-        self.echo
     }
 
     /// Runs a command that must succeed.
@@ -72,19 +60,16 @@ impl Cli {
     /// Runs a command that must exit with `code`.
     pub async fn expect(&self, code: i32, arguments: &[&str]) -> Run {
         let run = self.pipe(b"", arguments).await;
-        if self.echo {
-            println!("$ cinnabar {}\n{}{}", arguments.join(" "), run.stderr, run.stdout);
-        }
         assert_eq!(run.code, code, "cinnabar {}: {run:?}", arguments.join(" "));
         run
     }
 
-    /// Runs a command that may fail, and prints nothing.
+    /// Runs a command that may fail.
     pub async fn try_run(&self, arguments: &[&str]) -> Run {
         self.pipe(b"", arguments).await
     }
 
-    /// Runs a command with `stdin` as its input. It may fail, and nothing is printed.
+    /// Runs a command with `stdin` as its input. It may fail.
     pub async fn pipe(&self, stdin: &[u8], arguments: &[&str]) -> Run {
         let config = self.config.display().to_string();
         let environment = self.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));

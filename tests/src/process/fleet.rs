@@ -1,8 +1,7 @@
 //! A cluster of real processes, built as an operator would: `cluster init` bootstraps it, and other nodes join with
 //! tokens.
 //!
-//! Most operator requests use an in-process client, which is ten times faster than the CLI. The CLI is used instead
-//! when a test wants the commands echoed.
+//! Most operator requests use an in-process client, which is ten times faster than the CLI.
 //!
 //! Every server advertises the address of its proxy ([`Net`]), so a test can partition any two servers.
 
@@ -139,7 +138,7 @@ impl Fleet {
 
     /// Like [`start`](Self::start), with other settings.
     pub async fn start_with(controls: usize, edges: usize, extra: FleetOptions) -> Self {
-        let mut fleet = Self::bootstrapped(extra, &[], false).await;
+        let mut fleet = Self::bootstrapped(extra, &[]).await;
         let voters: Vec<_> = (2..=controls).map(|number| format!("control-{number}")).collect();
         let edges: Vec<_> = (1..=edges).map(|number| format!("edge-{number}")).collect();
         fleet.add_all(&voters, &edges).await;
@@ -181,15 +180,15 @@ impl Fleet {
     }
 
     /// Bootstraps a single-voter cluster that holds only the [`Canary`], and waits until it is ready. All servers get
-    /// `environment`. With `echo`, operator commands and their output are printed.
-    pub async fn bootstrapped(extra: FleetOptions, environment: &[(&str, &str)], echo: bool) -> Self {
+    /// `environment`.
+    pub async fn bootstrapped(extra: FleetOptions, environment: &[(&str, &str)]) -> Self {
         let dir = TempDir::with_prefix("cinnabar-").expect("a temporary directory");
         for name in ["logs", "cli"] {
             fs::create_dir(dir.path().join(name)).expect("a directory");
         }
 
         let contexts = dir.path().join("cli/contexts.toml");
-        let cli = Cli::new(&dir.path().join("cli"), &contexts).with_echo(echo).with_program(extra.release.clone());
+        let cli = Cli::new(&dir.path().join("cli"), &contexts).with_program(extra.release.clone());
         let power = match extra.disks {
             Disks::LoseUnsynced | Disks::IgnoreSyncs => Some(Power::new(dir.path(), extra.disks == Disks::IgnoreSyncs)),
             Disks::Plain | Disks::Delayable => None,
@@ -323,13 +322,6 @@ impl Fleet {
     /// Creates a join token for a new node, and returns the file that holds it.
     pub async fn token(&self, name: &str, role: Role) -> PathBuf {
         let file = self.dir.path().join(format!("{name}.token"));
-        if self.cli.echoes() {
-            self.cli
-                .ok(&["node", "token", "create", role.as_str(), "--name", name, "--out", &file.display().to_string()])
-                .await;
-            return file;
-        }
-
         let kind = match role {
             Role::Control => v1::NodeRole::Control,
             Role::Edge => v1::NodeRole::Edge,
@@ -390,29 +382,20 @@ impl Fleet {
     async fn promote(&mut self, name: &str) {
         self.until_health(name, "/livez", 200).await;
 
-        if self.cli.echoes() {
-            until(&format!("{name} to be added"), async || {
-                let run = self.cli.try_run(&["cluster", "add", name]).await;
-                if run.code == 0 { Ok(()) } else { Err(run.stderr) }
-            })
-            .await;
-            self.cli.ok(&["cluster", "promote", name]).await;
-        } else {
-            let client = self.operator_without(name).client;
-            let describe = |error: ClientError| error.error.to_string();
-            until(&format!("{name} to be added"), async || {
-                client
-                    .cluster_add(v1::ClusterAddRequest { node: name.to_owned(), address: String::new() })
-                    .await
-                    .map_err(describe)
-            })
-            .await;
+        let client = self.operator_without(name).client;
+        let describe = |error: ClientError| error.error.to_string();
+        until(&format!("{name} to be added"), async || {
+            client
+                .cluster_add(v1::ClusterAddRequest { node: name.to_owned(), address: String::new() })
+                .await
+                .map_err(describe)
+        })
+        .await;
 
-            until(&format!("{name} to be promoted"), async || {
-                client.cluster_promote(v1::ClusterPromoteRequest { node: name.to_owned() }).await.map_err(describe)
-            })
-            .await;
-        }
+        until(&format!("{name} to be promoted"), async || {
+            client.cluster_promote(v1::ClusterPromoteRequest { node: name.to_owned() }).await.map_err(describe)
+        })
+        .await;
 
         self.until_health(name, "/readyz", 200).await;
     }
@@ -579,26 +562,6 @@ impl Fleet {
 
     pub fn role(&self, name: &str) -> Role {
         self.nodes[name].role
-    }
-
-    /// Whether a node is running, and neither frozen nor partitioned.
-    pub fn is_healthy(&self, name: &str) -> bool {
-        self.nodes[name].server.is_some() && !self.nodes[name].frozen && !self.net.is_isolated(name)
-    }
-
-    /// Lists the unhealthy nodes with the reason, such as `edge-1 (down)`.
-    pub fn list_unhealthy(&self) -> Vec<String> {
-        let reason = |name: &str, node: &Node| match node {
-            Node { server: None, .. } => Some("down"),
-            Node { frozen: true, .. } => Some("frozen"),
-            _ if self.net.is_isolated(name) => Some("cut off"),
-            _ => None,
-        };
-
-        self.nodes
-            .iter()
-            .filter_map(|(name, node)| reason(name, node).map(|reason| format!("{name} ({reason})")))
-            .collect()
     }
 
     /// The advertised addresses of all control nodes.

@@ -139,11 +139,6 @@ impl Net {
         self.isolated.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
 
-    /// Whether a server is partitioned from all others.
-    pub fn is_isolated(&self, name: &str) -> bool {
-        self.isolated.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
-    }
-
     /// Removes all partitions.
     pub fn heal(&self) {
         self.isolated.lock().unwrap_or_else(PoisonError::into_inner).clear();

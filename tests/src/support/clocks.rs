@@ -13,8 +13,7 @@ pub async fn start(voters: &[String]) -> (TempDir, WallClock, Fleet) {
     let variables = clock.environment();
     let environment = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
 
-    let mut fleet =
-        Fleet::bootstrapped(FleetOptions { direct: true, ..FleetOptions::default() }, &environment, false).await;
+    let mut fleet = Fleet::bootstrapped(FleetOptions { direct: true, ..FleetOptions::default() }, &environment).await;
     fleet.cli.set_environment(&environment);
     fleet.add_all(voters, &[]).await;
 

@@ -114,7 +114,7 @@ async fn sso_login_works_with_a_client_secret() {
 
     let environment =
         [("https_proxy", &*format!("http://node:letmein@{address}")), ("no_proxy", ".internal,127.0.0.1")];
-    let fleet = Fleet::bootstrapped(FleetOptions { direct: true, ..Default::default() }, &environment, false).await;
+    let fleet = Fleet::bootstrapped(FleetOptions { direct: true, ..Default::default() }, &environment).await;
 
     let [cert, key] = create_certificate(home.path());
     let cinnabar = binary().display().to_string();

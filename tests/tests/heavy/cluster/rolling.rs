@@ -102,7 +102,7 @@ async fn heavy_voter_repair_works_across_mixed_releases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_requests_succeed_during_a_rolling_upgrade() {
     let extra = FleetOptions { held_sockets: true, release: Some(find_release()), ..FleetOptions::default() };
-    let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
+    let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())]).await;
     for voter in ["control-2", "control-3"] {
         fleet.add_voter(voter).await;
     }

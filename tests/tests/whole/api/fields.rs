@@ -205,7 +205,7 @@ async fn exposed_secret_stays_exposed_until_it_is_written_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fields_need_feature_level_10() {
-    let fleet = Fleet::bootstrapped(FleetOptions::default(), &[("CINNABAR_LEVEL_MAX", "9")], false).await;
+    let fleet = Fleet::bootstrapped(FleetOptions::default(), &[("CINNABAR_LEVEL_MAX", "9")]).await;
     fleet.operator().create_defaults().await;
     run(&fleet, 0, "{}", "secret create default/DB").await;
 

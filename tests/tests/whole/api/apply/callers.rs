@@ -114,8 +114,7 @@ async fn preview_does_not_reveal_what_the_caller_cannot_list() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_below_level_10_rejects_apply_and_the_reviewer_role() {
-    let mut fleet =
-        tests::process::Fleet::bootstrapped(FleetOptions::default(), &[("CINNABAR_LEVEL_MAX", "9")], false).await;
+    let mut fleet = tests::process::Fleet::bootstrapped(FleetOptions::default(), &[("CINNABAR_LEVEL_MAX", "9")]).await;
     fleet.add_all(&[], &[]).await;
     fleet.cli.ok(&["account", "create", "acme"]).await;
 
