@@ -1,4 +1,4 @@
-//! Generates the etcd client for `scripts/bench-peers`, in the same way as the crate `wire` generates our protocols:
+//! Generates the etcd client for `scripts/bench/peers`, in the same way as the crate `wire` generates our protocols:
 //! protox compiles the files, and tonic and prost write the Rust code.
 
 use std::error::Error;

@@ -1,4 +1,4 @@
-# Generated from deploy/helm by scripts/generate-manifests. See docs/operations/kubernetes.md.
+# Generated from deploy/helm by scripts/generate/manifests. See docs/operations/kubernetes.md.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -1,4 +1,4 @@
-# Generated from deploy/helm by scripts/generate-manifests. See docs/operations/kubernetes.md.
+# Generated from deploy/helm by scripts/generate/manifests. See docs/operations/kubernetes.md.
 ---
 # Runs an edge on every machine. Local pods connect to /run/cinnabar/edge.sock on the host. Anyone who can start pods under this service
 # account can join as an edge and obtain the edges' keys.

@@ -1,4 +1,4 @@
-# Generated from deploy/helm by scripts/generate-manifests. See docs/operations/kubernetes.md.
+# Generated from deploy/helm by scripts/generate/manifests. See docs/operations/kubernetes.md.
 ---
 # Restricts ingress to the pods. Kubelet probes are always allowed. Requires a network plugin that enforces policies.
 apiVersion: networking.k8s.io/v1

@@ -1,4 +1,4 @@
-// Starts Chromium for the dashboard's tests and pictures. CINNABAR_CLIENTS names the folder that `scripts/clients` has filled.
+// Starts Chromium for the dashboard's tests and pictures. CINNABAR_CLIENTS names the folder that `scripts/lib/clients` has filled.
 import { mkdirSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";

@@ -1,4 +1,4 @@
-// Takes the pictures for `scripts/dashboard-pictures`, which starts the cluster and describes the options.
+// Takes the pictures for `scripts/generate/dashboard-pictures`, which starts the cluster and describes the options.
 import { execFileSync } from "node:child_process";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The C compiler and linker of `scripts/check-macos`.
+# The C compiler and linker of `scripts/system/check-macos`.
 #
 # zig knows the symbols of macOS's C library, so a call that macOS lacks fails to link. It has no frameworks, of which the client needs two
 # to read the keychain's CAs. A linker needs only their paths and symbols, so this script lists those that the inputs use.

@@ -1,4 +1,4 @@
-"""Measures for `scripts/bench-footprint`, and prints one table. Each function is a section, and yields its rows."""
+"""Measures for `scripts/bench/footprint`, and prints one table. Each function is a section, and yields its rows."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""Asks for a few words with both libraries, whole and as a stream, for `scripts/try-gateway`. All four answers must be the same."""
+"""Asks for a few words with both libraries, whole and as a stream, for `scripts/system/try-gateway`. All four answers must be the same."""
 
 import sys
 

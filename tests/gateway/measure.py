@@ -1,4 +1,4 @@
-"""Measures for `scripts/bench-gateway`, which starts the servers, and prints the report."""
+"""Measures for `scripts/bench/gateway`, which starts the servers, and prints the report."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""Writes a language model with random weights for `scripts/try-gateway`. It babbles, but it needs no download and hardly any processor.
+"""Writes a language model with random weights for `scripts/system/try-gateway`. It babbles, but needs no download and little CPU time.
 
     python3 tests/gateway/tiny_model.py FILE
 """

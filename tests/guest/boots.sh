@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs as root inside the guest of scripts/try-systemd. Commands and units come from the installed manual.
+# Runs as root inside the guest of scripts/system/try-systemd. Commands and units come from the installed manual.
 set -Eeuo pipefail
 [[ $(hostname) == guest && -n ${BOOT:-} ]] || exit 2
 trap 'echo "FAILED at line $LINENO: $BASH_COMMAND"; journalctl --boot --no-pager --output short-monotonic | grep -v INFO | tail -n 50' ERR

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# Makes the guest of scripts/try-helm a Kubernetes node. SSH on a serial port carries the connections between it and the API server.
+# Makes the guest of scripts/system/try-helm a Kubernetes node. SSH on a serial port carries the connections between it and the API server.
 set -euo pipefail
-[[ ${BOOT:-} == kubelet && -e /dev/virtio-ports/ssh ]] || { echo "this runs only in the guest of scripts/try-helm" >&2 && exit 1; }
+[[ ${BOOT:-} == kubelet && -e /dev/virtio-ports/ssh ]] || { echo "this runs only in the guest of scripts/system/try-helm" >&2 && exit 1; }
 until ip address show lo | grep -q 10.0.0.11; do sleep 1; done
 mkdir -p /run/sshd /etc/cni/net.d /volumes/{1..7}
 /usr/sbin/sshd -i -f /dev/null -o AuthorizedKeysFile=/mnt/ssh.pub -o StrictModes=no -o GatewayPorts=yes <>/dev/virtio-ports/ssh >&0 &

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs Kubernetes clusters with simulated machines. Scripts read this file with `.`, after scripts/kubernetes.sh.
+# Runs Kubernetes clusters with simulated machines. Scripts read this file with `.`, after scripts/lib/kubernetes.sh.
 
 # isolate ARGUMENT...: runs the script again with its own network, mounts and process tree, so that nothing outlives it. Then enters a new
 # directory `$work`, whose file `hosts` has the names that resolve outside Kubernetes.

@@ -1,7 +1,7 @@
 //! Third-party clients of the Secrets Store API, and hand-written HTTP clients.
 //!
-//! - [`Programs`] runs wrangler, Node and Python as installed by `scripts/clients`. They get a clean environment, so
-//!   the developer's settings have no effect and requests go only to the test cluster.
+//! - [`Programs`] runs wrangler, Node and Python as installed by `scripts/lib/clients`. They get a clean environment,
+//!   so the developer's settings have no effect and requests go only to the test cluster.
 //! - [`Rest`] writes raw HTTP/1.1, so it can also send malformed requests.
 //! - [`Pages`] does the same for the dashboard.
 //! - [`Pipeline`] runs the recipes in `deploy/ci`.

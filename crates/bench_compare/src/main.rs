@@ -1,5 +1,5 @@
 //! Compares Cinnabar with Vault, etcd and Redis. The systems run one after another on this machine, with the same data.
-//! The callers are the same too: `wrk` over HTTPS, and otherwise tasks in this process. `scripts/bench-peers` starts
+//! The callers are the same too: `wrk` over HTTPS, and otherwise tasks in this process. `scripts/bench/peers` starts
 //! the comparison, and `docs/internals/benchmarks.md` explains it.
 //!
 //! **Invariants**
@@ -117,7 +117,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if cfg!(debug_assertions) && !arguments.quick {
         eprintln!(
-            "This is a debug build: its figures say nothing. Run scripts/bench-peers, which makes a release \
+            "This is a debug build: its figures say nothing. Run scripts/bench/peers, which makes a release \
              build, or add --quick."
         );
         return ExitCode::from(2);

@@ -1,4 +1,4 @@
-//! Emulated keepers: SoftHSM2 tokens and swtpm TPMs. `scripts/clients` installs both.
+//! Emulated keepers: SoftHSM2 tokens and swtpm TPMs. `scripts/lib/clients` installs both.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Runs wrangler, Node and Python as `scripts/clients` installed them.
+//! Runs wrangler, Node and Python as `scripts/lib/clients` installed them.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use crate::process::{Run, TIMEOUT, run_within};
 /// seconds of CPU time, shared with the other tests.
 const SLOW_START_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
 
-/// The versions of wrangler that `scripts/clients` installs.
+/// The versions of wrangler that `scripts/lib/clients` installs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wrangler {
     /// The last version that runs with Node 20.
@@ -114,7 +114,7 @@ impl Programs {
         .await
     }
 
-    /// Runs a script in bash. This needs nothing from `scripts/clients`.
+    /// Runs a script in bash. This needs nothing from `scripts/lib/clients`.
     pub async fn bash(&self, script: &str) -> Run {
         let mut command = self.command(Path::new("bash"));
         command.args(["-euo", "pipefail", "-c", script]);
@@ -211,12 +211,12 @@ pub fn promtool() -> PathBuf {
     installed("prometheus").join("bin/promtool")
 }
 
-/// Returns `target/clients/NAME`. Panics if `scripts/clients` has not installed it.
+/// Returns `target/clients/NAME`. Panics if `scripts/lib/clients` has not installed it.
 pub fn installed(name: &str) -> PathBuf {
     let dir = clients_dir().join(name);
     assert!(
         dir.join("installed").is_file(),
-        "{} is missing: run scripts/clients, then run the test again",
+        "{} is missing: run scripts/lib/clients, then run the test again",
         dir.display()
     );
     dir

@@ -1,6 +1,6 @@
 //! Runs the example in `docs/guides/gateway.md` in one shell, against `cinnabar dev`. Each `sh` block must succeed, and
-//! print the `text` block that follows it. Only the ports differ from the page, and `scripts/clients` has installed the
-//! library in place of `pip`.
+//! print the `text` block that follows it. Only the ports differ from the page, and `scripts/lib/clients` has installed
+//! the library in place of `pip`.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 

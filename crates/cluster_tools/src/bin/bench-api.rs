@@ -1,4 +1,4 @@
-//! Benchmarks the API on three voters, for `scripts/bench-api`: create throughput over REST and gRPC, list latency as a
+//! Benchmarks the API on three voters, for `scripts/bench/api`: create throughput over REST and gRPC, list latency as a
 //! store grows, and whether response times leak the existence of an account.
 #![allow(
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! Measures the dashboard's pages in a large cluster, for `scripts/bench-dashboard`. The nodes are registered, but do
+//! Measures the dashboard's pages in a large cluster, for `scripts/bench/dashboard`. The nodes are registered, but do
 //! not run.
 #![allow(
     clippy::expect_used,

@@ -1,5 +1,5 @@
 //! Measures the latency that secrets add to a Worker, and how quickly changes reach it on two edges.
-//! `scripts/bench-workers` runs it.
+//! `scripts/bench/workers` runs it.
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,

@@ -1,5 +1,5 @@
-//! Programs in pods authenticate with a projected token file. `scripts/check-kubernetes` repeats these checks with
-//! tokens from a real API server.
+//! Programs in pods authenticate with a projected token file. `scripts/system/check-kubernetes` repeats these checks
+//! with tokens from a real API server.
 
 use std::{fs, path::Path};
 

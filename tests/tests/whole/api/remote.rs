@@ -1,4 +1,4 @@
-//! Readers on other machines: services, CI jobs and developers. `scripts/try-helm` covers pods.
+//! Readers on other machines: services, CI jobs and developers. `scripts/system/try-helm` covers pods.
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt, sync::Arc};
 

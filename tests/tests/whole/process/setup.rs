@@ -1,4 +1,4 @@
-//! `init`, `join` and `app` with `--dir`. `scripts/try-systemd` runs them under systemd.
+//! `init`, `join` and `app` with `--dir`. `scripts/system/try-systemd` runs them under systemd.
 
 use std::{collections::BTreeMap, fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 

@@ -128,7 +128,7 @@ part_upgrade() {
 
 # upgrade_from BINARY FILTER
 upgrade_from() {
-    CINNABAR_RELEASE_BINARY=$1 run_heavy "$2" --success-output immediate && count scripts/try-release "$1"
+    CINNABAR_RELEASE_BINARY=$1 run_heavy "$2" --success-output immediate && count scripts/system/try-release "$1"
 }
 
 # build_release COMMIT DIRECTORY: it needs a build directory of its own, because cargo would take its crates for today's.
@@ -138,26 +138,26 @@ build_release() (
 )
 
 part_keepers() {
-    count scripts/try-keepers --binary "$CINNABAR_BINARY"
+    count scripts/system/try-keepers --binary "$CINNABAR_BINARY"
 }
 
 part_gateway() {
-    count scripts/try-gateway
+    count scripts/system/try-gateway
 }
 
 # `check-chart` upgrades the chart of 0.2.0, so it needs that release even if there is a later one.
 part_kubernetes() {
     local binary failed_here=0
-    count scripts/check-kubernetes || failed_here=1
-    binary=$(install_release "$release_0_2") && count scripts/check-chart "$binary" && return "$failed_here"
+    count scripts/system/check-kubernetes || failed_here=1
+    binary=$(install_release "$release_0_2") && count scripts/system/check-chart "$binary" && return "$failed_here"
 }
 
 part_helm() {
-    count env -u RUSTC_WORKSPACE_WRAPPER -u CINNABAR_BINARY scripts/try-helm
+    count env -u RUSTC_WORKSPACE_WRAPPER -u CINNABAR_BINARY scripts/system/try-helm
 }
 
 part_systemd() {
-    count scripts/try-systemd
+    count scripts/system/try-systemd
 }
 
 # Repeats the quick tests of remote readers, logins and management commands with the client-only build.
@@ -173,7 +173,7 @@ part_laptop() {
 }
 
 part_macos() {
-    count scripts/check-macos
+    count scripts/system/check-macos
 }
 
 part_tools() {

@@ -48,7 +48,7 @@ install_once() {
 
 # install_debian FOLDER PACKAGE...: unpacks Debian packages into FOLDER, unless they are there. Their programs are then in FOLDER/bin.
 install_debian() {
-    install_once "$1" "${*:2}" scripts/unpack-debian "${@:2}"
+    install_once "$1" "${*:2}" scripts/lib/unpack-debian "${@:2}"
 }
 
 # install_from_conda PACKAGE... DIRECTORY
@@ -116,7 +116,7 @@ install_conda() {
     micromamba create --yes --quiet --prefix "${!#}/files" --override-channels --channel conda-forge "${@:1:$#-1}"
 }
 
-# Builds the manual, and checks its links and search results in a browser. It needs the programs of `scripts/clients`.
+# Builds the manual, and checks its links and search results in a browser. It needs the programs of `scripts/lib/clients`.
 check_manual() {
     scripts/manual && CINNABAR_CLIENTS=$(target_folder)/clients node tests/browser/manual.mjs "$(target_folder)/manual"
 }
@@ -155,7 +155,9 @@ build_client() {
 
 # Checks that bash can parse every script. If shellcheck is installed, it must find nothing, either.
 check_scripts() {
-    local script scripts=(scripts/* .ci/run tests/guest/*.sh deploy/keepers/{tpm,transit,aws-kms} deploy/helm/scripts/*.sh deploy/container/bundle)
+    local script scripts
+    mapfile -t scripts < <(find scripts -type f)
+    scripts+=(.ci/run tests/guest/*.sh deploy/keepers/{tpm,transit,aws-kms} deploy/helm/scripts/*.sh deploy/container/bundle)
     scripts+=(deploy/rotators/* tests/tests/clients/*.sh tests/client/*.sh tests/kubernetes/*.sh)
     for script in "${scripts[@]}"; do
         bash -n "$script" || return 1
@@ -166,7 +168,7 @@ check_scripts() {
 }
 
 # Runs ESLint on all JavaScript, and checks the types of the dashboard's script, the Worker helpers and the programs that drive the
-# browser. It needs the programs of `scripts/clients`.
+# browser. It needs the programs of `scripts/lib/clients`.
 check_javascript() {
     local clients modules libraries
     clients=$(target_folder)/clients
@@ -190,7 +192,7 @@ END
     node "$folder/node_modules/typescript/bin/tsc" --project "$folder/tsconfig.json"
 }
 
-# Runs ruff on all Python, and mypy on the examples and the footprint benchmark. It needs the programs of `scripts/clients`.
+# Runs ruff on all Python, and mypy on the examples and the footprint benchmark. It needs the programs of `scripts/lib/clients`.
 check_python() {
     local clients
     clients=$(target_folder)/clients
