@@ -1,4 +1,4 @@
-// The rules for all JavaScript in the repository. `scripts/test` runs ESLint with this file, and sets NODE_PATH for the two libraries.
+// The rules for all JavaScript in the repository. `scripts/check` runs ESLint with this file, and sets NODE_PATH for the two libraries.
 const js = require("@eslint/js");
 const globals = require("globals");
 

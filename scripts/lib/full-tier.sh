@@ -1,7 +1,6 @@
 # shellcheck shell=bash
 # The parts of `scripts/test --full`, which reads this file with `.`. docs/internals/testing.md describes them.
 
-# `tools` is last, because it replaces the binary that the others test.
 # shellcheck disable=SC2034
 all_parts=(failover drills capacity procedures clients ecosystem rotator simulation upgrade keepers gateway kubernetes helm systemd laptop macos
     tools)
@@ -56,7 +55,7 @@ part_drills() {
 
 # Without optimisation, filling a cluster takes longer than a test may run. `helm` reuses this build.
 part_capacity() {
-    (unset RUSTC_WORKSPACE_WRAPPER && CINNABAR_PROFILE=release build_cinnabar) &&
+    CINNABAR_PROFILE=release build_cinnabar &&
         CINNABAR_BINARY=$(CINNABAR_PROFILE=release cinnabar_binary) run_heavy "${filters[capacity]}" --success-output immediate
 }
 
@@ -75,7 +74,7 @@ part_ecosystem() {
 install_ecosystem() {
     local clients ansible=ansible==10.7.0 packages=(vault=2.0.1 opentofu=1.11.5 terraform-provider-vault=5.9.0 grpcurl=1.9.3)
     clients=$(target_folder)/clients
-    install_once "$clients/ecosystem" "${packages[*]}" install_from_conda "${packages[@]}" &&
+    install_once "$clients/ecosystem" "${packages[*]}" install_conda "${packages[@]}" &&
         install_once "$clients/python-ansible" "$ansible" python3 -m pip install --quiet --no-compile "$ansible" --target &&
         install_debian "$clients/go" golang-go golang-{github-golang-protobuf-1-5,google-grpc,github-google-uuid}-dev protoc-gen-go{,-grpc}
 }
@@ -83,14 +82,14 @@ install_ecosystem() {
 part_rotator() {
     local mysql=(mysql-server=9.6.0 mysql-client=9.6.0)
     install_debian "$(target_folder)/clients/databases" mariadb-server redis-server &&
-        install_once "$(target_folder)/clients/mysql" "${mysql[*]}" install_from_conda "${mysql[@]}" &&
+        install_once "$(target_folder)/clients/mysql" "${mysql[*]}" install_conda "${mysql[@]}" &&
         install_once "$(target_folder)/clients/postgres-16.4" postgresql=16.4 install_old_postgres &&
         run_heavy "${filters[rotator]}" --test-threads 1 --success-output immediate
 }
 
 # This release forgets a user's role when a pool resets its connection. PostgreSQL must know the directory in which it will end up.
 install_old_postgres() {
-    install_from_conda --relocate-prefix "$(target_folder)/clients/postgres-16.4/files" postgresql=16.4 "$1"
+    install_conda --relocate-prefix "$(target_folder)/clients/postgres-16.4/files" postgresql=16.4 "$1"
 }
 
 part_simulation() {
@@ -133,7 +132,7 @@ upgrade_from() {
 
 # build_release COMMIT DIRECTORY: it needs a build directory of its own, because cargo would take its crates for today's.
 build_release() (
-    unset RUSTC_WORKSPACE_WRAPPER CARGO_TARGET_DIR CINNABAR_PROFILE
+    unset CARGO_TARGET_DIR CINNABAR_PROFILE
     git archive --prefix source/ "$1" | tar -x -C "$2" && cd "$2/source" && build_cinnabar && mv "$(cinnabar_binary)" "$2" && rm -rf "$2/source"
 )
 
@@ -153,7 +152,7 @@ part_kubernetes() {
 }
 
 part_helm() {
-    count env -u RUSTC_WORKSPACE_WRAPPER -u CINNABAR_BINARY scripts/system/try-helm
+    count env -u CINNABAR_BINARY scripts/system/try-helm
 }
 
 part_systemd() {
@@ -179,10 +178,8 @@ part_macos() {
 part_tools() {
     local built
     built=$(target_folder)/debug
-    # With `--tests`, the libraries keep the features that they were built with.
-    cargo build --locked --workspace --bins --tests &&
+    cargo build --locked --workspace --bins &&
         run_nextest default --workspace -E 'package(bench_compare)' &&
         count "$built/bench-api" --writers 1 --seconds 1 --secrets 10 &&
-        count "$built/bench-dashboard" --secrets 10 --nodes 2 --rounds 1 &&
-        count env -u RUSTC_WORKSPACE_WRAPPER -u CINNABAR_BINARY scripts/run --once
+        count "$built/bench-dashboard" --secrets 10 --nodes 2 --rounds 1
 }

@@ -13,6 +13,11 @@ need_rust() {
     need cc "Install a C compiler (Debian and Ubuntu: build-essential; Fedora: gcc): the TLS library has parts in C."
 }
 
+# Huge pages, which rustc's allocator uses only on request, make a build faster.
+run_cargo() {
+    MALLOC_CONF=${MALLOC_CONF:-thp:always} cargo "$@"
+}
+
 # Succeeds if the tests that need root can run. Root in a container often may not make namespaces, and then counts as an ordinary user.
 has_root() {
     ((EUID == 0)) && unshare --mount --net true 2>/dev/null
@@ -51,24 +56,12 @@ install_debian() {
     install_once "$1" "${*:2}" scripts/lib/unpack-debian "${@:2}"
 }
 
-# install_from_conda PACKAGE... DIRECTORY
-install_from_conda() {
-    micromamba create --yes --quiet --prefix "${!#}/files" --override-channels --channel conda-forge "${@:1:$#-1}"
-}
-
 # Puts the programs below target/clients into PATH.
 use_clients() {
     local clients
     clients=$(target_folder)/clients
     PATH=$clients/debian/bin:$clients/node/bin:$clients/nextest/bin:$PATH:$clients/keepers/bin
     export no_proxy=127.0.0.1,localhost,${no_proxy:-${NO_PROXY:-}}
-}
-
-# Builds with clippy instead of rustc: it compiles the same and also lints. `cargo clippy` would compile everything a second time, because
-# cargo stores checked code apart from built code. These are the variables with which cargo itself calls clippy.
-use_clippy() {
-    RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver)
-    export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
 }
 
 # Selects every test target, including those with `test = false`, which `cargo test` omits. Do not add `--tests` or
@@ -116,11 +109,6 @@ install_conda() {
     micromamba create --yes --quiet --prefix "${!#}/files" --override-channels --channel conda-forge "${@:1:$#-1}"
 }
 
-# Builds the manual, and checks its links and search results in a browser. It needs the programs of `scripts/lib/clients`.
-check_manual() {
-    scripts/manual && CINNABAR_CLIENTS=$(target_folder)/clients node tests/browser/manual.mjs "$(target_folder)/manual"
-}
-
 # Prints the path of the binary for CINNABAR_PROFILE. The default `dev` builds quickly. `dist` is the build for users and for benches.
 cinnabar_binary() {
     local folder=${CINNABAR_PROFILE:-dev}
@@ -137,9 +125,7 @@ build_cinnabar() {
             *) echo "== building Cinnabar with all optimisations. On two cores, this takes about half an hour." >&2 ;;
         esac
     fi
-    # Huge pages, which rustc's allocator uses only on request, make the build faster.
-    MALLOC_CONF=${MALLOC_CONF:-thp:always} \
-        cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar >&2
+    run_cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar >&2
 }
 
 # Prints the path of the client for CINNABAR_PROFILE. It has a build directory of its own, so that it never replaces the full binary.
@@ -151,66 +137,6 @@ build_client() {
     need_rust
     cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar \
         --no-default-features --target-dir "$(target_folder)/client-only" >&2
-}
-
-# Checks that bash can parse every script. If shellcheck is installed, it must find nothing, either.
-check_scripts() {
-    local script scripts
-    mapfile -t scripts < <(find scripts -type f)
-    scripts+=(.ci/run tests/guest/*.sh deploy/keepers/{tpm,transit,aws-kms} deploy/helm/scripts/*.sh deploy/container/bundle)
-    scripts+=(deploy/rotators/* tests/tests/clients/*.sh tests/client/*.sh tests/kubernetes/*.sh)
-    for script in "${scripts[@]}"; do
-        bash -n "$script" || return 1
-    done
-    if command -v shellcheck >/dev/null 2>&1; then
-        shellcheck -x "${scripts[@]}"
-    fi
-}
-
-# Runs ESLint on all JavaScript, and checks the types of the dashboard's script, the Worker helpers and the programs that drive the
-# browser. It needs the programs of `scripts/lib/clients`.
-check_javascript() {
-    local clients modules libraries
-    clients=$(target_folder)/clients
-    modules=$clients/node-linters/node_modules
-    NODE_PATH=$modules node "$modules/eslint/bin/eslint.js" --config tests/eslint.config.cjs --max-warnings 0 crates tests docs/examples || return 1
-    check_types '"types": []' 'crates/dashboard/assets/*.js' || return 1
-    check_types '"types": []' crates/workers/src/helpers.js && check_types '"types": []' crates/workers/src/secret_binding.js || return 1
-    libraries=$(printf '"%s/*",' "$clients"/{node-browser,node-grpc,wrangler-4.86.0}/node_modules "$clients/node-oidc/node_modules/@types")
-    libraries="\"types\": [\"node\"], \"typeRoots\": [\"$modules/@types\"], \"paths\": {\"*\": [${libraries%,}]}"
-    check_types "$libraries" 'tests/browser/*.mjs' && check_types "$libraries" 'docs/examples/*.mjs'
-}
-
-# check_types OPTIONS FILES: checks JavaScript against the types in its comments. Only a file can tell TypeScript where libraries are.
-check_types() {
-    local folder
-    folder=$(target_folder)/clients/node-linters
-    cat >"$folder/tsconfig.json" <<END
-{"include": ["$PWD/$2"], "compilerOptions": {"checkJs": true, "noEmit": true, "strict": true, "skipLibCheck": true, "module": "preserve",
-    "target": "es2023", "lib": ["es2024", "dom"], $1}}
-END
-    node "$folder/node_modules/typescript/bin/tsc" --project "$folder/tsconfig.json"
-}
-
-# Runs ruff on all Python, and mypy on the examples and the footprint benchmark. It needs the programs of `scripts/lib/clients`.
-check_python() {
-    local clients
-    clients=$(target_folder)/clients
-    "$clients/ruff/bin/ruff" check --no-cache --quiet --config tests/ruff.toml tests docs/examples &&
-        PYTHONPATH=$clients/python-mypy python3 -m mypy --strict --ignore-missing-imports --cache-dir "$clients/cache/mypy" \
-            docs/examples tests/footprint
-}
-
-run_buf() {
-    node "$(target_folder)/clients/node-grpc/node_modules/@bufbuild/buf/bin/buf" "$@"
-}
-
-check_protocol() {
-    local release
-    run_buf lint proto || return 1
-    for release in tests/released/*/api.binpb.gz; do
-        run_buf breaking proto --against "$release" || return 1
-    done
 }
 
 # stage NAME COMMAND...: runs COMMAND, and prints its name and time. If the command fails, this returns 1, which ends the script.

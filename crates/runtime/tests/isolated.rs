@@ -1,4 +1,4 @@
-//! Tests of signal handlers and the panic hook. Each needs its own process, so run them with nextest.
+//! Tests of signal handlers and the panic hook. Each needs its own process, which `scripts/test` provides.
 
 use runtime::process::{Hangup, TABLE_THREADS, cancelled_by_signals, install_panic_hook};
 use rustix::process::Signal;

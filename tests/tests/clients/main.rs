@@ -1,5 +1,5 @@
-//! Quick and heavy tests that need third-party programs, such as wrangler, curl or Python. `scripts/test` installs the
-//! programs and runs the tests.
+//! Quick and heavy tests that need third-party programs, such as wrangler, curl or Python. `scripts/test --extra`
+//! installs the programs and runs the quick tests.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod access_from_git;

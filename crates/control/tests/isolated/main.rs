@@ -1,4 +1,5 @@
-//! Tests that each need their own process, which nextest provides: they read the global allocator or metrics recorder.
+//! Tests that each need their own process, which `scripts/test` provides: they read the global allocator or metrics
+//! recorder.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod allocations;

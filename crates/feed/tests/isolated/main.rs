@@ -1,4 +1,4 @@
-//! Tests that each need their own process, which nextest provides: they measure the process's resident memory.
+//! Tests that each need their own process, which `scripts/test` provides: they measure the process's resident memory.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "shared with the `feed` test target, which uses the rest")]
