@@ -10,7 +10,7 @@ declare -A filters=(
     [failover]='test(/^cluster::(faults|network|full_disk|stalls|elections)::/)'
     [capacity]='test(/^cluster::(memory::|rotation::heavy_rotation_and_reseal_are_invisible)/)'
     [procedures]='test(/^cluster::manual::/)'
-    [clients]='((binary(=clients) - test(/^(keepers|released)::/)) | (package(tests) & test(/^api::/)))'
+    [clients]='((binary(=clients) - test(/^keepers::/)) | (package(tests) & test(/^api::/)))'
     [ecosystem]='(binary(=clients) & test(/^(vault|writers)::/))'
     [rotator]='(binary(=clients) & test(/^rotator::/))'
     [simulation]='package(simulation)'

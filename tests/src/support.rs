@@ -27,4 +27,5 @@ pub mod restarts;
 pub mod rollouts;
 pub mod shell;
 pub mod stalls;
+pub mod supervisor;
 pub mod workers;

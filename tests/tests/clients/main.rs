@@ -2,8 +2,8 @@
 //! installs the programs and runs the quick tests.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
-mod access_from_git;
 mod access_log;
+mod access_from_git;
 mod alerts;
 mod applications;
 mod clocks;
@@ -23,7 +23,6 @@ mod people;
 mod power;
 mod proxies;
 mod recipes;
-mod released;
 mod remote;
 mod rollouts;
 mod rotator;

@@ -6,3 +6,4 @@ mod api;
 mod cluster;
 mod fuzz_coverage;
 mod process;
+mod released;

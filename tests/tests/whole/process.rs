@@ -22,5 +22,6 @@ mod rendering;
 mod restarts;
 mod setup;
 mod sign_in;
+mod supervisor;
 mod tables;
 mod times;

@@ -12,7 +12,6 @@ mod workers;
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use gateway::GatewayConfig;
@@ -70,10 +69,8 @@ impl Release {
     }
 
     fn unpack_data(&self, to: &Path) {
-        let tarball = self.dir.join("data.tar.gz");
-        let output =
-            Command::new("tar").arg("-xzf").arg(&tarball).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
-        assert!(output.status.success(), "{}: {}", tarball.display(), String::from_utf8_lossy(&output.stderr));
+        let tarball = fs::File::open(self.dir.join("data.tar.gz")).unwrap();
+        tar::Archive::new(flate2::read::GzDecoder::new(tarball)).unpack(to).unwrap();
     }
 }
 
