@@ -20,6 +20,7 @@ pub mod domains;
 pub mod fleet;
 pub mod manual;
 pub mod matrix;
+pub mod private_keys;
 pub mod remote;
 pub mod rendering;
 pub mod repair;

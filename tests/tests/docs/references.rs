@@ -245,13 +245,6 @@ fn tests_cited_in_manual_exist() {
 }
 
 #[test]
-fn every_guarantee_cites_a_quick_test() {
-    let page = super::page("reference/guarantees.md");
-    let is_covered = |section| list_named_tests(section).any(|name| !name.starts_with("heavy_"));
-    assert_eq!(page.split("\n## P").skip(1).map(is_covered).collect::<Vec<_>>(), [true; 12]);
-}
-
-#[test]
 fn documented_journalctl_patterns_match_log_messages() {
     let sources: String = super::sources().into_iter().map(|(_, text)| text).collect();
     let calls: Vec<&str> = sources.split("tracing::").filter_map(|call| call.split(");").next()).collect();

@@ -5,5 +5,6 @@
 mod api;
 mod cluster;
 mod fuzz_coverage;
+mod guarantees;
 mod process;
 mod released;
