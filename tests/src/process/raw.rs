@@ -56,6 +56,7 @@ pub fn connect(address: SocketAddr, ca_pem: &str, certificate: Option<&TlsFiles>
         let tls = tls.clone();
         async move {
             let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
             Ok::<_, std::io::Error>(TokioIo::new(tls.connect(ServerName::from(address.ip()), stream).await?))
         }
     });
