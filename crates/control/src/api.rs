@@ -12,6 +12,7 @@ pub(crate) mod large;
 pub(crate) mod limits;
 pub(crate) mod need;
 pub(crate) mod operation;
+mod reflection;
 pub(crate) mod rest;
 pub(crate) mod rpcs;
 pub(crate) mod serve;

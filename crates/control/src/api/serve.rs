@@ -12,7 +12,6 @@ use runtime::{
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tonic_reflection::server::Builder;
 use tower::util::MapResponseLayer;
 use wire::{
     FEED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
@@ -26,7 +25,7 @@ use wire::{
 use crate::{
     api::{
         admission::{Access, guard_routes},
-        rest,
+        reflection, rest,
         services::{Services, serve_in_frames},
     },
     cluster::{peers::RaftService, scripts, watermarks::PeersService},
@@ -100,35 +99,10 @@ fn routes() -> Routes {
     Routes::from(Router::new())
 }
 
-/// Builds both versions of the gRPC reflection service. Also returns the names of the listed services, which are those
-/// that an operator can call on a control node.
-fn build_reflection() -> Result<(Routes, Vec<String>), BoxError> {
-    let api = wire::describe_public_api()?;
-    let own = api.file.iter().flat_map(|file| &file.service).map(|service| format!("cinnabar.v1.{}", service.name()));
-    let standard = ["health.v1.Health", "reflection.v1.ServerReflection"].map(|name| format!("grpc.{name}"));
-    let names: Vec<_> = own.filter(|name| name != v1::lookup_server::SERVICE_NAME).chain(standard).collect();
-
-    let configure = || {
-        names
-            .iter()
-            .fold(Builder::configure(), Builder::with_service_name)
-            .register_file_descriptor_set(api.clone())
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
-    };
-    Ok((routes().add_service(configure().build_v1()?).add_service(configure().build_v1alpha()?), names))
-}
-
 /// Builds all services, grouped by who may call them.
-fn build_routes(
-    core: &Arc<Core>,
-    raft: RaftService,
-    peers: PeersService,
-    readiness: Readiness,
-) -> Result<Router, BoxError> {
+fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readiness: Readiness) -> Router {
     let services = || Services(core.clone());
-    let (reflection, service_names) = build_reflection()?;
+    let service_names = reflection::list_services();
 
     let scripts = ScriptsServer::new(services())
         .max_decoding_message_size(scripts::MESSAGE_BYTES_MAX)
@@ -152,12 +126,12 @@ fn build_routes(
         .add_service(lookup_server::HealthService::build_server(service_names, readiness, core.tasks.token().clone()));
 
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
-    Ok(rest::router(core)
-        .merge(guard(Access::Callers, reflection))
+    rest::router(core)
+        .merge(guard_routes(core, Access::Callers, reflection::router()))
         .merge(guard_routes(core, Access::Callers, build_public_routes(core)))
         .merge(guard(Access::Nodes, for_nodes))
         .merge(guard(Access::AllOnceUp, build_login_routes(core).add_service(feed)))
-        .merge(guard(Access::All, for_all)))
+        .merge(guard(Access::All, for_all))
 }
 
 pub(crate) async fn serve(
@@ -168,7 +142,7 @@ pub(crate) async fn serve(
     connections: ReceiverStream<io::Result<TlsConnection>>,
     limits: ConnectionLimits,
 ) -> Result<(), BoxError> {
-    let routes = build_routes(&core, raft, peers, readiness)?;
+    let routes = build_routes(&core, raft, peers, readiness);
     let cancelled = core.tasks.token().clone();
     let force_close = CancellationToken::new();
 
