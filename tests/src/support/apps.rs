@@ -1,35 +1,83 @@
 //! A cluster with one edge and a dashboard, in which tests create apps and run programs as them.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf};
+use std::{
+    borrow::Borrow,
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::PathBuf,
+    sync::{Arc, Weak},
+};
+
+use tokio::sync::Mutex;
 
 use crate::{
+    canary::random_alphanumeric,
     clients::Pages,
     process::{Fleet, FleetOptions, Run, Server, until},
 };
 
 pub const EDGE: &str = "edge-1";
 
-pub struct AppCluster {
-    pub fleet: Fleet,
+pub struct AppCluster<F = Fleet> {
+    pub fleet: F,
+    /// The id of the account in which commands run.
+    pub account: String,
+    /// The directory for this test's files.
+    pub dir: PathBuf,
+}
+
+/// An account in a cluster that other tests use at the same time. The last of them stops it and searches for leaks.
+pub type SharedCluster = AppCluster<Arc<Fleet>>;
+
+/// Without proxies, the cluster has no task on the runtime of the test that started it.
+async fn start_fleet() -> Fleet {
+    Fleet::start_with(1, 1, FleetOptions { dashboard: true, direct: true, ..Default::default() }).await
 }
 
 impl AppCluster {
     pub async fn start() -> Self {
-        let options = FleetOptions { dashboard: true, direct: true, ..Default::default() };
-        Self::from_fleet(Fleet::start_with(1, 1, options).await).await
+        Self::from_fleet(start_fleet().await).await
     }
 
     pub async fn from_fleet(fleet: Fleet) -> Self {
-        let cluster = Self { fleet };
+        Self::use_account(fleet, Fleet::ACCOUNT).await
+    }
+}
+
+impl SharedCluster {
+    pub async fn join() -> Self {
+        static RUNNING: Mutex<Weak<Fleet>> = Mutex::const_new(Weak::new());
+
+        let mut running = RUNNING.lock().await;
+        let fleet = match running.upgrade() {
+            Some(fleet) => fleet,
+            None => Arc::new(start_fleet().await),
+        };
+        *running = Arc::downgrade(&fleet);
+        drop(running);
+
+        let request =
+            wire::v1::CreateAccountRequest { name: format!("a{}", random_alphanumeric(12)), ..Default::default() };
+        let created = fleet.operator().client.create_account(request).await.unwrap();
+        Self::use_account(fleet, &created.account.unwrap().id).await
+    }
+}
+
+impl<F: Borrow<Fleet>> AppCluster<F> {
+    async fn use_account(fleet: F, account: &str) -> Self {
+        let dir = fleet.borrow().dir().join(account);
+        fs::create_dir(&dir).unwrap();
+
+        let cluster = Self { fleet, account: account.to_owned(), dir };
         cluster.ok("quota set --stores 100 --secrets 1000").await;
         cluster
     }
 
     /// Runs a command, whose words are separated by spaces.
     pub async fn pipe(&self, stdin: &str, line: &str) -> Run {
-        let mut words = vec!["--account", Fleet::ACCOUNT];
+        let mut words = vec!["--account", &self.account];
         words.extend(line.split_whitespace());
-        self.fleet.cli.pipe(stdin.as_bytes(), &words).await
+        self.fleet.borrow().cli.pipe(stdin.as_bytes(), &words).await
     }
 
     /// Runs a command that must exit with `code`, and returns its stdout and stderr.
@@ -70,12 +118,16 @@ impl AppCluster {
     }
 
     pub fn token_file(&self, consumer: &str) -> PathBuf {
-        self.fleet.dir().join(format!("{consumer}.app-token"))
+        self.dir.join(format!("{consumer}.app-token"))
     }
 
     /// Returns the options with which a command reads as `consumer`.
     pub fn as_reader(&self, consumer: &str) -> String {
-        format!("--edge {} --token-file {}", self.fleet.socket(EDGE).display(), self.token_file(consumer).display())
+        format!(
+            "--edge {} --token-file {}",
+            self.fleet.borrow().socket(EDGE).display(),
+            self.token_file(consumer).display()
+        )
     }
 
     /// Runs `printenv NAME...` under `exec`.
@@ -87,7 +139,7 @@ impl AppCluster {
     pub fn start_program(&self, app: &str, options: &str, script: &str) -> Server {
         let line = format!("exec {app} {} {options} -- /bin/sh -c", self.as_reader(app));
         let words: Vec<_> = line.split_whitespace().chain([script]).collect();
-        Server::start(app, &words, &[("PATH", "/usr/bin:/bin")], &self.fleet.dir().join(format!("{app}.out")), None)
+        Server::start(app, &words, &[("PATH", "/usr/bin:/bin")], &self.dir.join(format!("{app}.out")), None)
     }
 
     /// Repeats a command until its output contains `text`.
@@ -100,8 +152,8 @@ impl AppCluster {
     }
 
     pub async fn sign_in(&self) -> Pages {
-        let address = self.fleet.dashboard("control-1");
-        Pages::sign_in(address, &format!("http://{address}"), &self.fleet.credentials().1).await
+        let address = self.fleet.borrow().dashboard("control-1");
+        Pages::sign_in(address, &format!("http://{address}"), &self.fleet.borrow().credentials().1).await
     }
 }
 

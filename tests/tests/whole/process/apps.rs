@@ -6,8 +6,8 @@ mod dashboard;
 use serde_json::json;
 use tests::{
     clients::{Pages, Rest},
-    process::{Fleet, Server, until},
-    support::apps::{AppCluster, EDGE, assert_contains},
+    process::{Server, until},
+    support::apps::{AppCluster, EDGE, SharedCluster, assert_contains},
 };
 
 async fn until_logs(program: &Server, text: &str) {
@@ -16,12 +16,12 @@ async fn until_logs(program: &Server, text: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn own_value_overrides_shared_one_for_every_reader() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "PORT=80\n", "").await;
     cluster.create_store("shared", "DB=shared\n").await;
     cluster.ok("bind shop --store shared --wait").await;
 
-    let dir = cluster.fleet.dir();
+    let dir = &cluster.dir;
     let plan = format!(
         "consumer = 'shop'\nedge = {:?}\ntoken_file = {:?}\nfolder = {dir:?}\n[[file]]\npath = 'rendered'\nsecret = 'DB'\n",
         cluster.fleet.socket(EDGE),
@@ -61,7 +61,7 @@ async fn conflict_between_shared_stores_is_reported_and_stops_a_start() {
 
     // The REST API carries the warning too.
     let (ca, token) = cluster.fleet.credentials();
-    let path = format!("/client/v4/accounts/{}/secrets_store/stores/two/secrets", Fleet::ACCOUNT);
+    let path = format!("/client/v4/accounts/{}/secrets_store/stores/two/secrets", cluster.account);
     let secret = json!([{ "name": "DB", "value": "two", "scopes": ["workers"] }]);
     let response = Rest::new(cluster.fleet.address("control-1"), &ca, &token).request("POST", &path, &secret).await;
     assert_contains(&response.text(), &["DB is not passed to shop, because these conflict: one/DB, two/DB"]);
@@ -77,7 +77,7 @@ async fn conflict_between_shared_stores_is_reported_and_stops_a_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn risky_names_are_passed_only_if_the_app_allows_them() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     let file = "ENV=prod\nAWS_ENDPOINT_URL=http://minio\nLD_LIBRARY_PATH=/opt/lib\nCINNABAR_MODE=x\n";
     let printed = cluster.create_app("api", file, "").await;
     assert_contains(&printed, &["allowed these names", "AWS_ENDPOINT_URL, ENV", "--variable LD_LIBRARY_PATH"]);
@@ -92,6 +92,7 @@ async fn risky_names_are_passed_only_if_the_app_allows_them() {
 
     cluster.ok("app allow api --variable LD_LIBRARY_PATH").await;
     cluster.ok("app deny api --variable ENV").await;
+    cluster.ok("store create default").await;
     let printed = cluster.ok("bind api --store default --wait").await;
     assert_contains(&printed, &["api allows LD_LIBRARY_PATH, so whoever set"]);
     assert_eq!(cluster.print_variables("api", "", names).await.stdout, "http://minio\n/opt/lib\n");
@@ -99,7 +100,7 @@ async fn risky_names_are_passed_only_if_the_app_allows_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn env_file_moves_in_and_out_unchanged() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     let file = "HOST=db\nURL=pg://${HOST}/x\nEMPTY=\nTEXT=\"two\\nlines\"\nQUOTE=\"it's\"\n";
     assert_contains(&cluster.expect(2, file, "app create shop --from -").await, &["--references expand"]);
     assert_contains(&cluster.create_app("shop", file, "--references expand").await, &["empty variables", "EMPTY"]);
@@ -130,7 +131,7 @@ async fn env_file_moves_in_and_out_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_value_replaces_or_hides_another_only_on_request() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "OWN=own\n", "").await;
     cluster.create_store("shared", "COMMON=shared\n").await;
     cluster.ok("bind shop --store shared").await;
@@ -197,7 +198,7 @@ async fn deleting_only_the_store_does_not_uncover_shared_values() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_app_can_be_restored_without_its_credentials() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "DB=own\nENV=prod\n", "--project web --environment prod").await;
     cluster.create_store("shared", "COMMON=shared\n").await;
     cluster.ok("bind shop --store shared").await;
@@ -213,6 +214,7 @@ async fn deleted_app_can_be_restored_without_its_credentials() {
     cluster.create_token("shop").await;
     assert_eq!(cluster.print_variables("shop", "", "DB ENV COMMON").await.stdout, "own\nprod\nshared\n");
 
+    cluster.ok("consumer create web").await;
     cluster.ok("bind web FROM_SHOP=shop/DB").await;
     assert_contains(&cluster.ok("app delete shop --yes").await, &["kept the store shop"]);
     cluster.ok("secret show shop/DB").await;
@@ -220,7 +222,7 @@ async fn deleted_app_can_be_restored_without_its_credentials() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn warnings_name_only_what_the_caller_may_see() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     cluster.create_app("payroll", "DB=own\n", "").await;
     cluster.create_store("shared", "OTHER=x\n").await;
     cluster.ok("bind payroll --store shared").await;
@@ -228,7 +230,7 @@ async fn warnings_name_only_what_the_caller_may_see() {
     let create_token = async |store: &str| {
         let grants = ["admin", "deployer"].map(|role| wire::v1::TokenGrant {
             role: role.into(),
-            account: Fleet::ACCOUNT.into(),
+            account: cluster.account.clone(),
             store: store.into(),
             ..Default::default()
         });
@@ -239,7 +241,7 @@ async fn warnings_name_only_what_the_caller_may_see() {
     let (ca, _) = cluster.fleet.credentials();
     let mut tester = Rest::new(cluster.fleet.address("control-1"), &ca, &token);
 
-    let path = format!("/client/v4/accounts/{}/secrets_store/stores/shared/secrets", Fleet::ACCOUNT);
+    let path = format!("/client/v4/accounts/{}/secrets_store/stores/shared/secrets", cluster.account);
     let created = tester.request("POST", &path, &json!([{ "name": "DB", "value": "x", "scopes": ["workers"] }])).await;
     assert_contains(&created.text(), &["an app that you may not see will not get shared/DB"]);
     assert!(!created.text().contains("payroll"), "{}", created.text());
@@ -248,14 +250,14 @@ async fn warnings_name_only_what_the_caller_may_see() {
     cluster.ok("bind payroll SINGLE=shared/DB").await;
     let address = cluster.fleet.dashboard("control-1");
     let owner = Pages::sign_in(address, &format!("http://{address}"), &create_token("payroll").await).await;
-    let page = owner.get(&format!("/accounts/{}/apps/worker/payroll", Fleet::ACCOUNT)).await.text();
+    let page = owner.get(&format!("/accounts/{}/apps/worker/payroll", cluster.account)).await.text();
     assert_contains(&page, &["SINGLE", "shared/DB"]);
     assert!(!page.contains("OTHER") && !page.contains("/stores/shared"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn set_on_a_missing_name_suggests_create_and_near_names() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "DATABASE_URL=one\n", "").await;
     let printed = cluster.expect(3, "two", "secret set shop/DATABSE_URL").await;
     assert_contains(&printed, &["DATABASE_URL", "secret create"]);

@@ -1,10 +1,10 @@
 //! What the default tables show.
 
-use tests::support::apps::{AppCluster, assert_contains};
+use tests::support::apps::{SharedCluster, assert_contains};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_have_names_and_counts_and_json_has_ids() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     cluster.create_store("shop", "A=1\nB=2\n").await;
 
     for line in ["store list", "secret list shop"] {
@@ -17,7 +17,7 @@ async fn tables_have_names_and_counts_and_json_has_ids() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_has_every_node_and_field_of_fleet() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     let fields = |row: &serde_json::Value| Vec::from_iter(row.as_object().unwrap().keys().cloned());
     assert_eq!(fields(&cluster.json("status").await["nodes"][1]), fields(&cluster.json("fleet").await[1]));
     assert_contains(&cluster.ok("status").await, &["feature level", "control (leader)", "edge-1"]);
@@ -25,7 +25,7 @@ async fn status_has_every_node_and_field_of_fleet() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_list_of_a_misspelt_consumer_has_a_warning() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     cluster.ok("consumer create shop").await;
 
     for command in ["consumer bindings", "consumer token list"] {

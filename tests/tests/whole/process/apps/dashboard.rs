@@ -1,12 +1,9 @@
 //! The dashboard's pages about apps.
 
-use tests::{
-    process::Fleet,
-    support::apps::{AppCluster, assert_contains},
-};
+use tests::support::apps::{SharedCluster, assert_contains};
 
-fn account_path(rest: &str) -> String {
-    format!("/accounts/{}{rest}", Fleet::ACCOUNT)
+fn account_path(cluster: &SharedCluster, rest: &str) -> String {
+    format!("/accounts/{}{rest}", cluster.account)
 }
 
 /// Finds the name of the field that replaces a variable's value.
@@ -17,7 +14,7 @@ fn find_field(page: &str, variable: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn home_page_marks_the_names_that_an_environment_lacks() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     let pages = cluster.sign_in().await;
     cluster.create_app("shop-dev", "DB=dev-value\nDEBUG=1\n", "--project shop --environment dev").await;
 
@@ -28,14 +25,14 @@ async fn home_page_marks_the_names_that_an_environment_lacks() {
         ("environment", "prod"),
         ("value", "DB=prod-value\nNODE_OPTIONS=--x\n"),
     ];
-    let preview = pages.post(&account_path("/new-app"), &form).await.text();
+    let preview = pages.post(&account_path(&cluster, "/new-app"), &form).await.text();
     assert_contains(&preview, &["will be allowed", "in_one_change"]);
     let confirmed = [&form[..], &[("confirm", "yes"), ("in_one_change", "yes")]].concat();
-    let created = pages.post(&account_path("/new-app"), &confirmed).await;
+    let created = pages.post(&account_path(&cluster, "/new-app"), &confirmed).await;
     assert_contains(created.header("location").unwrap(), &["/apps/worker/shop-prod"]);
 
-    assert!(pages.get(&account_path("")).await.header("location").unwrap().ends_with("/apps"));
-    let home = pages.get(&account_path("/apps")).await.text();
+    assert!(pages.get(&account_path(&cluster, "")).await.header("location").unwrap().ends_with("/apps"));
+    let home = pages.get(&account_path(&cluster, "/apps")).await.text();
     assert_contains(&home, &["/stores/shop-prod/new?name=DEBUG", "/stores/shop-dev/new?name=NODE_OPTIONS"]);
     assert_eq!(home.matches(">Missing<").count(), 2);
     assert!(!home.contains("-value"));
@@ -43,13 +40,13 @@ async fn home_page_marks_the_names_that_an_environment_lacks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edited_values_are_saved_together_or_not_at_all() {
-    let cluster = AppCluster::start().await;
+    let cluster = SharedCluster::join().await;
     let pages = cluster.sign_in().await;
     cluster.create_app("shop", "DB=old-value\nKEPT=kept-value\nPORT=80\nHOST=db\n", "--plain PORT,HOST").await;
     cluster.create_store("shared", "COMMON=shared-value\n").await;
     cluster.ok("bind shop --store shared").await;
 
-    let path = account_path("/apps/worker/shop");
+    let path = account_path(&cluster, "/apps/worker/shop");
     let submit = async |page: &str| {
         let [db, kept, port, host, common] =
             ["DB", "KEPT", "PORT", "HOST", "COMMON"].map(|name| find_field(page, name));
