@@ -409,3 +409,18 @@ async fn start_rejects_data_from_higher_feature_level() {
     runtime::write_checked_file(&file, b"999\n").unwrap();
     assert!(matches!(fixture.try_start(fixture.config()).await, Err(control::ControlError::TooOld { .. })));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_node_closes_its_files() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let data = fixture.data().canonicalize().unwrap();
+    let has_open_file = || {
+        let mut descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+        descriptors.any(|descriptor| descriptor.path().read_link().is_ok_and(|file| file.starts_with(&data)))
+    };
+    assert!(has_open_file());
+
+    node.stop().await;
+    until("the files to be closed", async || (!has_open_file()).then_some(())).await;
+}

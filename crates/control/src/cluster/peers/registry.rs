@@ -45,28 +45,24 @@ pub(crate) struct Registry {
     moved: BTreeMap<NodeName, HostPort>,
     /// For each moved node, the address that the Raft log had when this node first called it.
     old_addresses: Mutex<BTreeMap<NodeId, String>>,
-    consensus: OnceLock<Consensus>,
-    /// Used to find out how long there has been no leader. Weak, because the core owns this registry.
+    /// Weak, because the core and its consensus own this registry.
     core: OnceLock<Weak<Core>>,
 }
 
 impl Registry {
     pub(crate) fn new(cluster: ClusterId, saved_peers: Peers, moved: BTreeMap<NodeName, HostPort>) -> Self {
-        Self {
-            cluster,
-            saved_peers,
-            moved,
-            old_addresses: Mutex::default(),
-            consensus: OnceLock::new(),
-            core: OnceLock::new(),
-        }
+        Self { cluster, saved_peers, moved, old_addresses: Mutex::default(), core: OnceLock::new() }
     }
 
     /// Connects the registry to `core`, so that peers are checked against the replicated state from now on.
     pub(crate) fn watch(&self, core: &Arc<Core>) {
-        // Only the code that started consensus calls this, and only once, so both cells are still empty.
-        let _ = self.consensus.set(core.consensus.clone());
+        // Only the code that started consensus calls this, and only once, so the cell is still empty.
         let _ = self.core.set(Arc::downgrade(core));
+    }
+
+    /// Returns `None` before the node has started, and after it was dropped.
+    fn consensus(&self) -> Option<Consensus> {
+        Some(self.core.get()?.upgrade()?.consensus.clone())
     }
 
     /// Returns true if the registry contains this node itself. The peer list received at join is obsolete from then on,
@@ -77,7 +73,7 @@ impl Registry {
     }
 
     fn is_repairing(&self) -> bool {
-        self.consensus.get().is_some_and(|consensus| !consensus.is_intact())
+        self.consensus().is_some_and(|consensus| !consensus.is_intact())
     }
 
     /// Decides whether to trust an unregistered peer by its certificate. An attacker with the CA key could create such
@@ -122,8 +118,12 @@ impl Registry {
         let node = self
             .find_node_id(certificate)
             .ok_or_else(|| format!("{} is not a node of this cluster", certificate.identity))?;
-        let record = match self.consensus.get() {
+        let record = match self.consensus() {
             Some(consensus) => consensus.local_state().node(node).map_err(|error| error.to_string())?,
+            // The saved peers may have been revoked since the start.
+            None if self.core.get().is_some_and(|core| core.strong_count() == 0) => {
+                return Err("this node has stopped".to_owned());
+            }
             None => None,
         };
         if !certificate.may_control() {
@@ -149,7 +149,7 @@ impl Registry {
 
     /// Returns a member's current address, which may be newer than the one that the caller has.
     pub(super) fn address(&self, node: NodeId) -> Option<String> {
-        let consensus = self.consensus.get()?;
+        let consensus = self.consensus()?;
         let known = consensus.membership().address(node).map(str::to_owned)?;
         if self.moved.is_empty() {
             // Ignore the log's address during a repair, when the membership in the log may be years old.
@@ -169,7 +169,7 @@ impl Registry {
 impl Registered for Registry {
     fn is_registered(&self, certificate: &PeerCertificate) -> bool {
         let Some(node) = self.find_node_id(certificate) else { return false };
-        let Some(consensus) = self.consensus.get() else { return false };
+        let Some(consensus) = self.consensus() else { return false };
         let record = consensus.local_state().node(node).ok().flatten();
         record.is_some_and(|record| record.revoked.is_none() && certificate.continues(&record.public_key))
     }
