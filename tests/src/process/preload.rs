@@ -5,24 +5,30 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::{Mutex, PoisonError},
 };
 
-/// Builds a library from `source` with the system's C compiler, unless it is already in `dir`.
+/// Puts the library of `source` into `dir`, unless it is there. A test process compiles each library only once.
 pub(super) fn library(dir: &Path, name: &str, source: &str) -> PathBuf {
-    let file = dir.join(format!("{name}.c"));
-    let library = dir.join(format!("{name}.so"));
+    static COMPILED: Mutex<BTreeMap<String, Vec<u8>>> = Mutex::new(BTreeMap::new());
 
+    let library = dir.join(format!("{name}.so"));
     if !library.exists() {
-        fs::write(&file, source).expect("the source can be written");
-        let built = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O1", "-o"])
-            .arg(&library)
-            .arg(&file)
-            .output()
-            .expect("cc runs");
-        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+        let mut compiled = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = compiled.entry(source.to_owned()).or_insert_with(|| compile(source, &library));
+        fs::write(&library, bytes).expect("the library can be written");
     }
     library
+}
+
+fn compile(source: &str, library: &Path) -> Vec<u8> {
+    let file = library.with_extension("c");
+    fs::write(&file, source).expect("the source can be written");
+
+    let built =
+        Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).args([library, &file]).output().expect("cc runs");
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    fs::read(library).expect("the library can be read")
 }
 
 /// Collects environment variables. Several values of `LD_PRELOAD` are joined, so that all libraries are loaded.
