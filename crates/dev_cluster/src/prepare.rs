@@ -86,8 +86,13 @@ impl Prepared {
         Ok(Zeroizing::new(std::str::from_utf8(&bytes).context("the operator token file is corrupt")?.trim().to_owned()))
     }
 
+    /// Reads the newest of the voters' CA files, because a voter that is down or revoked misses CA rotations.
     pub fn read_ca_pem(&self) -> Result<String> {
-        let pem = runtime::read_checked_file(&self.ca).with_context(|| format!("cannot read {}", self.ca.display()))?;
+        let others = (2..=self.controls.len()).map(|number| self.dir.join(format!("tls/control-{number}.ca.pem")));
+        let modified = |file: &PathBuf| file.metadata().and_then(|metadata| metadata.modified()).ok();
+        let file = others.fold(self.ca.clone(), |newest, other| std::cmp::max_by_key(other, newest, modified));
+
+        let pem = runtime::read_checked_file(&file).with_context(|| format!("cannot read {}", file.display()))?;
         Ok(String::from_utf8(pem)?)
     }
 
@@ -141,7 +146,7 @@ pub fn prepare(dir: &Path, edges: u16, ports: Ports, admission: Admission) -> Re
 }
 
 /// Like [`prepare`], with several voters or with relays.
-pub fn prepare_shape(dir: &Path, shape: Shape, ports: Ports, admission: Admission) -> Result<Prepared> {
+pub fn prepare_shape(dir: &Path, shape: Shape, ports: Ports, mut admission: Admission) -> Result<Prepared> {
     let Shape { voters, relays, edges } = shape;
     ensure!(relays <= RELAYS_MAX, "a development cluster supports at most {RELAYS_MAX} relays");
 
@@ -170,6 +175,10 @@ pub fn prepare_shape(dir: &Path, shape: Shape, ports: Ports, admission: Admissio
         let mut joining = dir.configure_control(&file, number, voters)?;
         joining.join.endpoints.clone_from(&endpoints);
         write_config(&file, &joining)?;
+        if Layout::control(&joining).is_enrolled() {
+            // This voter may have the id under which the next edge would be registered.
+            admission = Admission::JoinToken;
+        }
         controls.push(file);
         endpoints.push(joining.listen.grpc.into());
     }

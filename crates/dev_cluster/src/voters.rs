@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use client::Client;
+use client::{Client, ClientError};
 use enrol::Layout;
 use keeper::KeyStore;
 use runtime::{
@@ -25,7 +25,7 @@ use runtime::{
 use rustix::process::{Pid, Signal, kill_process};
 use seams::Clock;
 use startup::joining;
-use wire::v1;
+use wire::{ErrorKind, v1};
 
 use crate::{admission::join_with_token, prepare::Prepared};
 
@@ -46,6 +46,11 @@ pub fn exit_with_parent() {
     }
 }
 
+/// Whether the control plane has rejected the operator token in the cluster's directory.
+pub fn is_token_rejected(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ClientError>().is_some_and(|error| error.kind() == ErrorKind::Unauthenticated)
+}
+
 /// A control node, which is killed on drop.
 pub struct Voter {
     file: PathBuf,
@@ -62,7 +67,7 @@ impl Voter {
         self.config.node.name.as_str()
     }
 
-    pub fn log_file(&self) -> PathBuf {
+    fn log_file(&self) -> PathBuf {
         self.config.node.data_dir.with_extension("log")
     }
 
@@ -145,7 +150,7 @@ impl Voters {
         for voter in voters.all.iter_mut().filter(|voter| voter.is_enrolled()) {
             voter.spawn()?;
         }
-        voters.find_leader().await?;
+        voters.drop_revoked().await?;
 
         let operator = Client::new(prepared.configure_operator(&voters.addresses())?)?;
         for voter in voters.all.iter_mut().filter(|voter| !voter.is_enrolled()) {
@@ -189,6 +194,18 @@ impl Voters {
         Ok(())
     }
 
+    /// Stops the voters that the user has revoked, which can never return.
+    async fn drop_revoked(&mut self) -> Result<()> {
+        let addresses = self.addresses();
+        let listing = self.retry(&addresses, async |operator| Ok(operator.list_nodes(Default::default()).await?.nodes));
+        let nodes = listing.await.context("the control plane is not available")?;
+
+        self.all.retain(|voter| {
+            nodes.iter().rfind(|node| node.name == voter.name()).is_none_or(|node| node.revoked_ms == 0)
+        });
+        Ok(())
+    }
+
     /// Takes whichever steps remain to make a joined node a voter.
     async fn promote(&mut self, number: usize) -> Result<()> {
         let name = self.all[number].name().to_owned();
@@ -212,14 +229,18 @@ impl Voters {
     async fn retry<T>(&mut self, addresses: &[SocketAddr], attempt: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {
         let clock = RealClock::new();
         let deadline = clock.monotonic() + STEP_TIMEOUT;
-        let operator = Client::new(self.prepared.configure_operator(addresses)?)?;
+        let mut addresses = addresses.to_vec();
 
         loop {
+            let operator = Client::new(self.prepared.configure_operator(&addresses)?)?;
             let result = attempt(&operator).await;
             self.all.iter_mut().try_for_each(Voter::check_not_exited)?;
-            if result.is_ok() || clock.monotonic() >= deadline {
+            if result.as_ref().err().is_none_or(is_token_rejected) || clock.monotonic() >= deadline {
                 return result;
             }
+
+            // A node that was removed from the cluster keeps responding, so begin with another one.
+            addresses.rotate_left(1);
             clock.sleep(POLL_INTERVAL).await;
         }
     }

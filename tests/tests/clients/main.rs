@@ -2,8 +2,8 @@
 //! installs the programs and runs the quick tests.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
-mod access_log;
 mod access_from_git;
+mod access_log;
 mod alerts;
 mod applications;
 mod clocks;

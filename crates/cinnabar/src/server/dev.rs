@@ -11,7 +11,7 @@ use cli_core::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboar
 use dev_cluster::{
     cluster::Cluster,
     prepare::{self, Admission, Ports, Shape},
-    voters::Voter,
+    voters::{Voter, is_token_rejected},
 };
 use runtime::{
     DataLockError, RealClock,
@@ -112,6 +112,13 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
 }
 
 fn explain_start_failure(error: anyhow::Error) -> Failure {
+    if is_token_rejected(&error) {
+        return failed(error.context(
+            "the token in keys/operator.token of the data directory is not valid. Replace it with a Super \
+             Administrator's token, or start a new cluster with --data",
+        ));
+    }
+
     let is_port_in_use = |cause: &(dyn Error + 'static)| {
         cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
     };

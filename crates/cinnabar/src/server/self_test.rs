@@ -75,14 +75,20 @@ impl SelfTest<'_> {
         let edges = self.wait_until_live(written.position).await?;
         self.report(&format!("live on {edges}/{edges} edges"), "since the write was sent", self.time_since(started));
 
-        if let Some(position) = bind(&self.operator, &self.account).await? {
-            self.wait_until_live(position).await?;
-        }
+        self.wait_until_live(bind(&self.operator, &self.account).await?).await?;
         self.check_reads(&written).await?;
         self.check_denials().await
     }
 
     async fn check_outages(&self, voters: &mut Voters) -> Result<()> {
+        if voters.all.len() < 3 {
+            self.out.warn(
+                "too few voters are left for a failover, because one was revoked. To see it, \
+                 start a new cluster with --data",
+            );
+            return Ok(());
+        }
+
         let leader = voters.find_leader().await?;
         let killed_at = self.clock.monotonic();
         leader.kill();
@@ -286,19 +292,16 @@ pub(crate) async fn exists(cluster: &Cluster, name: &str) -> Result<bool> {
     }
 }
 
-/// Returns the position of the binding, unless it exists from an earlier run.
-async fn bind(operator: &Client, account: &str) -> Result<Option<Position>> {
+/// Replaces the binding of an earlier run, whose secret the user may have deleted.
+async fn bind(operator: &Client, account: &str) -> Result<Position> {
     let target = v1::bind_request::Target::Secret(secret(account));
     let request = v1::BindRequest {
         consumer: Some(consumer_ref(account, READER)),
         name: SECRET.into(),
         target: Some(target),
+        replace: true,
         ..Default::default()
     };
 
-    match operator.bind(request).await {
-        Ok(reply) => read_position(reply.receipt).map(Some),
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(None),
-        Err(error) => Err(error).context("cannot bind"),
-    }
+    read_position(operator.bind(request).await.context("cannot bind")?.receipt)
 }

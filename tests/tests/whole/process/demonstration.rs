@@ -60,3 +60,21 @@ async fn directory_with_one_voter_keeps_it_and_its_data() {
     assert!(log.contains("1 voter, 2 edges") && log.contains("wrote GREETING v2") && !log.contains("killed"), "{log}");
     assert!(log.contains(&format!("`--data {}`", dev.path("data-3"))), "{log}");
 }
+
+#[tokio::test]
+async fn dev_starts_again_without_its_example_and_a_revoked_voter() {
+    let mut dev = Dev::new();
+    dev.serve_with(&["--voters", "3"]).await;
+    let cli = dev.cli();
+    cli.ok(&["secret", "delete", "default/GREETING", "--yes", "--force"]).await;
+    cli.ok(&["cluster", "remove", "control-3", "--yes"]).await;
+    cli.ok(&["node", "revoke", "control-3", "--yes"]).await;
+    assert!(dev.stop().await.success());
+
+    let restart = ["dev", "--once", "--data", &dev.path("data")];
+    let run = cli.ok(&restart).await;
+    assert!(run.stdout.contains("read it at edge-1, edge-2") && run.stderr.contains("too few voters"), "{run:?}");
+
+    fs::write(dev.path("data/keys/operator.token"), "cbo_revoked").unwrap();
+    assert!(cli.expect(1, &restart).await.stderr.contains("keys/operator.token"));
+}
