@@ -11,7 +11,7 @@ run_core_tier() {
     local directory binary log
     rm -f "${logs:?}"/*
     stage "build" build_core_tests
-    stage "tests" run_test_binaries
+    CINNABAR_TEST_SEGMENT_BYTES=2MiB stage "tests" run_test_binaries
 
     grep -ah '^test result: ' "$logs"/*.log >"$logs/summary"
     passed=$((passed + $(sum passed "$logs/summary")))
@@ -33,17 +33,19 @@ name_log() {
     echo "$logs/${1##*/}-${2##*/}.log"
 }
 
-# Lists the directory and the path of each test binary in `binaries`, with the longest-running one first.
+# Lists the directory and the path of each test binary in `binaries`, in the order in which they start. The longest-running one is first,
+# and then those that use only one core, so that the other does not idle at the end.
 build_core_tests() {
     local build=(run_cargo test --no-run --locked --message-format json-render-diagnostics)
     local artifact='.*"manifest_path":"([^"]*)/Cargo.toml".*"profile":\{[^}]*"test":true.*"executable":"([^"]*)".*'
     { "${build[@]}" && "${build[@]}" --test isolated; } | sed -nE "s|$artifact|\1\t\2|p" | sort >"$logs/built" &&
-        { grep '/deps/whole-' "$logs/built" && grep -v '/deps/whole-' "$logs/built"; } >"$logs/binaries"
+        { grep '/deps/whole-' "$logs/built" && grep '/deps/isolated-' "$logs/built" &&
+            grep -vE '/deps/(whole|isolated)-' "$logs/built"; } >"$logs/binaries"
 }
 
 run_test_binaries() {
     local directory binary running=0
-    echo "Each test binary logs to $logs. The tests of whole clusters finish last."
+    echo "Each test binary logs to $logs. The tests of whole clusters report near the end."
     # With job control, each job has a process group to stop, and does not ignore SIGINT, which tests send.
     set -m
     while IFS=$'\t' read -r directory binary; do

@@ -300,6 +300,13 @@ impl Fleet {
             Role::Edge => &self.extra.edge,
         };
         text += &extra.replace("{node}", name).replace("{socket}", &self.socket(name).to_string_lossy());
+
+        // The core tier sets this. Its hundreds of nodes would otherwise each fill up to 64 MiB with zeros.
+        if let Ok(size) = std::env::var("CINNABAR_TEST_SEGMENT_BYTES")
+            && !extra.contains("[limits]")
+        {
+            text += &format!("\n[limits]\nlog_segment_bytes = {size:?}\n");
+        }
         fs::write(self.config(name), text).expect("the configuration can be written");
     }
 
