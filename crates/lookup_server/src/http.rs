@@ -2,7 +2,7 @@
 
 use axum::{
     Router,
-    body::Body,
+    body::{Body, HttpBody},
     http::{HeaderValue, Method, Request, Response, header},
 };
 use runtime::listen::Peer;
@@ -12,6 +12,7 @@ use crate::service::Service;
 /// Handles all requests that are not calls to a known gRPC service.
 pub(crate) fn router(service: Service) -> Router {
     Router::new().fallback(move |request: Request<Body>| {
+        let has_body = has_http1_body(&request);
         let service = service.clone();
         async move {
             let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
@@ -30,7 +31,19 @@ pub(crate) fn router(service: Service) -> Router {
                 }
             };
             let response: Response<tonic::body::Body> = service.handle_http(&request, &keep_slot).await;
-            response.map(Body::new)
+            let response = response.map(Body::new);
+            if has_body { announce_close(response) } else { response }
         }
     })
+}
+
+pub(crate) fn has_http1_body(request: &Request<Body>) -> bool {
+    request.version() < http::Version::HTTP_2 && !request.body().is_end_stream()
+}
+
+/// Marks the response to a request whose body was not read. If that body is still on its way, hyper closes the
+/// connection without notice, and the client's next request would fail.
+pub(crate) fn announce_close<B>(mut response: Response<B>) -> Response<B> {
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
 }

@@ -192,7 +192,7 @@ async fn vault_client_reads_during_control_plane_outage() {
     fixture.run_cli("node label edge-2 canary=true").await;
     fixture.expect(0, b"candidate", "secret set secret--bank/one --stages canary=true --soak 1h").await;
     fixture.stop_control_plane().await;
-    fixture.run_hvac("check_logins(); check_reads(); check_mounts(); check_fast_path()").await;
+    fixture.run_hvac("check_logins(); check_late_bodies(); check_reads(); check_mounts(); check_fast_path()").await;
     let run = fixture.programs.node_with("vault", NODE_VAULT).await;
     assert_eq!(run.code, 0, "{}", run.stderr);
 

@@ -2,6 +2,7 @@
 
 import os
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import hvac
@@ -39,6 +40,20 @@ def check_logins() -> None:
     for token in ["", Path("revoked").read_text(), Path("operator").read_text(), f"role.none.{JWT}", f"role.shop.{TOKEN}"]:
         assert "invalid token" in expect(403, "GET secret/data/shop/prod/db", token)
         assert "invalid token" in expect(403, "GET secret/shop/prod/db", token)
+
+
+def check_late_bodies() -> None:
+    def send_late() -> Iterator[bytes]:
+        time.sleep(0.2)
+        yield b"{}"
+
+    with requests.Session() as session:
+        options = {"headers": {"X-Vault-Token": TOKEN}, "verify": "ca.pem"}
+        for _ in range(2):
+            renewed = session.post(f"{EDGE}/v1/auth/token/renew-self", data=send_late(), **options)
+            assert renewed.status_code == 200 and "connection" not in renewed.headers
+        for path in ["auth/token/revoke-self", "secret/data/shop/a"]:
+            assert session.post(f"{EDGE}/v1/{path}", json={}, **options).headers["connection"] == "close"
 
 
 def check_reads() -> None:

@@ -14,7 +14,7 @@ mod response;
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{Router, extract::Request};
+use axum::{Router, body::HttpBody, extract::Request};
 use http::{Response, StatusCode, request::Parts};
 use lookup::{Authorized, Caller, Lookup, LookupError, Tree, VersionChoice};
 use runtime::{config::VaultMounts, health::Readiness, listen::Peer};
@@ -33,6 +33,7 @@ use super::{
     Credential, Service,
     http::{forbid_caching, held_body, json_response},
 };
+use crate::http::{announce_close, has_http1_body};
 
 const BODY_BYTES_MAX: usize = wire::frames::TOKEN_BYTES_MAX + 1024;
 /// The maximum number of request bodies that are read concurrently. This bounds memory use, because a body arrives
@@ -66,11 +67,17 @@ impl VaultApi {
         // Check this before the lookup. Otherwise the edge could catch up in between, and return an outdated 404.
         let is_catching_up = self.is_catching_up();
 
+        let has_body = has_http1_body(&request);
+        let (head, mut body) = request.into_parts();
         let outcome = tokio::select! {
-            outcome = self.handle_request(request) => outcome,
+            outcome = self.handle_request(head, &mut body) => outcome,
             () = timeout => Err(Rejection::unavailable("the request timed out")),
         };
-        forbid_caching(outcome.unwrap_or_else(|rejection| self.encode_rejection(rejection, is_catching_up)))
+
+        let is_body_read = outcome.is_ok() && body.is_end_stream();
+        let response =
+            forbid_caching(outcome.unwrap_or_else(|rejection| self.encode_rejection(rejection, is_catching_up)));
+        if has_body && !is_body_read { announce_close(response) } else { response }
     }
 
     /// Builds an error response. Replaces 404 with 503 while this edge may be behind, because clients delete their copy
@@ -93,8 +100,11 @@ impl VaultApi {
         self.readiness.is_ready() && !self.service.stop.is_cancelled()
     }
 
-    async fn handle_request(self: &Arc<Self>, request: Request) -> Result<Response<Body>, Rejection> {
-        let (head, body) = request.into_parts();
+    async fn handle_request(
+        self: &Arc<Self>,
+        head: Parts,
+        body: &mut axum::body::Body,
+    ) -> Result<Response<Body>, Rejection> {
         let health = || response::encode_health(self.is_ready(), self.service.lookup.serving().now());
         let authenticate = || Ok::<_, Rejection>(self.authenticate(&head, &Login::from_headers(&head.headers))?);
         request::check_headers(&head.headers)?;
@@ -120,7 +130,12 @@ impl VaultApi {
                 return Ok(response);
             }
             Route::Login => self.log_in(&head, body).await.map(|(caller, lease)| (caller, lease.encode_login()))?,
-            Route::RenewSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_login()))?,
+            Route::RenewSelf => {
+                let (caller, lease) = authenticate()?;
+                // Nothing in the body matters, but reading it keeps the connection open.
+                let _ = self.read_body(body).await;
+                (caller, lease.encode_login())
+            }
             Route::LookupSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_lookup()))?,
             Route::MountOf(path) => {
                 self.describe(&head, move |mounts, _| wrap_data(mounts.describe_mount_of(&path))).await?
@@ -216,17 +231,17 @@ impl VaultApi {
     }
 
     /// The outer error means that this edge is busy, and the inner one that the body is bad.
-    async fn read_body(&self, body: axum::body::Body) -> Result<Result<bytes::Bytes, Rejection>, LookupError> {
+    async fn read_body(&self, body: &mut axum::body::Body) -> Result<Result<bytes::Bytes, Rejection>, LookupError> {
         let _permit = self.bodies.try_acquire().map_err(|_| LookupError::Busy {
             what: "concurrent logins",
             whose: "on this edge",
             max: BODIES_MAX,
         })?;
-        let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
+        let body = axum::body::to_bytes(std::mem::take(body), BODY_BYTES_MAX).await;
         Ok(body.map_err(|_| Rejection::invalid("the request is too long or incomplete")))
     }
 
-    async fn log_in(&self, head: &Parts, body: axum::body::Body) -> Result<(Caller, Lease), Rejection> {
+    async fn log_in(&self, head: &Parts, body: &mut axum::body::Body) -> Result<(Caller, Lease), Rejection> {
         let body = self.read_body(body).await?;
         let origin = Credential::from_head(&head.headers, &head.extensions).origin();
         let login = body
