@@ -60,7 +60,7 @@ use workers::{WorkerRef, own_secrets};
 
 use crate::{
     Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, Feature, LimitsEdit, Modifier, Principal, Reason,
-    Rejection, Reply, ReplyBody, SecretEdit, State, key,
+    Rejection, Reply, ReplyBody, SecretEdit, State, key, properties::Backup,
 };
 
 impl State {
@@ -239,7 +239,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
     }
 
     // Run the handler. If it revokes access, the affected read tokens are deleted in the same change set.
-    let mut revokes = backups::always_outdates(command.body.kind());
+    let mut revokes = command.body.kind().properties().backup == Backup::Outdated;
     let handled = call_handler(view, identity, &command.body).and_then(|body| {
         rehearsal::check_effects(view)?;
         byte_limits::charge(view, &command.body)?;

@@ -21,6 +21,7 @@ mod keys;
 mod kind;
 mod modifier;
 mod nodes;
+pub mod properties;
 mod rollouts;
 mod rotators;
 mod secret_edit;

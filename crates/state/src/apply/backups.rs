@@ -2,13 +2,15 @@
 //! then report how old the backup is, and whether it is outdated.
 //!
 //! A backup is *outdated* if restoring it would bring back revoked access, deleted values, or a replaced certificate
-//! authority that edges no longer trust.
+//! authority that edges no longer trust. A root rotation does not count, because decrypting a backup needs only the
+//! recovery key. Some commands always outdate backups, as their row in the table says. Handlers that remove a scope or
+//! replace a binding call [`outdate`] themselves.
 
 use types::LogIndex;
 
 use super::{Halt, Verdict, View};
 use crate::{
-    CommandKind, Feature, RecordError, ReplyBody, State, key,
+    Feature, RecordError, ReplyBody, State, key,
     record::{BackupInvalidationRecord, LastBackupRecord},
 };
 
@@ -27,42 +29,6 @@ pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
         view.put(key::LastOutdating, &BackupInvalidationRecord { index: view.index, time: view.time });
     }
     Ok(())
-}
-
-/// Whether this kind of command always makes earlier backups unsafe to restore. Handlers that remove a scope or replace
-/// a binding call [`outdate`] themselves. A root rotation does not count, because decrypting a backup needs only the
-/// recovery key.
-pub(crate) const fn always_outdates(kind: CommandKind) -> bool {
-    use CommandKind as Kind;
-    matches!(
-        kind,
-        Kind::RevokeNode
-            | Kind::RevokeLostNode
-            | Kind::RevokeOperatorToken
-            | Kind::RollOperatorToken
-            | Kind::RevokeConsumerToken
-            | Kind::RollConsumerToken
-            | Kind::RevokeReadGrant
-            | Kind::DeleteConsumer
-            | Kind::DeleteApp
-            | Kind::Unbind
-            | Kind::DeleteMember
-            | Kind::RevokeRole
-            | Kind::DeleteIssuer
-            | Kind::EditIssuer
-            | Kind::DeleteRule
-            | Kind::DeleteSecrets
-            | Kind::DeleteStore
-            | Kind::Destroy
-            | Kind::DeleteWorker
-            | Kind::MoveStore
-            | Kind::RotateAuthority
-            | Kind::FinishAuthority
-            | Kind::FinishKekRotation
-            | Kind::FinishReseal
-            | Kind::ResetTime
-            | Kind::ReplaceNodeKeys
-    )
 }
 
 impl State {

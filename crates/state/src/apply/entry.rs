@@ -8,6 +8,7 @@ use crate::{
     CommandBody, CommandKind, CopySources, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys,
     Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
+    properties::AuditType,
     record::{AuditHeadRecord, BindingTarget, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
 };
@@ -89,21 +90,10 @@ pub(crate) fn append_audit_entry(
 
 /// Whether the command is internal bookkeeping, such as a tick, that changes nothing that operators manage.
 fn is_housekeeping(body: &CommandBody) -> bool {
-    matches!(
-        body,
-        CommandBody::Tick
-            | CommandBody::NoteReads { .. }
-            | CommandBody::NoteCredentialUses { .. }
-            | CommandBody::NoteKubernetesNodes { .. }
-            | CommandBody::RecordRolloutHealth { .. }
-            | CommandBody::NoteBackup { .. }
-            | CommandBody::StepRotator {
-                step: RotatorStep::Survey(_) | RotatorStep::Watch(..) | RotatorStep::ReportCheck { .. },
-                ..
-            }
-            | CommandBody::ResealValues(_)
-            | CommandBody::RetireWorkerVersions { .. }
-    )
+    if let CommandBody::StepRotator { step, .. } = body {
+        return matches!(step, RotatorStep::Survey(_) | RotatorStep::Watch(..) | RotatorStep::ReportCheck { .. });
+    }
+    body.kind().properties().audit == AuditType::Routine
 }
 
 fn is_sign_in_or_out(body: &CommandBody) -> bool {

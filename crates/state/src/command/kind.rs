@@ -1,15 +1,23 @@
-//! The kinds of commands, with their numbers, names and feature levels, and the right that each of them needs.
+//! The table of commands. A row declares every constant property of a command, so that no other code needs a list of
+//! commands. A row that lacks a column does not compile. [`Properties`] explains the columns.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use types::FeatureLevel;
 
-use super::CommandBody;
+use super::{
+    CommandBody,
+    properties::{AuditType, Backup, Issues, Properties, Replay, Report, Restore, Retry, RightOn},
+};
 use crate::Right;
 
 macro_rules! kinds {
-    ($($(#[$arm:meta])? $kind:ident = $number:literal, $name:literal, level $level:literal, needs $right:ident;)*) => {
+    ($(
+        $(#[$arm:meta])? $kind:ident = $number:literal, $name:literal, level $level:literal,
+        needs $right:ident on $right_on:ident, audit $audit:ident [$($found_by:ident),*], retry $retry:ident,
+        issues $issues:ident, backup $backup:ident, restore $restore:ident $(($change:ident))?;
+    )*) => {
         /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are
         /// never used again.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -21,23 +29,22 @@ macro_rules! kinds {
         impl CommandKind {
             pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
 
-            /// The feature level that must be in effect before the command may be used.
-            pub const fn level(self) -> FeatureLevel {
+            pub const fn properties(self) -> &'static Properties {
                 match self {
-                    $(Self::$kind => FeatureLevel::new($level),)*
-                }
-            }
-
-            /// The right that the caller must have. Used by both `apply` and the proposer's early check.
-            pub const fn right(self) -> Right {
-                match self {
-                    $(Self::$kind => Right::$right,)*
-                }
-            }
-
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $(Self::$kind => $name,)*
+                    $(Self::$kind => &const {
+                        Properties {
+                            name: $name,
+                            level: FeatureLevel::new($level),
+                            right: Right::$right,
+                            right_on: RightOn::$right_on,
+                            audit: AuditType::$audit,
+                            found_by: &[$(Self::$found_by),*],
+                            retry: Retry::$retry,
+                            issues: Issues::$issues,
+                            backup: Backup::$backup,
+                            restore: Restore::$restore $(($restore::$change))?,
+                        }
+                    },)*
                 }
             }
         }
@@ -53,147 +60,293 @@ macro_rules! kinds {
 }
 
 kinds! {
-    InitCluster = 1, "init-cluster", level 1, needs Housekeep;
-    CreateAccount = 2, "create-account", level 1, needs ManageAccounts;
-    CreateStore = 3, "create-store", level 1, needs ManageStores;
-    DeleteStore = 4, "delete-store", level 1, needs ManageStores;
-    CreateSecrets = 5, "create-secrets", level 1, needs ManageSecrets;
-    SetValue = 6, "set-value", level 1, needs ManageSecrets;
-    EditSecret = 7, "edit-secret", level 1, needs ManageSecrets;
-    DeleteSecrets = 8, "delete-secrets", level 1, needs ManageSecrets;
-    DuplicateSecret = 9, "duplicate-secret", level 1, needs ManageSecrets;
-    MovePointer = 10, "move-pointer", level 1, needs ManageSecrets;
-    ResealValue = 11, "reseal-value", level 1, needs ManageDataKeys;
-    CreateConsumer = 12, "create-consumer", level 1, needs ManageConsumers;
-    DeleteConsumer = 13, "delete-consumer", level 1, needs ManageConsumers;
-    CreateConsumerToken = 14, "create-consumer-token", level 1, needs ManageConsumers;
-    RollConsumerToken = 15, "roll-consumer-token", level 1, needs ManageConsumers;
-    RevokeConsumerToken = 16, "revoke-consumer-token", level 1, needs ManageConsumers;
-    Bind = 17, "bind", level 1, needs Bind;
-    Unbind = 18, "unbind", level 1, needs Bind;
-    MintDek = 19, "mint-dek", level 1, needs ManageDataKeys;
-    RewrapDeks = 20, "rewrap-deks", level 1, needs ManageDataKeys;
-    KekEpoch = 21, "kek-epoch", level 1, needs ManageKekEpochs;
-    RegisterNode = 22, "register-node", level 1, needs ManageNodes;
-    RevokeNode = 23, "revoke-node", level 1, needs RevokeNode;
-    SetSignerSet = 24, "set-signer-set", level 1, needs ManageNodes;
-    CreateOperatorToken = 25, "create-operator-token", level 1, needs ManageTokens;
-    RevokeOperatorToken = 26, "revoke-operator-token", level 1, needs ManageTokens;
-    SetQuota = 27, "set-quota", level 1, needs SetQuota;
-    RaiseFeatureLevel = 28, "raise-feature-level", level 1, needs RaiseLevel;
-    Tick = 29, "tick", level 1, needs Housekeep;
-    Step = 30, "step", level 1, needs Housekeep;
-    CreateJoinToken = 31, "create-join-token", level 1, needs ManageJoinTokens;
-    RevokeJoinToken = 32, "revoke-join-token", level 1, needs ManageJoinTokens;
-    EnrolNode = 33, "enrol-node", level 1, needs EnrolNodes;
-    UpdateNode = 34, "update-node", level 1, needs ManageNodes;
-    EditQuota = 35, "edit-quota", level 2, needs SetQuota;
-    RotateAuthority = 36, "rotate-authority", level 1, needs ManageAuthority;
-    FinishAuthority = 37, "finish-authority", level 1, needs ManageAuthority;
-    NoteCertificate = 38, "note-certificate", level 1, needs ManageNodes;
-    NoteMembership = 39, "change-membership", level 1, needs ManageMembership;
+    InitCluster = 1, "init-cluster", level 1, needs Housekeep on Nothing,
+        audit Create [], retry Reply, issues Derived, backup Valid, restore Ignore;
+    CreateAccount = 2, "create-account", level 1, needs ManageAccounts on Cluster,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateStore = 3, "create-store", level 1, needs ManageStores on Account,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    DeleteStore = 4, "delete-store", level 1, needs ManageStores on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Deletion);
+    CreateSecrets = 5, "create-secrets", level 1, needs ManageSecrets on Target,
+        audit Create [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+    SetValue = 6, "set-value", level 1, needs ManageSecrets on Target,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
+    EditSecret = 7, "edit-secret", level 1, needs ManageSecrets on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Edit);
+    DeleteSecrets = 8, "delete-secrets", level 1, needs ManageSecrets on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Deletion);
+    DuplicateSecret = 9, "duplicate-secret", level 1, needs ManageSecrets on Target,
+        audit Create [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+    MovePointer = 10, "move-pointer", level 1, needs ManageSecrets on Target,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
+    ResealValue = 11, "reseal-value", level 1, needs ManageDataKeys on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateConsumer = 12, "create-consumer", level 1, needs ManageConsumers on Target,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    DeleteConsumer = 13, "delete-consumer", level 1, needs ManageConsumers on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(ConsumerDeletion);
+    CreateConsumerToken = 14, "create-consumer-token", level 1, needs ManageConsumers on Target,
+        audit Create [], retry Reply, issues Expiring, backup Valid, restore Replay(NewConsumerToken);
+    RollConsumerToken = 15, "roll-consumer-token", level 1, needs ManageConsumers on Target,
+        audit Update [], retry Reply, issues Expiring, backup Outdated, restore Replay(ConsumerTokenRoll);
+    RevokeConsumerToken = 16, "revoke-consumer-token", level 1, needs ManageConsumers on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(ConsumerTokenRevocation);
+    Bind = 17, "bind", level 1, needs Bind on Target,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Replay(Binding);
+    Unbind = 18, "unbind", level 1, needs Bind on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(Binding);
+    MintDek = 19, "mint-dek", level 1, needs ManageDataKeys on Target,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RewrapDeks = 20, "rewrap-deks", level 1, needs ManageDataKeys on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    KekEpoch = 21, "kek-epoch", level 1, needs ManageKekEpochs on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RegisterNode = 22, "register-node", level 1, needs ManageNodes on Cluster,
+        audit Create [], retry Reply, issues Derived, backup Valid, restore Report(NewNode);
+    RevokeNode = 23, "revoke-node", level 1, needs RevokeNode on Cluster,
+        audit Delete [], retry Outcome, issues Nothing, backup Outdated, restore Replay(NodeRevocation);
+    SetSignerSet = 24, "set-signer-set", level 1, needs ManageNodes on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateOperatorToken = 25, "create-operator-token", level 1, needs ManageTokens on Target,
+        audit Create [], retry Reply, issues OperatorToken, backup Valid, restore Ignore;
+    RevokeOperatorToken = 26, "revoke-operator-token", level 1, needs ManageTokens on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(TokenRevocation);
+    SetQuota = 27, "set-quota", level 1, needs SetQuota on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+    RaiseFeatureLevel = 28, "raise-feature-level", level 1, needs RaiseLevel on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    Tick = 29, "tick", level 1, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    Step = 30, "step", level 1, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateJoinToken = 31, "create-join-token", level 1, needs ManageJoinTokens on Cluster,
+        audit Create [], retry Reply, issues Expiring, backup Valid, restore Ignore;
+    RevokeJoinToken = 32, "revoke-join-token", level 1, needs ManageJoinTokens on Cluster,
+        audit Delete [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    EnrolNode = 33, "enrol-node", level 1, needs EnrolNodes on Cluster,
+        audit Create [], retry Reply, issues Derived, backup Valid, restore Report(NewNode);
+    UpdateNode = 34, "update-node", level 1, needs ManageNodes on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    EditQuota = 35, "edit-quota", level 2, needs SetQuota on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+    RotateAuthority = 36, "rotate-authority", level 1, needs ManageAuthority on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Outdated, restore Report(Authority);
+    FinishAuthority = 37, "finish-authority", level 1, needs ManageAuthority on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Outdated, restore Ignore;
+    NoteCertificate = 38, "note-certificate", level 1, needs ManageNodes on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    NoteMembership = 39, "change-membership", level 1, needs ManageMembership on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     // This kind appears only in the audit log, where a restore writes it. There is no such command, so `cfg(false)`
     // omits its match arm from `CommandBody::kind`.
     #[cfg(false)]
-    BeginGeneration = 40, "begin-generation", level 1, needs Housekeep;
-    CreateMember = 41, "create-member", level 3, needs ManageTokens;
-    DeleteMember = 42, "delete-member", level 3, needs ManageTokens;
-    GrantRole = 43, "grant-role", level 3, needs ManageTokens;
-    RevokeRole = 44, "revoke-role", level 3, needs ManageTokens;
-    CreateToken = 45, "create-token", level 3, needs ManageTokens;
-    RollOperatorToken = 46, "roll-operator-token", level 3, needs ManageTokens;
-    EditLimits = 47, "edit-limits", level 3, needs SetQuota;
-    Undelete = 48, "undelete-secret", level 3, needs ManageSecrets;
-    Destroy = 49, "destroy-secret", level 3, needs ManageSecrets;
-    CreateWithReminders = 50, "create-secrets-with-reminders", level 3, needs ManageSecrets;
-    EditWithReminder = 51, "edit-secret-with-reminder", level 3, needs ManageSecrets;
-    NoteCalls = 60, "note-calls", level 3, needs Housekeep;
-    RevokeLostNode = 61, "revoke-lost-node", level 3, needs RevokeNode;
-    UndeleteStore = 62, "undelete-store", level 4, needs ManageStores;
-    EditStore = 63, "edit-store", level 5, needs ManageStores;
-    RecoverAccess = 64, "recover-access", level 5, needs Housekeep;
-    NoteReads = 65, "note-reads", level 6, needs Housekeep;
-    UploadWorker = 66, "upload-worker", level 7, needs DeployWorkers;
-    DeployWorker = 67, "deploy-worker", level 7, needs DeployWorkers;
-    DeleteWorker = 68, "delete-worker", level 7, needs DeployWorkers;
-    EditWorker = 69, "edit-worker", level 7, needs DeployWorkers;
-    EditWorkerLimits = 70, "edit-worker-limits", level 7, needs SetQuota;
-    SetValues = 71, "set-values", level 8, needs ManageSecrets;
-    ChangeWorker = 72, "change-worker", level 8, needs DeployWorkers;
-    DeployKeepingSecrets = 73, "deploy-worker-keeping-secrets", level 8, needs DeployWorkers;
-    ConfigureWorker = 74, "configure-worker", level 8, needs DeployWorkers;
-    RetireWorkerVersions = 75, "retire-worker-versions", level 8, needs Housekeep;
-    ChangeAccount = 76, "change-account", level 8, needs SetQuota;
-    ChangeSecret = 77, "change-secret", level 8, needs ManageSecrets;
-    CreateDomain = 78, "create-key-domain", level 8, needs ManageDomains;
-    CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageStores;
-    CreateJoinTokenForDomains = 80, "create-join-token-for-domains", level 8, needs ManageJoinTokens;
-    MoveStore = 81, "move-store", level 8, needs ManageDomains;
-    ChangeKeySettings = 82, "change-key-settings", level 8, needs ManageKekEpochs;
-    RotateKek = 83, "rotate-kek", level 8, needs ManageKekEpochs;
-    FinishKekRotation = 84, "finish-kek-rotation", level 8, needs Housekeep;
-    StartReseal = 85, "start-reseal", level 8, needs ManageKekEpochs;
-    RotateRoot = 86, "rotate-root", level 8, needs ManageKekEpochs;
-    RetireRootKey = 87, "retire-root-key", level 8, needs Housekeep;
-    ResealValues = 89, "reseal-values", level 8, needs Housekeep;
-    FinishReseal = 90, "finish-reseal", level 8, needs Housekeep;
-    DeleteUnusedDeks = 91, "delete-unused-deks", level 8, needs Housekeep;
-    NoteBackup = 92, "note-archive", level 8, needs Housekeep;
-    RemoveNode = 93, "remove-node", level 8, needs ManageNodes;
-    LeaveCluster = 94, "leave-cluster", level 8, needs EnrolNodes;
-    UnlistNodes = 95, "unlist-former-nodes", level 8, needs Housekeep;
+    BeginGeneration = 40, "begin-generation", level 1, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateMember = 41, "create-member", level 3, needs ManageTokens on Target,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    DeleteMember = 42, "delete-member", level 3, needs ManageTokens on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(MemberDeletion);
+    GrantRole = 43, "grant-role", level 3, needs ManageTokens on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(RoleGrant);
+    RevokeRole = 44, "revoke-role", level 3, needs ManageTokens on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(RoleRevocation);
+    CreateToken = 45, "create-token", level 3, needs ManageTokens on Target,
+        audit Create [], retry Reply, issues OperatorToken, backup Valid, restore Ignore;
+    RollOperatorToken = 46, "roll-operator-token", level 3, needs ManageTokens on Target,
+        audit Update [], retry Reply, issues OperatorToken, backup Outdated, restore Replay(TokenRoll);
+    EditLimits = 47, "edit-limits", level 3, needs SetQuota on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+    Undelete = 48, "undelete-secret", level 3, needs ManageSecrets on Target,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+    Destroy = 49, "destroy-secret", level 3, needs ManageSecrets on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Destruction);
+    CreateWithReminders = 50, "create-secrets-with-reminders", level 3, needs ManageSecrets on Target,
+        audit Create [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+    EditWithReminder = 51, "edit-secret-with-reminder", level 3, needs ManageSecrets on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Edit);
+    NoteCalls = 60, "note-calls", level 3, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RevokeLostNode = 61, "revoke-lost-node", level 3, needs RevokeNode on Cluster,
+        audit Delete [], retry Outcome, issues Nothing, backup Outdated, restore Replay(NodeRevocation);
+    UndeleteStore = 62, "undelete-store", level 4, needs ManageStores on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    EditStore = 63, "edit-store", level 5, needs ManageStores on Target,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
+    RecoverAccess = 64, "recover-access", level 5, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Derived, backup Valid, restore Ignore;
+    NoteReads = 65, "note-reads", level 6, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    UploadWorker = 66, "upload-worker", level 7, needs DeployWorkers on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    DeployWorker = 67, "deploy-worker", level 7, needs DeployWorkers on Target,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Deployment);
+    DeleteWorker = 68, "delete-worker", level 7, needs DeployWorkers on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Deployment);
+    EditWorker = 69, "edit-worker", level 7, needs DeployWorkers on Target,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+    EditWorkerLimits = 70, "edit-worker-limits", level 7, needs SetQuota on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+    SetValues = 71, "set-values", level 8, needs ManageSecrets on Target,
+        audit Update [SetValue], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
+    ChangeWorker = 72, "change-worker", level 8, needs DeployWorkers on Target,
+        audit Update [UploadWorker, DeployWorker], retry Reply, issues Nothing,
+        backup Valid, restore Report(Deployment);
+    DeployKeepingSecrets = 73, "deploy-worker-keeping-secrets", level 8, needs DeployWorkers on Target,
+        audit Update [DeployWorker], retry Outcome, issues Nothing, backup Valid, restore Report(Deployment);
+    ConfigureWorker = 74, "configure-worker", level 8, needs DeployWorkers on Target,
+        audit Update [EditWorker], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+    RetireWorkerVersions = 75, "retire-worker-versions", level 8, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    ChangeAccount = 76, "change-account", level 8, needs SetQuota on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+    ChangeSecret = 77, "change-secret", level 8, needs ManageSecrets on Target,
+        audit Update [EditSecret, EditWithReminder], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
+    CreateDomain = 78, "create-key-domain", level 8, needs ManageDomains on Cluster,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageStores on Account,
+        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateJoinTokenForDomains = 80, "create-join-token-for-domains", level 8, needs ManageJoinTokens on Cluster,
+        audit Create [], retry Reply, issues Expiring, backup Valid, restore Ignore;
+    MoveStore = 81, "move-store", level 8, needs ManageDomains on Cluster,
+        audit Update [], retry Outcome, issues Nothing, backup Outdated, restore Report(KeyDomain);
+    ChangeKeySettings = 82, "change-key-settings", level 8, needs ManageKekEpochs on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+    RotateKek = 83, "rotate-kek", level 8, needs ManageKekEpochs on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    FinishKekRotation = 84, "finish-kek-rotation", level 8, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Outdated, restore Ignore;
+    StartReseal = 85, "start-reseal", level 8, needs ManageKekEpochs on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RotateRoot = 86, "rotate-root", level 8, needs ManageKekEpochs on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RetireRootKey = 87, "retire-root-key", level 8, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    ResealValues = 89, "reseal-values", level 8, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    FinishReseal = 90, "finish-reseal", level 8, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Outdated, restore Ignore;
+    DeleteUnusedDeks = 91, "delete-unused-deks", level 8, needs Housekeep on Cluster,
+        audit Delete [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    NoteBackup = 92, "note-archive", level 8, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RemoveNode = 93, "remove-node", level 8, needs ManageNodes on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(NodeRemoval);
+    LeaveCluster = 94, "leave-cluster", level 8, needs EnrolNodes on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(NodeRemoval);
+    UnlistNodes = 95, "unlist-former-nodes", level 8, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     // These three affect only the caller's own token. They have no target scope, so any valid token is allowed.
-    CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata;
-    StartSession = 101, "sign-in", level 8, needs ReadMetadata;
-    EndSession = 102, "sign-out", level 8, needs ReadMetadata;
-    PutIssuer = 110, "create-issuer", level 8, needs ManageTokens;
-    NoteIssuerKeys = 111, "change-issuer-keys", level 8, needs Housekeep;
-    DeleteIssuer = 112, "delete-issuer", level 8, needs ManageTokens;
-    CreateRule = 113, "create-rule", level 8, needs ManageTokens;
-    DeleteRule = 114, "delete-rule", level 8, needs ManageTokens;
-    LogIn = 115, "login", level 8, needs Housekeep;
-    AdmitEdge = 116, "admit-edge", level 8, needs EnrolNodes;
-    SetValuesByPlan = 120, "set-values-by-plan", level 8, needs ManageSecrets;
-    SetDefaultPlan = 121, "set-default-plan", level 8, needs ManageStores;
-    SteerRollout = 122, "steer-rollout", level 8, needs ManageSecrets;
-    StepRollout = 123, "step-rollout", level 8, needs Housekeep;
-    RecordRolloutHealth = 124, "note-trials", level 8, needs Housekeep;
-    LabelNode = 125, "label-node", level 8, needs ManageNodes;
-    ResetTime = 130, "reset-time", level 9, needs ManageMembership;
-    ContinueTimeReset = 131, "continue-time-reset", level 9, needs Housekeep;
-    RequestNodeKeys = 132, "request-node-keys", level 9, needs ManageKekEpochs;
-    ReplaceNodeKeys = 133, "replace-node-keys", level 9, needs EnrolNodes;
-    NoteOldNodeKey = 134, "note-old-node-key", level 9, needs Housekeep;
-    DecideRollout = 135, "decide-rollout", level 9, needs Housekeep;
-    RetryRollout = 136, "retry-rollout", level 9, needs ManageSecrets;
-    PurgeCandidates = 137, "purge-candidates", level 9, needs Housekeep;
-    CreateReadGrant = 138, "create-read-grant", level 9, needs ManageConsumers;
-    RevokeReadGrant = 139, "revoke-read-grant", level 9, needs ManageConsumers;
+    CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata on Nothing,
+        audit Create [], retry Reply, issues Derived, backup Valid, restore Ignore;
+    StartSession = 101, "sign-in", level 8, needs ReadMetadata on Nothing,
+        audit Update [], retry Reply, issues Derived, backup Valid, restore Ignore;
+    EndSession = 102, "sign-out", level 8, needs ReadMetadata on Nothing,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    PutIssuer = 110, "create-issuer", level 8, needs ManageTokens on Cluster,
+        audit Create [], retry Reply, issues LoginRule, backup Valid, restore Report(Issuer);
+    NoteIssuerKeys = 111, "change-issuer-keys", level 8, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    DeleteIssuer = 112, "delete-issuer", level 8, needs ManageTokens on Cluster,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(IssuerDeletion);
+    CreateRule = 113, "create-rule", level 8, needs ManageTokens on Cluster,
+        audit Create [], retry Reply, issues LoginRule, backup Valid, restore Replay(Rule);
+    DeleteRule = 114, "delete-rule", level 8, needs ManageTokens on Cluster,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(Rule);
+    LogIn = 115, "login", level 8, needs Housekeep on Cluster,
+        audit Create [], retry Reply, issues Derived, backup Valid, restore Ignore;
+    AdmitEdge = 116, "admit-edge", level 8, needs EnrolNodes on Cluster,
+        audit Create [], retry Reply, issues Derived, backup Valid, restore Report(NewNode);
+    SetValuesByPlan = 120, "set-values-by-plan", level 8, needs ManageSecrets on Target,
+        audit Update [SetValue, SetValues], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
+    SetDefaultPlan = 121, "set-default-plan", level 8, needs ManageStores on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(DefaultPlan);
+    SteerRollout = 122, "steer-rollout", level 8, needs ManageSecrets on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    StepRollout = 123, "step-rollout", level 8, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RecordRolloutHealth = 124, "note-trials", level 8, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    LabelNode = 125, "label-node", level 8, needs ManageNodes on Cluster,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Settings);
+    ResetTime = 130, "reset-time", level 9, needs ManageMembership on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Outdated, restore Ignore;
+    ContinueTimeReset = 131, "continue-time-reset", level 9, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RequestNodeKeys = 132, "request-node-keys", level 9, needs ManageKekEpochs on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    ReplaceNodeKeys = 133, "replace-node-keys", level 9, needs EnrolNodes on Cluster,
+        audit Update [], retry Reply, issues Derived, backup Outdated, restore Replay(NodeKeys);
+    NoteOldNodeKey = 134, "note-old-node-key", level 9, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    DecideRollout = 135, "decide-rollout", level 9, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RetryRollout = 136, "retry-rollout", level 9, needs ManageSecrets on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    PurgeCandidates = 137, "purge-candidates", level 9, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateReadGrant = 138, "create-read-grant", level 9, needs ManageConsumers on Target,
+        audit Create [], retry Reply, issues Expiring, backup Valid, restore Ignore;
+    RevokeReadGrant = 139, "revoke-read-grant", level 9, needs ManageConsumers on Target,
+        audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(ReadGrantRevocation);
     // The caller needs a read grant for this command. Its roles are not checked.
-    CreateReadToken = 140, "create-read-token", level 9, needs ReadMetadata;
+    CreateReadToken = 140, "create-read-token", level 9, needs ReadMetadata on Nothing,
+        audit Create [], retry Reply, issues Derived, backup Valid, restore Ignore;
     // This kind appears only in the audit log, where it marks a write of plain variables. There is no such command.
     #[cfg(false)]
-    SetVariables = 141, "set-variables", level 9, needs ManageSecrets;
-    CopySecrets = 142, "copy-secrets", level 9, needs ManageSecrets;
-    EditIssuer = 143, "edit-issuer", level 9, needs ManageTokens;
-    ResealClientSecret = 144, "reseal-client-secret", level 9, needs Housekeep;
-    RevokeLogins = 145, "revoke-logins", level 9, needs ManageTokens;
+    SetVariables = 141, "set-variables", level 9, needs ManageSecrets on Target,
+        audit Update [SetValue, SetValues, CreateSecrets], retry Reply, issues Nothing,
+        backup Valid, restore Report(Value);
+    CopySecrets = 142, "copy-secrets", level 9, needs ManageSecrets on Target,
+        audit Create [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+    EditIssuer = 143, "edit-issuer", level 9, needs ManageTokens on Cluster,
+        audit Update [], retry Reply, issues LoginRule, backup Outdated, restore Report(Issuer);
+    ResealClientSecret = 144, "reseal-client-secret", level 9, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RevokeLogins = 145, "revoke-logins", level 9, needs ManageTokens on Cluster,
+        audit Delete [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     // Logging out affects only the caller's own token, so it needs no role.
-    LogOut = 146, "logout", level 9, needs ReadMetadata;
-    ChangeRotator = 147, "change-rotator", level 9, needs ManageSecrets;
-    StepRotator = 148, "step-rotator", level 9, needs RunRotator;
-    NoteCredentialUses = 149, "note-credential-uses", level 10, needs Housekeep;
-    CreateApp = 150, "create-app", level 10, needs ManageConsumers;
-    ChangeApp = 151, "change-app", level 10, needs Bind;
-    DeleteApp = 152, "delete-app", level 10, needs ManageConsumers;
-    UndeleteApp = 153, "undelete-app", level 10, needs ManageConsumers;
-    NameCluster = 154, "name-cluster", level 10, needs Housekeep;
-    NoteKubernetesNodes = 155, "note-kubernetes-nodes", level 10, needs Housekeep;
-    SetVaultMount = 156, "set-vault-mount", level 10, needs ManageStores;
-    SetVersionLimit = 157, "set-version-limit", level 10, needs ManageStores;
+    LogOut = 146, "logout", level 9, needs ReadMetadata on Nothing,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    ChangeRotator = 147, "change-rotator", level 9, needs ManageSecrets on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Rotator);
+    StepRotator = 148, "step-rotator", level 9, needs RunRotator on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    NoteCredentialUses = 149, "note-credential-uses", level 10, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateApp = 150, "create-app", level 10, needs ManageConsumers on Account,
+        audit Create [CreateStore, CreateConsumer, Bind, CreateSecrets], retry Outcome, issues Nothing,
+        backup Valid, restore Ignore;
+    ChangeApp = 151, "change-app", level 10, needs Bind on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(AppEdit);
+    DeleteApp = 152, "delete-app", level 10, needs ManageConsumers on Target,
+        audit Delete [DeleteStore, DeleteConsumer], retry Reply, issues Nothing,
+        backup Outdated, restore Replay(ConsumerDeletion);
+    UndeleteApp = 153, "undelete-app", level 10, needs ManageConsumers on Account,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(AppUndeletion);
+    NameCluster = 154, "name-cluster", level 10, needs Housekeep on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    NoteKubernetesNodes = 155, "note-kubernetes-nodes", level 10, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    SetVaultMount = 156, "set-vault-mount", level 10, needs ManageStores on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+    SetVersionLimit = 157, "set-version-limit", level 10, needs ManageStores on Target,
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(VersionLimit);
 }
 
 impl CommandKind {
+    pub const fn name(self) -> &'static str {
+        self.properties().name
+    }
+
+    pub const fn level(self) -> FeatureLevel {
+        self.properties().level
+    }
+
+    pub const fn right(self) -> Right {
+        self.properties().right
+    }
+
     pub const fn number(self) -> u16 {
         self as u16
     }

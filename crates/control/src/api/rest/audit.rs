@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::{http::StatusCode, response::Response};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, State};
+use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, State, properties::AuditType};
 use types::{AccountId, UnixMillis};
 use utoipa::ToSchema;
 use wire::{ErrorKind, parse::FieldError, v1};
@@ -202,7 +202,7 @@ struct Event<'a> {
     details: Map<String, Value>,
 }
 
-/// Derives the action type from the verb in a command's or operation's name.
+/// Derives the action type from the verb in an operation's name.
 fn classify_action(name: &str) -> &'static str {
     let verb = name.rsplit('.').next().unwrap_or(name);
     let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| verb.starts_with(prefix));
@@ -403,7 +403,11 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
     Event {
         id: entry.sequence.to_string(),
         when: entry.time,
-        kind: classify_action(entry.action.name()),
+        kind: match entry.action.properties().audit {
+            AuditType::Create => "create",
+            AuditType::Update | AuditType::Routine => "update",
+            AuditType::Delete => "delete",
+        },
         description: entry.action.name().replace('-', " "),
         succeeded,
         principal: &entry.principal,

@@ -17,6 +17,7 @@ use crate::{
     apply::{Halt, Verdict, View, reject},
     key,
     limits::LOGINS_SWEPT_MAX,
+    properties::Issues,
     record::{
         JoinedRules, LoginRecord, LoginTerms, NodeRole, OperatorTokenRecord, RuleLoginsRecord, RuleResult,
         TokenTermsRecord,
@@ -145,15 +146,14 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
 /// for the same reason.
 pub(crate) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
     let reject_login = |reason: Reason| if view.has(key::Login { token: caller }) { reject(reason) } else { Ok(()) };
+    match body.kind().properties().issues {
+        Issues::Nothing | Issues::Derived => return Ok(()),
+        Issues::OperatorToken => return reject_login(Reason::LoginMakesNoToken),
+        Issues::LoginRule => return reject_login(Reason::LoginMakesNoRule),
+        Issues::Expiring => {}
+    }
+
     let expires: Option<UnixMillis> = match body {
-        CommandBody::CreateOperatorToken { .. }
-        | CommandBody::CreateToken { .. }
-        | CommandBody::RollOperatorToken { .. } => {
-            return reject_login(Reason::LoginMakesNoToken);
-        }
-        CommandBody::PutIssuer { .. } | CommandBody::EditIssuer { .. } | CommandBody::CreateRule { .. } => {
-            return reject_login(Reason::LoginMakesNoRule);
-        }
         CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. }
             if token.role == NodeRole::Control =>
         {
@@ -165,7 +165,8 @@ pub(crate) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBo
         CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => {
             Some(token.expires)
         }
-        _ => return Ok(()),
+        // An unknown expiry counts as none, so a login is denied.
+        _ => None,
     };
 
     match view.read(key::Login { token: caller })? {
