@@ -14,6 +14,7 @@ use anyhow::{Context, Result, bail};
 use state::{
     AppEdit, AuditEntry, AuditIdentity, AuditValue, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin,
     Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
+    properties::{Replay, Report, Restore},
     record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -159,61 +160,67 @@ impl Withdrawals {
 
         for entry in later.done.values() {
             self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
-            self.add_withdrawal(state, entry)?;
+            match entry.action.properties().restore {
+                Restore::Ignore => {}
+                Restore::Replay(change) => self.add_withdrawal(state, entry, change)?,
+                Restore::Report(change) => self.note_for_operator(state, entry, change)?,
+            }
             self.add_rollout_stops(state, entry)?;
-            self.note_for_operator(state, entry)?;
         }
         self.note_deleted_apps(state)
     }
 
-    fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
+    fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry, change: Replay) -> Result<()> {
         let target = &entry.target;
         let detail = entry.detail.clone().unwrap_or_default();
         let consumer = target.consumer.clone();
         let role = detail.member.clone().zip(detail.grant);
 
-        let body = match entry.action {
-            CommandKind::RevokeNode => return target.node.map_or(Ok(()), |node| self.add_revoked_node(state, node)),
-            CommandKind::RemoveNode | CommandKind::LeaveCluster => {
+        let body = match change {
+            Replay::NodeRevocation => {
+                self.note_node_removal(entry);
+                return target.node.map_or(Ok(()), |node| self.add_revoked_node(state, node));
+            }
+            Replay::NodeRemoval => {
+                self.note_node_removal(entry);
                 return target.node.map_or(Ok(()), |node| self.add_node(state, node));
             }
-            CommandKind::ReplaceNodeKeys => {
+            Replay::NodeKeys => {
                 self.keys.extend(target.node.zip(detail.node_keys.map(|keys| *keys)));
                 None
             }
-            CommandKind::RevokeOperatorToken => target.token.map(|token| CommandBody::RevokeOperatorToken { token }),
-            CommandKind::RollOperatorToken => detail.replaced.map(|token| CommandBody::RevokeOperatorToken { token }),
-            CommandKind::DeleteMember => detail.member.map(|member| CommandBody::DeleteMember { member }),
-            CommandKind::RevokeRole => role.map(|(member, grant)| CommandBody::RevokeRole { member, grant }),
-            CommandKind::GrantRole => {
+            Replay::TokenRevocation => target.token.map(|token| CommandBody::RevokeOperatorToken { token }),
+            Replay::TokenRoll => detail.replaced.map(|token| CommandBody::RevokeOperatorToken { token }),
+            Replay::MemberDeletion => detail.member.map(|member| CommandBody::DeleteMember { member }),
+            Replay::RoleRevocation => role.map(|(member, grant)| CommandBody::RevokeRole { member, grant }),
+            Replay::RoleGrant => {
                 self.cancel(role.map(|(member, grant)| CommandBody::RevokeRole { member, grant }).as_ref());
                 None
             }
-            CommandKind::DeleteIssuer => {
+            Replay::IssuerDeletion => {
                 detail.identity.map(|identity| CommandBody::DeleteIssuer { issuer: identity.issuer })
             }
             // If the backup has a rule of the same name as a new one, that rule was deleted or replaced.
-            CommandKind::DeleteRule | CommandKind::CreateRule => {
+            Replay::Rule => {
+                self.note_rule_change(entry);
                 let Some(AuditIdentity { issuer, rule: Some(name), .. }) = detail.identity else { return Ok(()) };
                 let rule = RuleRef { issuer, name };
                 state.rule(&rule)?.map(|_| CommandBody::DeleteRule { rule })
             }
-            CommandKind::RevokeReadGrant => {
+            Replay::ReadGrantRevocation => {
                 consumer.zip(detail.member).map(|(consumer, member)| CommandBody::RevokeReadGrant { consumer, member })
             }
-            CommandKind::DeleteConsumer | CommandKind::DeleteApp => {
-                consumer.map(|consumer| CommandBody::DeleteConsumer { consumer })
-            }
-            CommandKind::UndeleteApp => return self.keep_app(state, entry),
-            CommandKind::RevokeConsumerToken => {
+            Replay::ConsumerDeletion => consumer.map(|consumer| CommandBody::DeleteConsumer { consumer }),
+            Replay::AppUndeletion => return self.keep_app(state, entry),
+            Replay::ConsumerTokenRevocation => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
             }
-            CommandKind::ChangeApp => consumer.and_then(|consumer| deny_again(consumer, entry)),
-            CommandKind::CreateConsumerToken => {
+            Replay::AppEdit => consumer.and_then(|consumer| deny_again(consumer, entry)),
+            Replay::NewConsumerToken => {
                 self.with_new_tokens.extend(consumer);
                 None
             }
-            CommandKind::RollConsumerToken => {
+            Replay::ConsumerTokenRoll => {
                 let Some(consumer) = consumer else { return Ok(()) };
                 let revoke = match detail.replaced {
                     Some(token) => Some(CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token }),
@@ -222,7 +229,7 @@ impl Withdrawals {
                 self.with_new_tokens.insert(consumer);
                 revoke
             }
-            CommandKind::Unbind | CommandKind::Bind => {
+            Replay::Binding => {
                 let Some((consumer, name)) = consumer.zip(target.binding.clone()) else { return Ok(()) };
                 let Some(saved) = state.binding(&consumer, &name)? else { return Ok(()) };
                 let bound =
@@ -235,7 +242,6 @@ impl Withdrawals {
                 }
                 unbind
             }
-            _ => None,
         };
 
         self.commands.extend(body);
@@ -335,43 +341,26 @@ impl Withdrawals {
 
     /// Adds an operation to the operator's checklist if it may have withdrawn access but cannot be replayed from its
     /// audit entry.
-    fn note_for_operator(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
+    fn note_for_operator(&mut self, state: &State, entry: &AuditEntry, change: Report) -> Result<()> {
         let target = &entry.target;
         let names = Names(state);
 
-        let change = match entry.action {
-            CommandKind::EditSecret
-            | CommandKind::EditWithReminder
-            | CommandKind::ChangeSecret
-            | CommandKind::EditStore => "was edited: check its scopes",
-            CommandKind::SetValue
-            | CommandKind::SetValues
-            | CommandKind::SetValuesByPlan
-            | CommandKind::SetVariables
-            | CommandKind::MovePointer => "changed: check its value and scopes",
-            CommandKind::SetDefaultPlan => "had its default rollout plan changed: set it again before you write to it",
-            CommandKind::DeleteSecrets | CommandKind::DeleteStore => "was deleted after the backup and is restored",
-            CommandKind::SetVersionLimit => "had its version limit changed: set it again, as removed versions are back",
-            CommandKind::ChangeRotator => "had its rotation changed: check `cinnabar rotator list`",
-            CommandKind::SetQuota
-            | CommandKind::EditQuota
-            | CommandKind::EditLimits
-            | CommandKind::EditWorkerLimits
-            | CommandKind::ChangeAccount
-            | CommandKind::ChangeKeySettings
-            | CommandKind::SetVaultMount
-            | CommandKind::LabelNode => {
+        let change = match change {
+            Report::Edit => "was edited: check its scopes",
+            Report::Value => "changed: check its value and scopes",
+            Report::DefaultPlan => "had its default rollout plan changed: set it again before you write to it",
+            Report::Deletion => "was deleted after the backup and is restored",
+            Report::VersionLimit => "had its version limit changed: set it again, as removed versions are back",
+            Report::Rotator => "had its rotation changed: check `cinnabar rotator list`",
+            Report::Settings => {
                 let action = entry.action;
                 self.to_check
                     .insert(format!("settings changed after the backup: repeat the export's {action} entries"));
                 return Ok(());
             }
-            CommandKind::Destroy => "or one of its versions was destroyed after the backup and is restored",
-            CommandKind::MoveStore => "was moved to another key domain: move it again before you write to it",
-            CommandKind::DeployWorker
-            | CommandKind::DeployKeepingSecrets
-            | CommandKind::ChangeWorker
-            | CommandKind::DeleteWorker => {
+            Report::Destruction => "or one of its versions was destroyed after the backup and is restored",
+            Report::KeyDomain => "was moved to another key domain: move it again before you write to it",
+            Report::Deployment => {
                 let workers =
                     target.consumer.iter().map(|worker| names.consumer(worker)).collect::<Result<Vec<_>>>()?;
                 self.to_check.extend(workers.iter().map(|worker| {
@@ -379,7 +368,7 @@ impl Withdrawals {
                 }));
                 return Ok(());
             }
-            CommandKind::PutIssuer | CommandKind::EditIssuer => {
+            Report::Issuer => {
                 let issuer =
                     entry.detail.iter().filter_map(|detail| detail.identity.as_ref()).map(|identity| &identity.issuer);
                 self.to_check.extend(issuer.map(|issuer| {
@@ -387,32 +376,20 @@ impl Withdrawals {
                 }));
                 return Ok(());
             }
-            CommandKind::CreateRule | CommandKind::DeleteRule => {
-                self.note_rule_change(entry);
-                return Ok(());
-            }
-            CommandKind::EnrolNode | CommandKind::AdmitEdge | CommandKind::RegisterNode => {
+            Report::NewNode => {
                 self.to_check.extend(target.node.map(describe_join));
                 if entry.action == CommandKind::AdmitEdge {
                     self.admitted_later.extend(target.node);
                 }
                 return Ok(());
             }
-            CommandKind::RevokeNode
-            | CommandKind::RevokeLostNode
-            | CommandKind::RemoveNode
-            | CommandKind::LeaveCluster => {
-                self.note_node_removal(entry);
-                return Ok(());
-            }
-            CommandKind::RotateAuthority => {
+            Report::Authority => {
                 self.to_check.insert(
                     "the CA was rotated after the backup: edges that no longer trust the previous CA must rejoin"
                         .to_owned(),
                 );
                 return Ok(());
             }
-            _ => return Ok(()),
         };
 
         let Some(store) = target.store else { return Ok(()) };
