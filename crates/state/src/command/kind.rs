@@ -184,7 +184,7 @@ kinds! {
     DeleteWorker = 68, "delete-worker", level 7, needs DeployWorkers on Target,
         audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Deployment);
     EditWorker = 69, "edit-worker", level 7, needs DeployWorkers on Target,
-        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Settings);
     EditWorkerLimits = 70, "edit-worker-limits", level 7, needs SetQuota on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     SetValues = 71, "set-values", level 8, needs ManageSecrets on Target,
@@ -195,7 +195,7 @@ kinds! {
     DeployKeepingSecrets = 73, "deploy-worker-keeping-secrets", level 8, needs DeployWorkers on Target,
         audit Update [DeployWorker], retry Outcome, issues Nothing, backup Valid, restore Report(Deployment);
     ConfigureWorker = 74, "configure-worker", level 8, needs DeployWorkers on Target,
-        audit Update [EditWorker], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+        audit Update [EditWorker], retry Outcome, issues Nothing, backup Valid, restore Report(Settings);
     RetireWorkerVersions = 75, "retire-worker-versions", level 8, needs Housekeep on Cluster,
         audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     ChangeAccount = 76, "change-account", level 8, needs SetQuota on Cluster,
@@ -282,7 +282,7 @@ kinds! {
     DecideRollout = 135, "decide-rollout", level 9, needs Housekeep on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     RetryRollout = 136, "retry-rollout", level 9, needs ManageSecrets on Target,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Value);
     PurgeCandidates = 137, "purge-candidates", level 9, needs Housekeep on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     CreateReadGrant = 138, "create-read-grant", level 9, needs ManageConsumers on Target,
