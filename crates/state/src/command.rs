@@ -26,6 +26,7 @@ mod rollouts;
 mod rotators;
 mod secret_edit;
 mod secrets;
+pub mod target;
 mod workers;
 
 use std::fmt;

@@ -70,7 +70,7 @@ pub use command::{
     ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
     RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage,
     StorageEdit, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
-    properties,
+    properties, target,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};

@@ -1,4 +1,7 @@
 //! Builds the audit entry of a command.
+//!
+//! Every command gets its target and its [`effects`]. The other details belong to released formats, and a new command
+//! needs none of them.
 
 use types::{AccountId, ConsumerRef, PrincipalName};
 
@@ -9,8 +12,9 @@ use crate::{
     Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     properties::AuditType,
-    record::{AuditHeadRecord, BindingTarget, BoundTo, OperatorTokenRecord, RuleResult},
+    record::{AuditHeadRecord, BindingTarget, BoundTo, OperatorTokenRecord},
     state::{member_of, own_account},
+    target::{SecretEffect, Target, WorkerEffect},
 };
 
 /// Each string in an [`Origin`] is truncated to this length.
@@ -34,7 +38,7 @@ pub(crate) fn append_audit_entry(
     }
 
     let head: AuditHeadRecord = view.read(key::AuditHead)?.unwrap_or_default();
-    let mut target = describe_target(&command.body);
+    let mut target = describe_target(command.body.target());
     let mut detail = describe_detail(&command.body);
     if view.supports(Feature::AuditedRoles)?
         && let Some(affected) = find_affected_rights(view, &command.body)?
@@ -50,7 +54,7 @@ pub(crate) fn append_audit_entry(
     }
 
     // Attribute sign-ins and sign-outs to the token's account, so that the account's auditors see them.
-    if is_sign_in_or_out(&command.body)
+    if let Target::Caller = command.body.target()
         && let Some(Identity::Operator(caller)) = identity
     {
         target.token = Some(caller.token.token_id);
@@ -65,7 +69,7 @@ pub(crate) fn append_audit_entry(
         principal: describe_caller(view, identity, command)?,
         action: describe_action(command),
         target: AuditTarget {
-            value_modified: result.as_ref().is_ok_and(|reply| modifies_value(&command.body, reply)),
+            value_modified: result.as_ref().is_ok_and(|reply| modifies_value(&target, reply)),
             ..target
         },
         outcome: match result {
@@ -94,16 +98,6 @@ fn is_housekeeping(body: &CommandBody) -> bool {
         return matches!(step, RotatorStep::Survey(_) | RotatorStep::Watch(..) | RotatorStep::ReportCheck { .. });
     }
     body.kind().properties().audit == AuditType::Routine
-}
-
-fn is_sign_in_or_out(body: &CommandBody) -> bool {
-    matches!(
-        body,
-        CommandBody::CreateSignInCode { .. }
-            | CommandBody::StartSession { .. }
-            | CommandBody::LogOut
-            | CommandBody::EndSession { .. }
-    )
 }
 
 /// Adds the details that depend on the feature level, the modifiers or the command's outcome.
@@ -145,15 +139,14 @@ fn add_affected_secrets(
     reply: &Reply,
     target: &mut AuditTarget,
 ) -> Result<(), Halt> {
+    if let Target::Rollout(account, _, rollout) = body.target()
+        && let Some(record) = view.state.rollout(account, rollout)?
+    {
+        target.store = Some(record.store);
+        target.secrets = record.secrets.iter().map(|(secret, _)| *secret).collect();
+    }
+
     match *body {
-        CommandBody::SteerRollout { account, rollout, .. }
-        | CommandBody::StepRollout { account, rollout }
-        | CommandBody::DecideRollout { account, rollout, .. } => {
-            if let Some(record) = view.state.rollout(account, rollout)? {
-                target.store = Some(record.store);
-                target.secrets = record.secrets.iter().map(|(secret, _)| *secret).collect();
-            }
-        }
         CommandBody::Unbind { ref consumer, ref name } if view.supports(Feature::AuditedEffects)? => {
             let removed = view.state.binding(consumer, name)?.map(|binding| binding.target);
             target.store = removed.as_ref().map(BindingTarget::store);
@@ -219,28 +212,12 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
     })
 }
 
-fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
+/// A write that repeats the current value modifies nothing, which only its reply says.
+fn modifies_value(target: &AuditTarget, reply: &Reply) -> bool {
     if let ReplyBody::ValuesSet { modified, .. } | ReplyBody::RolloutStarted { modified, .. } = reply.body {
         return modified;
     }
-
-    if let CommandBody::CreateApp(new) = body {
-        return !new.secrets.is_empty();
-    }
-
-    if let CommandBody::ChangeWorker { upload, .. } = body {
-        return upload.written_secrets().next().is_some();
-    }
-
-    matches!(
-        body,
-        CommandBody::CreateSecrets { .. }
-            | CommandBody::CreateWithReminders { .. }
-            | CommandBody::SetValue { .. }
-            | CommandBody::DuplicateSecret { .. }
-            | CommandBody::CopySecrets { .. }
-            | CommandBody::StepRotator { step: RotatorStep::Publish { .. }, .. }
-    )
+    target.value_modified
 }
 
 /// Builds the audit entry's extra fields, such as a member or a role. Only commands added in feature level 3 or later
@@ -372,206 +349,53 @@ fn truncate_text(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
 
-fn describe_target(body: &CommandBody) -> AuditTarget {
-    let none = AuditTarget::default();
-    match body {
-        CommandBody::CreateAccount { account, .. }
-        | CommandBody::SetQuota { account, .. }
-        | CommandBody::EditQuota { account, .. }
-        | CommandBody::EditWorkerLimits { account, .. }
-        | CommandBody::SetVaultMount { account, .. }
-        | CommandBody::ChangeAccount { account, .. }
-        | CommandBody::StepRollout { account, .. }
-        | CommandBody::DecideRollout { account, .. }
-        | CommandBody::MintDek { account, .. } => AuditTarget { account: Some(*account), ..none },
-        CommandBody::CreateStore { account, store, .. }
-        | CommandBody::CreateStoreInDomain { account, store, .. }
-        | CommandBody::MoveStore { account, store, .. }
-        | CommandBody::SetDefaultPlan { account, store, .. }
-        | CommandBody::SteerRollout { account, store, .. }
-        | CommandBody::DeleteStore { account, store, .. }
-        | CommandBody::EditStore { account, store, .. }
-        | CommandBody::SetVersionLimit { account, store, .. }
-        | CommandBody::UndeleteStore { account, store, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), ..none }
-        }
-        CommandBody::CreateSecrets { account, store, items, .. }
-        | CommandBody::CreateWithReminders { account, store, items, .. } => AuditTarget {
-            account: Some(*account),
-            store: Some(*store),
-            secrets: items.iter().map(|item| item.id).collect(),
-            ..none
+#[deny(clippy::wildcard_enum_match_arm)]
+fn describe_target(target: Target<'_>) -> AuditTarget {
+    let base = AuditTarget { account: target.account(), ..AuditTarget::default() };
+    match target {
+        Target::Cluster | Target::Caller | Target::Account(_) | Target::Member(_) => base,
+        Target::Store(_, store, _) => AuditTarget { store: Some(store), ..base },
+        Target::Rollout(_, store, _) | Target::Reseal(store) => AuditTarget { store, ..base },
+        Target::Secrets(secrets) => AuditTarget {
+            store: Some(secrets.store),
+            secrets: secrets.list_ids(),
+            duplicated_from: secrets.duplicated,
+            value_modified: matches!(secrets.effect, SecretEffect::Write | SecretEffect::Rotate),
+            ..base
         },
-        CommandBody::SetValue { account, store, secret, .. }
-        | CommandBody::EditSecret { account, store, secret, .. }
-        | CommandBody::EditWithReminder { account, store, secret, .. }
-        | CommandBody::ChangeSecret { account, store, secret, .. }
-        | CommandBody::Undelete { account, store, secret }
-        | CommandBody::RetryRollout { account, store, secret, .. }
-        | CommandBody::Destroy { account, store, secret, .. }
-        | CommandBody::MovePointer { account, store, secret, .. }
-        | CommandBody::ResealValue { account, store, secret, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![*secret], ..none }
-        }
-        CommandBody::SetValues { account, store, values, create, .. }
-        | CommandBody::SetValuesByPlan { account, store, values, create, .. } => {
-            let secrets = values.iter().map(|new| new.secret).chain(create.iter().map(|item| item.id)).collect();
-            AuditTarget { account: Some(*account), store: Some(*store), secrets, ..none }
-        }
-        CommandBody::DeleteSecrets { account, store, secrets, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), secrets: secrets.clone(), ..none }
-        }
-        CommandBody::ChangeRotator { account, store, secret, .. }
-        | CommandBody::StepRotator { account, store, secret, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![*secret], ..none }
-        }
-        CommandBody::CopySecrets { account, store, items, .. } => AuditTarget {
-            account: Some(*account),
-            store: Some(*store),
-            secrets: items.iter().map(|item| item.copy.id).collect(),
-            ..none
-        },
-        CommandBody::DuplicateSecret { account, store, source, item, .. } => AuditTarget {
-            account: Some(*account),
-            store: Some(*store),
-            secrets: vec![item.id],
-            duplicated_from: Some(*source),
-            ..none
-        },
-        CommandBody::CreateApp(new) => AuditTarget {
-            account: Some(new.consumer.account),
+        Target::NewApp(new) => AuditTarget {
             store: Some(new.store),
-            secrets: new.secrets.iter().map(|item| item.id).collect(),
+            secrets: new.target_secrets().list_ids(),
+            value_modified: !new.secrets.is_empty(),
             consumer: Some(new.consumer.clone()),
-            ..none
+            ..base
         },
-        CommandBody::CreateConsumer { consumer }
-        | CommandBody::ChangeApp { consumer, .. }
-        | CommandBody::DeleteApp { consumer }
-        | CommandBody::UndeleteApp { consumer }
-        | CommandBody::DeleteConsumer { consumer }
-        | CommandBody::CreateReadGrant { consumer, .. }
-        | CommandBody::RevokeReadGrant { consumer, .. }
-        | CommandBody::CreateReadToken { consumer, .. } => {
-            AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), ..none }
+        Target::App(consumer) | Target::Consumer(consumer) => AuditTarget { consumer: Some(consumer.clone()), ..base },
+        Target::ConsumerToken(consumer, token) => {
+            AuditTarget { consumer: Some(consumer.clone()), token: Some(token), ..base }
         }
-        CommandBody::CreateConsumerToken { consumer, token: id, .. }
-        | CommandBody::RollConsumerToken { consumer, token: id, .. }
-        | CommandBody::RevokeConsumerToken { consumer, token: id } => {
-            AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), token: Some(*id), ..none }
-        }
-        CommandBody::Bind { consumer, name, store, target, .. } => AuditTarget {
-            account: Some(consumer.account),
-            store: Some(*store),
-            secrets: match target {
-                BoundTo::Secret(secret) => vec![*secret],
-                BoundTo::Store(_) => Vec::new(),
-            },
+        Target::Binding(consumer, name, to) => AuditTarget {
+            store: to.map(|(store, _)| store),
+            secrets: if let Some((_, BoundTo::Secret(secret))) = to { vec![secret] } else { Vec::new() },
             consumer: Some(consumer.clone()),
             binding: Some(name.clone()),
-            ..none
+            ..base
         },
-        CommandBody::Unbind { consumer, name } => AuditTarget {
-            account: Some(consumer.account),
-            consumer: Some(consumer.clone()),
-            binding: Some(name.clone()),
-            ..none
-        },
-        CommandBody::ChangeWorker { account, worker, upload } => AuditTarget {
-            account: Some(*account),
+        Target::Worker(account, worker, WorkerEffect::Change(upload)) => AuditTarget {
             store: upload.written_secrets().next().map(|(store, _)| store),
             secrets: upload.written_secrets().map(|(_, secret)| secret).collect(),
-            consumer: Some(ConsumerRef::worker(*account, worker)),
-            ..none
+            value_modified: upload.written_secrets().next().is_some(),
+            consumer: Some(ConsumerRef::worker(account, worker)),
+            ..base
         },
-        CommandBody::UploadWorker { account, worker, .. }
-        | CommandBody::DeployKeepingSecrets { account, worker, .. }
-        | CommandBody::ConfigureWorker { account, worker, .. }
-        | CommandBody::RetireWorkerVersions { account, worker, .. }
-        | CommandBody::DeployWorker { account, worker, .. }
-        | CommandBody::DeleteWorker { account, worker }
-        | CommandBody::EditWorker { account, worker, .. } => {
-            AuditTarget { account: Some(*account), consumer: Some(ConsumerRef::worker(*account, worker)), ..none }
+        Target::Worker(account, worker, _) => {
+            AuditTarget { consumer: Some(ConsumerRef::worker(account, worker)), ..base }
         }
-        CommandBody::RegisterNode { node } => AuditTarget { node: Some(node.id), ..none },
-        CommandBody::RevokeNode { node, .. }
-        | CommandBody::RevokeLostNode { node, .. }
-        | CommandBody::RemoveNode { node }
-        | CommandBody::LeaveCluster { node }
-        | CommandBody::UpdateNode { node, .. }
-        | CommandBody::LabelNode { node, .. }
-        | CommandBody::RequestNodeKeys { node }
-        | CommandBody::ReplaceNodeKeys { node, .. }
-        | CommandBody::NoteOldNodeKey { node }
-        | CommandBody::RecordRolloutHealth { node, .. }
-        | CommandBody::NoteCertificate { node, .. } => AuditTarget { node: Some(*node), ..none },
-        CommandBody::NoteMembership(note) => {
-            AuditTarget { node: note.node, member: Some((note.change.clone(), note.phase.clone())), ..none }
+        Target::Token(token, _) => AuditTarget { token: Some(token), ..base },
+        Target::Login(login) => AuditTarget { token: Some(login.token), ..base },
+        Target::Node(node) => AuditTarget { node: Some(node), ..base },
+        Target::Membership(note) => {
+            AuditTarget { node: note.node, member: Some((note.change.clone(), note.phase.clone())), ..base }
         }
-        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => {
-            AuditTarget { token: Some(token.id), ..none }
-        }
-        CommandBody::EnrolNode(enrol) | CommandBody::AdmitEdge { enrol, .. } => {
-            AuditTarget { node: Some(enrol.node.id), ..none }
-        }
-        CommandBody::LogIn(login) => AuditTarget { account: login.member.account, token: Some(login.token), ..none },
-        CommandBody::CreateRule { result, .. } => match result {
-            RuleResult::Login(terms) => AuditTarget { account: terms.member.account, ..none },
-            RuleResult::Consumer(consumer) => {
-                AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), ..none }
-            }
-            RuleResult::Edge(_) => none,
-        },
-        CommandBody::CreateOperatorToken { token: id, .. }
-        | CommandBody::CreateToken { token: id, .. }
-        | CommandBody::RecoverAccess { token: id, .. }
-        | CommandBody::RollOperatorToken { token: id, .. }
-        | CommandBody::RevokeOperatorToken { token: id }
-        | CommandBody::RevokeJoinToken { token: id } => AuditTarget { token: Some(*id), ..none },
-        CommandBody::CreateMember { member, .. }
-        | CommandBody::DeleteMember { member }
-        | CommandBody::GrantRole { member, .. }
-        | CommandBody::RevokeRole { member, .. } => AuditTarget { account: member.account, ..none },
-        CommandBody::EditLimits { account, .. } => AuditTarget { account: *account, ..none },
-        CommandBody::InitCluster(init) => AuditTarget { token: Some(init.operator_token_id), ..none },
-        CommandBody::ResealValues(step) => AuditTarget { account: Some(step.account), store: Some(step.store), ..none },
-        CommandBody::FinishReseal(cursor) => AuditTarget { store: cursor.job, ..none },
-        CommandBody::NoteCalls(_)
-        | CommandBody::ChangeKeySettings { .. }
-        | CommandBody::RotateKek { .. }
-        | CommandBody::FinishKekRotation
-        | CommandBody::StartReseal
-        | CommandBody::DeleteUnusedDeks
-        | CommandBody::UnlistNodes { .. }
-        | CommandBody::NoteReads { .. }
-        | CommandBody::NoteCredentialUses { .. }
-        | CommandBody::NoteKubernetesNodes { .. }
-        | CommandBody::NameCluster { .. }
-        | CommandBody::NoteBackup { .. }
-        | CommandBody::CreateSignInCode { .. }
-        | CommandBody::StartSession { .. }
-        | CommandBody::EndSession { .. }
-        | CommandBody::PutIssuer { .. }
-        | CommandBody::RevokeLogins { .. }
-        | CommandBody::LogOut
-        | CommandBody::EditIssuer { .. }
-        | CommandBody::ResealClientSecret { .. }
-        | CommandBody::NoteIssuerKeys { .. }
-        | CommandBody::DeleteIssuer { .. }
-        | CommandBody::DeleteRule { .. }
-        | CommandBody::RewrapDeks { .. }
-        | CommandBody::KekEpoch { .. }
-        | CommandBody::CreateDomain { .. }
-        | CommandBody::SetSignerSet { .. }
-        | CommandBody::ResetTime { .. }
-        | CommandBody::ContinueTimeReset
-        | CommandBody::PurgeCandidates
-        | CommandBody::RotateRoot
-        | CommandBody::RetireRootKey
-        | CommandBody::RotateAuthority(_)
-        | CommandBody::FinishAuthority { .. }
-        | CommandBody::RaiseFeatureLevel { .. }
-        | CommandBody::Tick
-        | CommandBody::Step { .. } => none,
     }
 }

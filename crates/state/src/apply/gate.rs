@@ -1,7 +1,9 @@
 //! Authenticates and authorizes the caller. [`CommandKind::right`](crate::CommandKind::right) defines the permission
 //! that a command requires. This module finds the scopes in which the caller must have it.
 
-use types::{AccountId, BindingName, ConsumerRef, NodeId, TokenId, UnixMillis, mutation, mutation::Mutation};
+use types::{
+    AccountId, BindingName, ConsumerRef, NodeId, StoreId, TokenId, UnixMillis, WorkerName, mutation, mutation::Mutation,
+};
 
 use super::{
     Stop, Verdict, View,
@@ -10,9 +12,11 @@ use super::{
 };
 use crate::{
     Command, CommandBody, CommandKind, Feature, GrantScope, Operator, Principal, Reason, RecordError, Right, State,
-    TokenHolder, key,
+    key,
+    properties::RightOn,
     record::RequestOwner,
     state::{managed_within, member_of},
+    target::{Secrets, Target, TokenRoles, WorkerEffect},
 };
 
 /// An authenticated caller.
@@ -158,126 +162,102 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
 
 /// Lists the permissions that a command requires, each with its scope.
 fn list_required_permissions(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantScope)>> {
-    let base = list_target_scopes(view, body)?.into_iter().map(|reach| (body.kind().right(), reach));
+    let properties = body.kind().properties();
+    let target = body.target();
+    let scopes = match properties.right_on {
+        RightOn::Cluster => vec![GrantScope::Cluster],
+        RightOn::Account => vec![GrantScope::whole(target.account())],
+        RightOn::Target => list_target_scopes(view, target)?,
+        RightOn::Nothing => Vec::new(),
+    };
+    let mut required: Vec<_> = scopes.into_iter().map(|scope| (properties.right, scope)).collect();
 
-    // A worker can read its bound secrets, so deploying it also requires the permission to bind in each of their
-    // stores.
-    let bind_in = |account: AccountId| move |store| (CommandKind::Bind.right(), GrantScope::Store(account, store));
-
-    Ok(match body {
-        CommandBody::UploadWorker { account, content, .. } => {
-            base.chain(content.bound_stores().map(bind_in(*account))).collect()
-        }
-        CommandBody::ChangeWorker { account, worker, upload } => {
-            // Ignore a failure to build the worker version here, because the handler rejects the command for it later.
-            let newest = view.state.newest_worker_version(*account, worker)?;
-            let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
-            let stores = content.iter().flat_map(|content| content.bound_stores());
-
-            // Setting a per-Worker secret requires the same permission as setting any other.
-            let writes = upload
-                .written_secrets()
-                .map(|(store, _)| (CommandKind::SetValue.right(), GrantScope::Store(*account, store)));
-            base.chain(writes).chain(stores.map(bind_in(*account))).collect()
-        }
-        CommandBody::DeployWorker { account, worker, deployment }
-        | CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
-            let mut stores = Vec::new();
-            for share in &deployment.shares {
-                let version = view.state.worker_version(*account, worker, share.version)?;
-                stores.extend(version.iter().flat_map(|version| version.content.bound_stores()));
+    if let Target::Worker(account, worker, effect) = target {
+        // Setting a per-Worker secret requires the same permission as setting any other.
+        if let WorkerEffect::Change(upload) = effect {
+            for (store, _) in upload.written_secrets() {
+                required.push((CommandKind::SetValue.right(), GrantScope::Store(account, store)));
             }
-            base.chain(stores.into_iter().map(bind_in(*account))).collect()
         }
-        // A key domain determines which edges can decrypt the values, so choosing a non-default one requires a
-        // cluster-wide permission. The rejection is the same whether or not the domain exists.
-        CommandBody::CreateStoreInDomain { account, domain, .. }
-            if *domain != view.state.default_domain(*account)? =>
-        {
-            base.chain([(Right::ManageDomains, GrantScope::Cluster)]).collect()
+        // A worker can read its bound secrets.
+        for store in list_bound_stores(view, account, worker, effect)? {
+            required.push((CommandKind::Bind.right(), GrantScope::Store(account, store)));
         }
-        CommandBody::CopySecrets { account, from, .. } => base.chain([bind_in(*account)(*from)]).collect(),
-        _ => base.collect(),
-    })
+    }
+
+    if let CommandBody::CopySecrets { account, from, .. } = body {
+        required.push((CommandKind::Bind.right(), GrantScope::Store(*account, *from)));
+    }
+
+    // A key domain determines which edges can decrypt the values, so choosing a non-default one requires a
+    // cluster-wide permission. The rejection is the same whether or not the domain exists.
+    if let CommandBody::CreateStoreInDomain { account, domain, .. } = body
+        && *domain != view.state.default_domain(*account)?
+    {
+        required.push((Right::ManageDomains, GrantScope::Cluster));
+    }
+    Ok(required)
 }
 
-/// Lists the scopes that a command acts on.
-fn list_target_scopes(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>> {
-    let reach = match body {
-        CommandBody::InitCluster(_)
-        | CommandBody::CreateSignInCode { .. }
-        | CommandBody::StartSession { .. }
-        | CommandBody::CreateReadToken { .. }
-        | CommandBody::LogOut
-        | CommandBody::EndSession { .. } => return Ok(Vec::new()),
-        CommandBody::DeleteStore { account, store, .. }
-        | CommandBody::UndeleteStore { account, store, .. }
-        | CommandBody::EditStore { account, store, .. }
-        | CommandBody::SetVersionLimit { account, store, .. }
-        | CommandBody::CreateSecrets { account, store, .. }
-        | CommandBody::SetValue { account, store, .. }
-        | CommandBody::SetValues { account, store, .. }
-        | CommandBody::SetValuesByPlan { account, store, .. }
-        | CommandBody::SetDefaultPlan { account, store, .. }
-        | CommandBody::SteerRollout { account, store, .. }
-        | CommandBody::RetryRollout { account, store, .. }
-        | CommandBody::EditSecret { account, store, .. }
-        | CommandBody::DeleteSecrets { account, store, .. }
-        | CommandBody::DuplicateSecret { account, store, .. }
-        | CommandBody::CopySecrets { account, store, .. }
-        | CommandBody::Undelete { account, store, .. }
-        | CommandBody::Destroy { account, store, .. }
-        | CommandBody::CreateWithReminders { account, store, .. }
-        | CommandBody::EditWithReminder { account, store, .. }
-        | CommandBody::ChangeSecret { account, store, .. }
-        | CommandBody::MovePointer { account, store, .. }
-        | CommandBody::ChangeRotator { account, store, .. }
-        | CommandBody::StepRotator { account, store, .. }
-        | CommandBody::ResealValue { account, store, .. } => GrantScope::Store(*account, *store),
-        CommandBody::Bind { consumer, store, .. } => GrantScope::Store(consumer.account, *store),
-        CommandBody::Unbind { consumer, name } => view.state.reach_of_binding(consumer, name)?,
-        CommandBody::CreateApp(new) => GrantScope::Account(new.consumer.account),
-        CommandBody::ChangeApp { consumer, .. } => match view.state.app(consumer)? {
+/// Lists the stores that the uploaded or deployed versions of a worker read.
+fn list_bound_stores(
+    view: &View<'_>,
+    account: AccountId,
+    worker: &WorkerName,
+    effect: WorkerEffect<'_>,
+) -> Verdict<Vec<StoreId>> {
+    let mut stores = Vec::new();
+    match effect {
+        WorkerEffect::Upload(content) => stores.extend(content.bound_stores()),
+        WorkerEffect::Change(upload) => {
+            // Ignore a failure to build the worker version here, because the handler rejects the command for it later.
+            let newest = view.state.newest_worker_version(account, worker)?;
+            let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
+            stores.extend(content.iter().flat_map(|content| content.bound_stores()));
+        }
+        WorkerEffect::Deploy(deployment) => {
+            for share in &deployment.shares {
+                let version = view.state.worker_version(account, worker, share.version)?;
+                stores.extend(version.iter().flat_map(|version| version.content.bound_stores()));
+            }
+        }
+        WorkerEffect::Maintain => {}
+    }
+    Ok(stores)
+}
+
+/// Lists the narrowest scopes that contain a target.
+#[deny(clippy::wildcard_enum_match_arm)]
+fn list_target_scopes(view: &View<'_>, target: Target<'_>) -> Verdict<Vec<GrantScope>> {
+    let reach = match target {
+        Target::Store(account, store, _)
+        | Target::Secrets(Secrets { account, store, .. })
+        | Target::Rollout(account, Some(store), _) => GrantScope::Store(account, store),
+        Target::Binding(consumer, _, Some((store, _))) => GrantScope::Store(consumer.account, store),
+        Target::Binding(consumer, name, None) => view.state.reach_of_binding(consumer, name)?,
+        Target::App(consumer) => match view.state.app(consumer)? {
             Some(app) => GrantScope::Store(consumer.account, app.store),
             None => GrantScope::Account(consumer.account),
         },
-        CommandBody::CreateStore { account, .. }
-        | CommandBody::CreateStoreInDomain { account, .. }
-        | CommandBody::SetVaultMount { account, .. }
-        | CommandBody::MintDek { account, .. }
-        | CommandBody::UploadWorker { account, .. }
-        | CommandBody::DeployWorker { account, .. }
-        | CommandBody::ChangeWorker { account, .. }
-        | CommandBody::DeployKeepingSecrets { account, .. }
-        | CommandBody::ConfigureWorker { account, .. }
-        | CommandBody::DeleteWorker { account, .. }
-        | CommandBody::EditWorker { account, .. } => GrantScope::Account(*account),
-        CommandBody::CreateConsumer { consumer }
-        | CommandBody::DeleteConsumer { consumer }
-        | CommandBody::DeleteApp { consumer }
-        | CommandBody::UndeleteApp { consumer }
-        | CommandBody::CreateConsumerToken { consumer, .. }
-        | CommandBody::RollConsumerToken { consumer, .. }
-        | CommandBody::CreateReadGrant { consumer, .. }
-        | CommandBody::RevokeReadGrant { consumer, .. }
-        | CommandBody::RevokeConsumerToken { consumer, .. } => GrantScope::Account(consumer.account),
         // Prevent privilege escalation: every grant must be within the caller's own reach.
-        CommandBody::CreateOperatorToken { grants, .. }
-        | CommandBody::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => {
-            return Ok(managed_within(grants, None));
-        }
-        CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
-            return read_token_scopes(view, *token);
-        }
+        Target::Token(_, TokenRoles::Own(grants)) => return Ok(managed_within(grants, None)),
+        Target::Token(_, TokenRoles::Stored(token)) => return read_token_scopes(view, token),
         // A member's roles are confined to its home (its account, or the cluster), so the caller only needs to
         // administer that scope.
-        CommandBody::CreateToken { holder: TokenHolder::Member(member), .. }
-        | CommandBody::CreateMember { member, .. }
-        | CommandBody::DeleteMember { member }
-        | CommandBody::GrantRole { member, .. }
-        | CommandBody::RevokeRole { member, .. } => member.home(),
-        // Default to the strictest scope, so that a new kind of command is safe until it is listed above.
-        _ => GrantScope::Cluster,
+        Target::Token(_, TokenRoles::Member(member)) | Target::Member(member) => member.home(),
+        Target::Account(_)
+        | Target::Rollout(_, None, _)
+        | Target::NewApp(_)
+        | Target::Consumer(_)
+        | Target::ConsumerToken(..)
+        | Target::Worker(..)
+        | Target::Login(_) => GrantScope::whole(target.account()),
+        Target::Cluster
+        | Target::Caller
+        | Target::Token(_, TokenRoles::Cluster)
+        | Target::Node(_)
+        | Target::Membership(_)
+        | Target::Reseal(_) => GrantScope::Cluster,
     };
     Ok(vec![reach])
 }
