@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use state::{CommandBody, CommandKind, DeletionPreview, Feature, ReplyBody, Right, State, record::OutcomeRecord};
+use state::{
+    CommandBody, CommandKind, DeletionPreview, Feature, ReplyBody, Right, State, record::OutcomeRecord, target::Target,
+};
 use types::{KeyDomain, StoreId, StoreName};
 use wire::{
     parse,
@@ -89,12 +91,8 @@ fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, 
 /// Returns the store that this call edited. `planned` is the command that the request resolves to now, which on a retry
 /// may target another store of the same name.
 fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> Result<Option<v1::Store>, ApiError> {
-    let named = match planned {
-        Some(
-            CommandBody::EditStore { store, .. }
-            | CommandBody::MoveStore { store, .. }
-            | CommandBody::SetVersionLimit { store, .. },
-        ) => Some(store),
+    let named = match planned.as_ref().map(CommandBody::target) {
+        Some(Target::Store(_, store, _)) => Some(store),
         _ => None,
     };
 

@@ -20,6 +20,7 @@
 use futures::future::BoxFuture;
 use state::{
     Command, CommandBody, CommandKind, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State,
+    target::{StoreEffect, Target},
 };
 use types::{KeyDomain, RequestId};
 use wire::ErrorKind;
@@ -298,7 +299,7 @@ impl Core {
 
             // If a first attempt gets back a different store or secret id than it generated, `apply` has replayed the
             // reply to an identical concurrent request. Report a conflict.
-            if call.first_try && planned != first_created_id(&reply.body) {
+            if call.first_try && first_created_id(&reply.body).is_some_and(|created| Some(created) != planned) {
                 let message = "an identical concurrent request has already created this";
                 return Err(ApiError::new(ErrorKind::AlreadyExists, message));
             }
@@ -400,16 +401,13 @@ impl Core {
 
 /// Returns the id of the store or the first secret that a command creates.
 fn first_planned_id(body: &CommandBody) -> Option<[u8; 16]> {
-    match body {
-        CommandBody::CreateStore { store, .. } | CommandBody::CreateStoreInDomain { store, .. } => {
-            Some(*store.as_bytes())
-        }
-        CommandBody::CreateSecrets { items, .. } | CommandBody::CreateWithReminders { items, .. } => {
-            items.first().map(|item| *item.id.as_bytes())
-        }
-        CommandBody::DuplicateSecret { item, .. } => Some(*item.id.as_bytes()),
-        _ => None,
-    }
+    let secrets = match body.target() {
+        Target::Store(_, store, StoreEffect::Create) => return Some(*store.as_bytes()),
+        Target::Secrets(secrets) => secrets,
+        Target::NewApp(new) => new.target_secrets(),
+        _ => return None,
+    };
+    secrets.created().next().map(|item| *item.id.as_bytes())
 }
 
 fn first_created_id(reply: &ReplyBody) -> Option<[u8; 16]> {

@@ -21,6 +21,7 @@ use crate::{
     CommandBody, Feature, Keyspace, Prefix, Reason, State, StorageUse, TypedKey, key,
     limits::{RESERVE_BYTES_MIN, RESERVE_DIVISOR, VERSIONS_MAX},
     state::{measure_record, measure_version},
+    target::{Target, WorkerEffect},
 };
 
 /// A limit that is exceeded after a command.
@@ -87,10 +88,11 @@ pub(super) fn charge(view: &mut View<'_>, body: &CommandBody) -> Verdict<()> {
 /// Whether the command rolls a Worker back, or changes it without new code or secrets, for example to replace a value.
 /// Both need new objects: each deployed version has a consumer with bindings.
 fn is_redeployment(body: &CommandBody, growth: &Growth) -> bool {
-    match body {
-        CommandBody::DeployWorker { .. } | CommandBody::DeployKeepingSecrets { .. } => true,
-        CommandBody::ChangeWorker { upload, .. } => upload.code.is_none() && !growth.adds_secret,
-        _ => false,
+    let Target::Worker(.., effect) = body.target() else { return false };
+    match effect {
+        WorkerEffect::Deploy(_) => true,
+        WorkerEffect::Change(upload) => upload.code.is_none() && !growth.adds_secret,
+        WorkerEffect::Upload(_) | WorkerEffect::Maintain => false,
     }
 }
 

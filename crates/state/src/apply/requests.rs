@@ -14,7 +14,9 @@ use crate::{
     Command, CommandBody, Feature, Keyspace, Prefix, Reason, Rejection, RejectionKind, Reply, TypedKey, key,
     limits::{REQUEST_AGE, REQUEST_BYTES_MAX, REQUESTS_EVICTED_MAX, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
+    properties::Retry,
     record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretRecord},
+    target::{Secrets, Target},
 };
 
 /// Returns the original response if this is a retry, and `None` if the request is new. Rejects an id that was used for
@@ -66,44 +68,42 @@ pub(crate) fn remember_response(
 
 /// Collects the ids and versions that are needed to give a retry the original response. Returns `None` if the stored
 /// reply is enough.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRecord>, Halt> {
-    use CommandBody::*;
+    if body.kind().properties().retry == Retry::Reply {
+        return Ok(None);
+    }
 
-    let (&account, &store, ids) = match body {
-        EditStore { store, .. } | MoveStore { store, .. } | SetVersionLimit { store, .. } => {
-            return Ok(Some(OutcomeRecord::Store(*store)));
-        }
-        LabelNode { node, .. } | RevokeNode { node, .. } | RevokeLostNode { node, .. } => {
-            return Ok(Some(OutcomeRecord::Node(*node)));
-        }
-        DeployWorker { account, worker, .. }
-        | DeployKeepingSecrets { account, worker, .. }
-        | EditWorker { account, worker, .. }
-        | ConfigureWorker { account, worker, .. } => {
-            let Some(record) = view.read(key::Worker { account: *account, worker: worker.clone() })? else {
-                return Ok(None);
-            };
-            return Ok(Some(OutcomeRecord::Worker {
+    let target = match body.target() {
+        Target::Secrets(secrets) => secrets,
+        Target::NewApp(new) => new.target_secrets(),
+        Target::Store(_, store, _) => return Ok(Some(OutcomeRecord::Store(store))),
+        Target::Node(node) => return Ok(Some(OutcomeRecord::Node(node))),
+        Target::Worker(account, worker, _) => {
+            let record = view.read(key::Worker { account, worker: worker.clone() })?;
+            return Ok(record.map(|record| OutcomeRecord::Worker {
                 newest: record.newest,
                 deployment: record.deployments.first().map(|last| last.id),
             }));
         }
-        SetValue { account, store, secret, .. }
-        | ChangeSecret { account, store, secret, .. }
-        | MovePointer { account, store, secret, .. }
-        | Undelete { account, store, secret } => (account, store, vec![*secret]),
-        SetValues { account, store, values, create, .. } | SetValuesByPlan { account, store, values, create, .. } => {
-            (account, store, values.iter().map(|new| new.secret).chain(create.iter().map(|item| item.id)).collect())
-        }
-        CreateSecrets { account, store, items, .. } | CreateWithReminders { account, store, items, .. } => {
-            (account, store, items.iter().map(|item| item.id).collect())
-        }
-        CreateApp(new) => (&new.consumer.account, &new.store, new.secrets.iter().map(|item| item.id).collect()),
-        CopySecrets { account, store, items, .. } => (account, store, items.iter().map(|item| item.copy.id).collect()),
-        DuplicateSecret { account, store, item, .. } => (account, store, vec![item.id]),
-        _ => return Ok(None),
+        // The request or the reply identifies these.
+        Target::Cluster
+        | Target::Caller
+        | Target::Account(_)
+        | Target::Rollout(..)
+        | Target::App(_)
+        | Target::Consumer(_)
+        | Target::ConsumerToken(..)
+        | Target::Binding(..)
+        | Target::Member(_)
+        | Target::Token(..)
+        | Target::Login(_)
+        | Target::Membership(_)
+        | Target::Reseal(_) => return Ok(None),
     };
 
+    let Secrets { account, store, .. } = target;
+    let ids = target.list_ids();
     let mut secrets = Vec::with_capacity(ids.len());
     for id in ids {
         let Some(record) = view.read(key::Secret { store, secret: id })? else { continue };

@@ -6,49 +6,40 @@ use types::{AccountId, SecretId, SecretName, StoreId, Version, WorkerName, Worke
 
 use super::State;
 use crate::{
-    CommandBody, NewSecret, PointerMove, Reason, RecordError,
+    CommandBody, Reason, RecordError,
     record::{BoundTo, OWN_SECRETS_STORE},
+    target::{SecretEffect, Target},
 };
 
 impl State {
     /// Returns a rejection reason if the command writes a per-Worker secret directly, so that its worker would not see
     /// the change.
     pub fn check_own_secret_write(&self, body: &CommandBody) -> Result<Option<Reason>, RecordError> {
-        use CommandBody::*;
+        if let CommandBody::SetDefaultPlan { store, plan, .. } = body
+            && !plan.stages.is_empty()
+            && self.holds_own_secrets(*store)?
+        {
+            return Ok(Some(Reason::OwnSecretsNotStaged));
+        }
 
-        let (account, store, changed, created): (_, _, Vec<SecretId>, &[NewSecret]) = match body {
-            SetDefaultPlan { store, plan, .. } if !plan.stages.is_empty() && self.holds_own_secrets(*store)? => {
-                return Ok(Some(Reason::OwnSecretsNotStaged));
-            }
-            MovePointer { to: PointerMove::DropCandidate, .. } => return Ok(None),
-            SetValue { account, store, secret, .. } | MovePointer { account, store, secret, .. } => {
-                (account, store, vec![*secret], &[])
-            }
-            SetValues { account, store, values, create, .. }
-            | SetValuesByPlan { account, store, values, create, .. } => {
-                (account, store, values.iter().map(|new| new.secret).collect(), create)
-            }
-            CreateSecrets { account, store, items, .. } | CreateWithReminders { account, store, items, .. } => {
-                (account, store, Vec::new(), items)
-            }
-            DuplicateSecret { account, store, item, .. } => (account, store, Vec::new(), std::slice::from_ref(item)),
-            CopySecrets { account, store, items, .. } if self.holds_own_secrets(*store)? => {
-                return items
-                    .iter()
-                    .find_map(|item| self.find_pin(*account, item.copy.id, &item.copy.name).transpose())
-                    .transpose();
-            }
-            _ => return Ok(None),
+        let Target::Secrets(secrets) = body.target() else { return Ok(None) };
+        let is_direct_write = match secrets.effect {
+            SecretEffect::Write | SecretEffect::Repoint => true,
+            SecretEffect::Rotate
+            | SecretEffect::Edit
+            | SecretEffect::Delete
+            | SecretEffect::Destroy
+            | SecretEffect::Maintain => false,
         };
-        if !self.holds_own_secrets(*store)? {
+        if !is_direct_write || !self.holds_own_secrets(secrets.store)? {
             return Ok(None);
         }
 
-        let mut written: Vec<_> = created.iter().map(|item| (item.id, item.name.clone())).collect();
-        for secret in changed {
-            written.extend(self.secret(*store, secret)?.map(|record| (secret, record.name)));
+        let mut written: Vec<_> = secrets.created().map(|item| (item.id, item.name.clone())).collect();
+        for secret in secrets.existing() {
+            written.extend(self.secret(secrets.store, secret)?.map(|record| (secret, record.name)));
         }
-        written.iter().find_map(|(secret, name)| self.find_pin(*account, *secret, name).transpose()).transpose()
+        written.iter().find_map(|(secret, name)| self.find_pin(secrets.account, *secret, name).transpose()).transpose()
     }
 
     pub(crate) fn holds_own_secrets(&self, store: StoreId) -> Result<bool, RecordError> {

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::{
-    BoundSecret, CommandBody, Feature, NewSecret, RecordError, State,
+    BoundSecret, CommandBody, Feature, RecordError, State,
     record::{BindingTarget, BoundTo},
+    target::{SecretEffect, StoreEffect, Target},
 };
 use types::{
     ConsumerKind, ConsumerRef, SecretId, StoreId, join_first,
@@ -40,37 +41,44 @@ pub(crate) struct VariableChange {
 
 impl VariableChange {
     /// Returns `None` if the command concerns no consumer.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn expect(state: &State, body: &CommandBody) -> Option<Self> {
-        use CommandBody::*;
         if !state.supports(Feature::Apps).ok()? {
             return None;
         }
-        let ids = |items: &[NewSecret]| Vec::from_iter(items.iter().map(|item| item.id));
 
-        let (store, secrets) = match body {
-            Bind { consumer, .. } | Unbind { consumer, .. } | ChangeApp { consumer, .. } | UndeleteApp { consumer } => {
-                return Some(Self::for_consumer(state, consumer));
+        let mut affects_single_bindings = false;
+        let (store, secrets) = match body.target() {
+            Target::Binding(consumer, ..) | Target::App(consumer) => return Some(Self::for_consumer(state, consumer)),
+            Target::NewApp(new) => return Some(Self::for_consumer(state, &new.consumer)),
+            Target::Store(_, store, StoreEffect::Edit | StoreEffect::Delete) => (store, None),
+            Target::Secrets(secrets) => {
+                // A new value changes nothing about a single binding, but a deletion or a new scope can end it.
+                affects_single_bindings = match secrets.effect {
+                    SecretEffect::Write | SecretEffect::Repoint => false,
+                    SecretEffect::Edit | SecretEffect::Delete => true,
+                    SecretEffect::Rotate | SecretEffect::Destroy | SecretEffect::Maintain => return None,
+                };
+                (secrets.store, Some(secrets.list_ids()))
             }
-            CreateApp(new) => return Some(Self::for_consumer(state, &new.consumer)),
-            DeleteStore { store, .. } | EditStore { store, .. } => (*store, None),
-            CreateSecrets { store, items, .. } | CreateWithReminders { store, items, .. } => (*store, Some(ids(items))),
-            SetValues { store, values, create, .. } | SetValuesByPlan { store, values, create, .. } => {
-                (*store, Some(values.iter().map(|new| new.secret).chain(ids(create)).collect()))
-            }
-            SetValue { store, secret, .. }
-            | MovePointer { store, secret, .. }
-            | EditSecret { store, secret, .. }
-            | ChangeSecret { store, secret, .. }
-            | Undelete { store, secret, .. } => (*store, Some(vec![*secret])),
-            DeleteSecrets { store, secrets, .. } => (*store, Some(secrets.clone())),
-            DuplicateSecret { store, item, .. } => (*store, Some(vec![item.id])),
-            CopySecrets { store, items, .. } => (*store, Some(items.iter().map(|item| item.copy.id).collect())),
-            _ => return None,
+            Target::Store(.., StoreEffect::Create | StoreEffect::Maintain)
+            | Target::Cluster
+            | Target::Caller
+            | Target::Account(_)
+            | Target::Rollout(..)
+            | Target::Consumer(_)
+            | Target::ConsumerToken(..)
+            | Target::Worker(..)
+            | Target::Member(_)
+            | Target::Token(..)
+            | Target::Login(_)
+            | Target::Node(_)
+            | Target::Membership(_)
+            | Target::Reseal(_) => return None,
         };
 
-        // A new value changes nothing about a single binding, but a deletion or a new scope can end it.
         let mut consumers = state.list_store_readers(store, CONSUMERS_MAX + 1);
-        if matches!(body, DeleteSecrets { .. } | EditSecret { .. } | ChangeSecret { .. } | Undelete { .. }) {
+        if affects_single_bindings {
             let bound = secrets.iter().flatten().flat_map(|secret| state.bound_by(BoundTo::Secret(*secret)));
             consumers.extend(bound.map(|(consumer, _)| consumer).take(CONSUMERS_MAX));
         }

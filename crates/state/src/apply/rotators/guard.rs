@@ -12,33 +12,35 @@ use crate::{
     },
     key,
     record::{SecretRecord, UserActivity},
+    target::{SecretEffect, Secrets, StoreEffect, Target},
 };
 
 /// Rejects writing, copying or deleting an automatically rotated secret. A copy, including the one kept for undelete,
 /// would still hold the password after it is revoked. A write could bring back an old password.
 pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
-    use CommandBody::*;
+    let Some(at) = find_rotated_secret(view, body.target()) else { return Ok(()) };
+    reject(Reason::SecretIsRotated { secret: find_secret(view, at)?.name })
+}
 
+fn find_rotated_secret(view: &View<'_>, target: Target<'_>) -> Option<SecretRef> {
+    if let Target::Store(account, store, StoreEffect::Delete) = target {
+        let secret = view.state.keys_of::<key::Rotator>(&Prefix::rotators(store)).next()?.secret;
+        return Some(SecretRef { account, store, secret });
+    }
+
+    let Target::Secrets(secrets) = target else { return None };
+    let Secrets { account, store, source_store, effect, .. } = secrets;
     let is_rotated = |secret: &SecretId| view.has(key::Rotated { secret: *secret });
-    let (&account, &store, rotated) = match body {
-        SetValue { account, store, secret, .. }
-        | Destroy { account, store, secret, .. }
-        | DuplicateSecret { account, store, source: secret, .. } => (account, store, Some(*secret).filter(is_rotated)),
-        SetValues { account, store, values, .. } | SetValuesByPlan { account, store, values, .. } => {
-            (account, store, values.iter().map(|new| new.secret).find(is_rotated))
-        }
-        CopySecrets { account, from, items, .. } => {
-            (account, from, items.iter().map(|item| item.source).find(is_rotated))
-        }
-        DeleteSecrets { account, store, secrets, .. } => (account, store, secrets.iter().copied().find(is_rotated)),
-        DeleteStore { account, store, .. } => {
-            (account, store, view.state.keys_of::<key::Rotator>(&Prefix::rotators(*store)).next().map(|key| key.secret))
-        }
-        _ => return Ok(()),
-    };
+    if let Some(secret) = secrets.sources().find(is_rotated) {
+        return Some(SecretRef { account, store: source_store, secret });
+    }
 
-    let Some(secret) = rotated else { return Ok(()) };
-    reject(Reason::SecretIsRotated { secret: find_secret(view, SecretRef { account, store, secret })?.name })
+    match effect {
+        SecretEffect::Write | SecretEffect::Delete | SecretEffect::Destroy => {
+            Some(SecretRef { account, store, secret: secrets.existing().find(is_rotated)? })
+        }
+        SecretEffect::Rotate | SecretEffect::Repoint | SecretEffect::Edit | SecretEffect::Maintain => None,
+    }
 }
 
 /// Changes which version of a secret is current, previous or the candidate. The other secrets of its rotation group, if
