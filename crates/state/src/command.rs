@@ -19,6 +19,7 @@ mod body;
 mod kek_rotation;
 mod keys;
 mod kind;
+mod level;
 mod modifier;
 mod nodes;
 pub mod properties;

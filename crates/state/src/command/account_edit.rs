@@ -6,8 +6,7 @@
 use serde::{Deserialize, Serialize};
 use types::KeyDomain;
 
-/// One change to an account's settings. Variants are encoded by index, so add new ones at the end. Older nodes cannot
-/// decode a new variant, so propose it only once its feature level is enabled.
+/// One change to an account's settings. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountEdit {
     /// Sets the maximum size of all modules of one version of a worker.

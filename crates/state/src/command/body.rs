@@ -18,7 +18,7 @@ use super::{
     rotators::{RotatorChange, RotatorStep},
 };
 use crate::{
-    AccessItem, CallNotes, Feature, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
+    AccessItem, CallNotes, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
         BoundTo, Claims, ClientSecret, DomainSet, IssuerKeys, IssuerSettings, RolloutPlan, RuleResult, WorkerContent,
@@ -433,37 +433,6 @@ pub enum CommandBody {
     SetVaultMount { account: AccountId, path: String, version: Option<types::vault_path::KvVersion>, force: bool },
     /// Sets how many versions a store keeps of each secret, and evicts those above the limit.
     SetVersionLimit { account: AccountId, store: StoreId, versions: u64 },
-}
-
-impl CommandBody {
-    /// The feature level that the command needs. It is above its kind's if older builds cannot decode its payload.
-    pub fn level(&self) -> FeatureLevel {
-        let feature = match self {
-            Self::ChangeRotator {
-                change:
-                    RotatorChange::Configure { .. }
-                    | RotatorChange::Pause
-                    | RotatorChange::Resume
-                    | RotatorChange::Keep { .. },
-                ..
-            }
-            | Self::StepRotator { step: RotatorStep::Watch(..) | RotatorStep::Lock { .. }, .. } => {
-                Feature::ReversibleRetirement
-            }
-            Self::ChangeSecret { edits, .. } if edits.iter().any(SecretEdit::is_about_json) => Feature::JsonObjects,
-            Self::EditIssuer { edits, .. } if edits.iter().any(IssuerEdit::changes_urls) => Feature::IssuerUrls,
-            Self::DecideRollout { decision: RolloutDecision::PromoteUntried(_), .. } => Feature::UntriedFiles,
-            Self::SetValuesByPlan { plan, .. }
-            | Self::SetDefaultPlan { plan, .. }
-            | Self::RetryRollout { plan: Some(plan), .. }
-                if plan.is_strict =>
-            {
-                Feature::UntriedFiles
-            }
-            _ => return self.kind().level(),
-        };
-        feature.level()
-    }
 }
 
 impl fmt::Debug for CommandBody {

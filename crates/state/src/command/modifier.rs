@@ -49,9 +49,10 @@ pub enum Modifier {
 
 impl Modifier {
     /// The lowest feature level at which every node can decode the modifier.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn level(&self) -> FeatureLevel {
         match self {
-            Self::EditIssuer(edits) if edits.iter().any(IssuerEdit::changes_urls) => Feature::IssuerUrls.level(),
+            Self::EditIssuer(edits) => edits.iter().map(IssuerEdit::level).fold(Feature::Modifiers.level(), Ord::max),
             Self::RemoveEdgesAfter(_) => Feature::AutomaticRemoval.level(),
             Self::NameToken(_) => Feature::CredentialOwners.level(),
             Self::UseReadGrants => Feature::TokenReadGrants.level(),
@@ -60,7 +61,9 @@ impl Modifier {
             Self::JsonObjects(_) | Self::MergedFrom(_) => Feature::JsonObjects.level(),
             Self::VersionsFrom(_) => Feature::VaultImports.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
-            _ => Feature::Modifiers.level(),
+            Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
+                Feature::Modifiers.level()
+            }
         }
     }
 

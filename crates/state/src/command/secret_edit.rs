@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use types::{Comment, ScopeSet, SecretScopes, UnixMillis, Version};
 
-/// One change to a secret's metadata. Variants are encoded by index, so add new ones at the end. Older nodes cannot
-/// decode a new variant, so propose it only once its feature level is enabled.
+/// One change to a secret's metadata. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretEdit {
     SetScopes(SecretScopes),

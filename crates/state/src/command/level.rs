@@ -1,0 +1,126 @@
+//! The feature level of a command's payload. A node that cannot decode a log entry stops, so each variant of an edit or
+//! step must say since when it exists.
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use types::FeatureLevel;
+
+use super::{
+    AccountEdit, AppEdit, CommandBody, IssuerEdit, KeyEdit, RolloutDecision, RotatorChange, RotatorStep, SecretEdit,
+};
+use crate::Feature;
+
+/// The level of a variant that is as old as its command.
+const ORIGINAL: FeatureLevel = FeatureLevel::new(1);
+
+impl CommandBody {
+    /// The feature level that the command needs. It is above its kind's if older builds cannot decode its payload.
+    pub fn level(&self) -> FeatureLevel {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other payloads are as old as their commands")]
+        let payload = match self {
+            Self::ChangeAccount { edits, .. } => edits.iter().map(AccountEdit::level).max(),
+            Self::ChangeSecret { edits, .. } => edits.iter().map(SecretEdit::level).max(),
+            Self::ChangeApp { edits, .. } => edits.iter().map(AppEdit::level).max(),
+            Self::CreateApp(new) => new.edits.iter().map(AppEdit::level).max(),
+            Self::EditIssuer { edits, .. } => edits.iter().map(IssuerEdit::level).max(),
+            Self::ChangeKeySettings { edits } => edits.iter().map(KeyEdit::level).max(),
+            Self::ChangeRotator { change, .. } => Some(change.level()),
+            Self::StepRotator { step, .. } => Some(step.level()),
+            Self::DecideRollout { decision, .. } => Some(decision.level()),
+            Self::SetValuesByPlan { plan, .. }
+            | Self::SetDefaultPlan { plan, .. }
+            | Self::RetryRollout { plan: Some(plan), .. } => plan.is_strict.then_some(Feature::UntriedFiles.level()),
+            _ => None,
+        };
+        self.kind().level().max(payload.unwrap_or(ORIGINAL))
+    }
+}
+
+impl AccountEdit {
+    const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::WorkerVersionBytes(..)
+            | Self::WorkerVersions(..)
+            | Self::ScriptBytes(..)
+            | Self::DefaultDomain(..) => ORIGINAL,
+        }
+    }
+}
+
+impl SecretEdit {
+    const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::SetScopes(..)
+            | Self::AddScopes(..)
+            | Self::RemoveScopes(..)
+            | Self::SetComment(..)
+            | Self::SetExpiry(..)
+            | Self::SetRotation(..) => ORIGINAL,
+            Self::SetPlanExempt(..) => Feature::PlanExemptions.level(),
+            Self::MarkJsonObject { .. } | Self::UnmarkJsonObject => Feature::JsonObjects.level(),
+        }
+    }
+}
+
+impl AppEdit {
+    const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::SetProject(..) | Self::SetEnvironment(..) | Self::Allow(..) | Self::Deny(..) => ORIGINAL,
+        }
+    }
+}
+
+impl IssuerEdit {
+    pub(super) const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::ClientSecret(..)
+            | Self::AllRules(..)
+            | Self::Userinfo(..)
+            | Self::RedirectUri(..)
+            | Self::IdentifyingClaims(..) => ORIGINAL,
+            Self::Urls(..) => Feature::IssuerUrls.level(),
+        }
+    }
+}
+
+impl KeyEdit {
+    const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::KekEvery(..) | Self::ResealAfterRotation(..) => ORIGINAL,
+        }
+    }
+}
+
+impl RotatorChange {
+    const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Enable { .. } | Self::Disable | Self::Rotate { .. } | Self::Retire { .. } => ORIGINAL,
+            Self::Configure { .. } | Self::Pause | Self::Resume | Self::Keep { .. } => {
+                Feature::ReversibleRetirement.level()
+            }
+        }
+    }
+}
+
+impl RotatorStep {
+    const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Begin { .. }
+            | Self::Publish { .. }
+            | Self::Abandon { .. }
+            | Self::Retire { .. }
+            | Self::Forget { .. }
+            | Self::Survey(..)
+            | Self::ReportCheck { .. } => ORIGINAL,
+            Self::Watch(..) | Self::Lock { .. } => Feature::ReversibleRetirement.level(),
+        }
+    }
+}
+
+impl RolloutDecision {
+    const fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Select(..) | Self::Advance | Self::RollBack => ORIGINAL,
+            Self::PromoteUntried(..) => Feature::UntriedFiles.level(),
+        }
+    }
+}
