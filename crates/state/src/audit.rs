@@ -4,6 +4,8 @@
 //! equal the [hash](AuditEntry::hash_of) of the preceding entry's stored bytes, and the hash of the last entry must
 //! equal the head.
 
+pub(crate) mod fields;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{

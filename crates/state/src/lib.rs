@@ -59,7 +59,7 @@ pub use access_item::AccessItem;
 pub use apply::{Halt, Rehearsal};
 pub use audit::{
     AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights,
-    AuditTarget, AuditValue, CopySources, NodePublicKeys,
+    AuditTarget, AuditValue, CopySources, NodePublicKeys, fields::AuditField,
 };
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{

@@ -4,7 +4,7 @@
 
 use anyhow::Result;
 use state::{
-    AppEdit, AuditChange, AuditEntry, AuditValue, CommandBody, GrantScope, State,
+    AppEdit, AuditChange, AuditEntry, AuditField, AuditValue, CommandBody, GrantScope, State,
     limits::PAGE_MAX,
     record::{BoundTo, RuleResult},
 };
@@ -39,7 +39,6 @@ fn revoke_credentials(state: &State, consumer: &ConsumerRef) -> Result<Vec<Comma
 fn unbind_lost(state: &State, consumer: &ConsumerRef, restored: &[AuditChange]) -> Result<Vec<CommandBody>> {
     let mut commands = Vec::new();
     for (name, target) in state.list_binding_targets(consumer)? {
-        let object = format!("binding {consumer} {name}");
         let is_target = |change: &AuditChange| match target.bound_to() {
             BoundTo::Secret(secret) => change.secret == Some(secret),
             BoundTo::Store(store) => {
@@ -47,7 +46,7 @@ fn unbind_lost(state: &State, consumer: &ConsumerRef, restored: &[AuditChange]) 
             }
         };
 
-        if !restored.iter().any(|change| change.object == object && is_target(change)) {
+        if !restored.iter().any(|change| change.is_of_binding(consumer, &name) && is_target(change)) {
             commands.push(CommandBody::Unbind { consumer: consumer.clone(), name });
         }
     }
@@ -56,7 +55,7 @@ fn unbind_lost(state: &State, consumer: &ConsumerRef, restored: &[AuditChange]) 
 
 fn deny_lost(state: &State, consumer: &ConsumerRef, restored: &[AuditChange]) -> Result<Option<CommandBody>> {
     let mut lost = state.app(consumer)?.map(|app| app.allowed).unwrap_or_default();
-    for change in restored.iter().filter(|change| change.field == "allowed_variable") {
+    for change in restored.iter().filter(|change| change.is_of(AuditField::ALLOWED_VARIABLE)) {
         if let Some(AuditValue::Text(name)) = &change.after {
             lost.remove(name);
         }

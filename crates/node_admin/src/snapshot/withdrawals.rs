@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AppEdit, AuditEntry, AuditIdentity, AuditValue, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin,
-    Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
+    AppEdit, AuditEntry, AuditField, AuditIdentity, AuditValue, Command, CommandBody, CommandKind, Feature,
+    NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
     properties::{Replay, Report, Restore},
     record::{BoundTo, NodeRole, RolloutEvent},
 };
@@ -515,7 +515,7 @@ impl Withdrawals {
 fn deny_again(consumer: ConsumerRef, entry: &AuditEntry) -> Option<CommandBody> {
     let changes = entry.context.iter().flat_map(|context| &context.changes);
     let denied =
-        changes.filter(|change| change.field == "allowed_variable").filter_map(|change| match &change.before {
+        changes.filter(|change| change.is_of(AuditField::ALLOWED_VARIABLE)).filter_map(|change| match &change.before {
             Some(AuditValue::Text(name)) => Some(AppEdit::Deny(name.clone())),
             _ => None,
         });

@@ -9,6 +9,7 @@ use super::find_store_name;
 use crate::{
     AccessItem, AuditChange, AuditValue, Grant, GrantScope, Keyspace, MemberRef, Rights, RuleRef, TypedKey,
     apply::{Halt, View, access::ownership},
+    audit::fields::{AuditField, ObjectKind, name_binding},
     key,
     limits::VERSIONS_MAX,
     record::{BindingTarget, NodeRole, RuleResult, SecretRecord, Urgency},
@@ -95,7 +96,9 @@ impl Object {
     fn roles(&self, view: &View<'_>, grants: &[Grant]) -> Result<Vec<Property>, Halt> {
         grants
             .iter()
-            .map(|grant| Ok(Property { scope: grant.scope, ..self.text("role", view.state.name_grant(*grant)?) }))
+            .map(|grant| {
+                Ok(Property { scope: grant.scope, ..self.text(AuditField::ROLE.name, view.state.name_grant(*grant)?) })
+            })
             .collect()
     }
 }
@@ -136,7 +139,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
             ))
         }
         TypedKey::Member { member } => {
-            let object = Object { scope: member.home(), name: format!("member {}", member.name) };
+            let object = Object { scope: member.home(), name: ObjectKind::Member.name_object(&member.name) };
             object.roles(view, &read_roles(view, member)?)
         }
         TypedKey::Rule { rule } => describe_rule(view, rule),
@@ -147,7 +150,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
 }
 
 fn name_secret(view: &View<'_>, record: &SecretRecord) -> Result<Object, Halt> {
-    let name = ["secret ", &find_store_name(view, record.store)?, "/", record.name.as_str()].concat();
+    let name = [ObjectKind::Secret.prefix(), &find_store_name(view, record.store)?, "/", record.name.as_str()].concat();
     Ok(Object { scope: GrantScope::Store(record.account, record.store), name })
 }
 
@@ -159,16 +162,16 @@ fn describe_secret(view: &View<'_>, store: StoreId, secret: SecretId) -> Propert
 
     let scopes = view.scopes_of(&record)?;
     let origin = if record.scopes == SecretScopes::from(scopes) { "" } else { " (inherited)" };
-    let scopes = object.property("scopes", AuditValue::Text(join_scopes(scopes) + origin));
+    let scopes = object.property(AuditField::SCOPES.name, AuditValue::Text(join_scopes(scopes) + origin));
 
-    let mut properties = vec![object.text("version", record.current.get()), scopes];
-    properties.extend(record.candidate.map(|candidate| object.text("candidate", candidate.get())));
+    let mut properties = vec![object.text(AuditField::VERSION.name, record.current.get()), scopes];
+    properties.extend(record.candidate.map(|candidate| object.text(AuditField::CANDIDATE.name, candidate.get())));
 
     if view.has(key::PlanExempt { secret }) {
         properties.push(object.text("ignores_default_plan", true));
     }
     if !record.comment.as_str().is_empty() {
-        let length = object.text("comment", format!("{} bytes", record.comment.as_str().len()));
+        let length = object.text(AuditField::COMMENT.name, format!("{} bytes", record.comment.as_str().len()));
         properties.push(Property { comment: Some(record.comment), ..length });
     }
     Ok(properties)
@@ -214,7 +217,8 @@ fn describe_rotator(view: &View<'_>, store: StoreId, secret: SecretId) -> Proper
 
 fn describe_store(view: &View<'_>, store: StoreId, field: &'static str, value: String) -> Properties {
     let Some(record) = view.read(key::Store { store })? else { return Ok(Vec::new()) };
-    let object = Object { scope: GrantScope::Store(record.account, store), name: format!("store {}", record.name) };
+    let object =
+        Object { scope: GrantScope::Store(record.account, store), name: ObjectKind::Store.name_object(&record.name) };
     Ok(vec![object.text(field, value)])
 }
 
@@ -224,25 +228,26 @@ fn describe_binding(view: &View<'_>, consumer: ConsumerRef, name: BindingName) -
     };
     let object = Object {
         scope: GrantScope::Store(consumer.account, binding.target.store()),
-        name: format!("binding {consumer} {name}"),
+        name: name_binding(&consumer, &name),
     };
 
     Ok(vec![match binding.target {
-        BindingTarget::Store { name, .. } => object.text("target", name),
+        BindingTarget::Store { name, .. } => object.text(AuditField::BINDING_TARGET.name, name),
         BindingTarget::Secret { store, secret, name } => Property {
             secret: Some(secret),
-            ..object.text("target", format!("{}/{name}", find_store_name(view, store)?))
+            ..object.text(AuditField::BINDING_TARGET.name, format!("{}/{name}", find_store_name(view, store)?))
         },
     }])
 }
 
 fn describe_app(view: &View<'_>, consumer: ConsumerRef) -> Properties {
     let Some(app) = view.read(key::App { consumer: consumer.clone() })? else { return Ok(Vec::new()) };
-    let object = Object { scope: GrantScope::Store(consumer.account, app.store), name: format!("app {consumer}") };
+    let object =
+        Object { scope: GrantScope::Store(consumer.account, app.store), name: ObjectKind::App.name_object(&consumer) };
 
     let mut properties = Vec::from_iter(app.project.map(|project| object.text("project", project)));
     properties.extend(app.environment.map(|environment| object.text("environment", environment)));
-    properties.extend(app.allowed.iter().map(|name| object.text("allowed_variable", name)));
+    properties.extend(app.allowed.iter().map(|name| object.text(AuditField::ALLOWED_VARIABLE.name, name)));
     Ok(properties)
 }
 

@@ -1,0 +1,67 @@
+//! Typed names for the changes that code looks for in audit entries. `apply` writes these names, and searches and
+//! restores read them.
+
+use types::{BindingName, ConsumerRef};
+
+use super::AuditChange;
+
+#[derive(Clone, Copy)]
+pub(crate) enum ObjectKind {
+    App,
+    Binding,
+    Member,
+    Secret,
+    Store,
+}
+
+impl ObjectKind {
+    /// The start of [`AuditChange::object`].
+    pub(crate) const fn prefix(self) -> &'static str {
+        match self {
+            Self::App => "app ",
+            Self::Binding => "binding ",
+            Self::Member => "member ",
+            Self::Secret => "secret ",
+            Self::Store => "store ",
+        }
+    }
+
+    pub(crate) fn name_object(self, name: impl std::fmt::Display) -> String {
+        format!("{}{name}", self.prefix())
+    }
+}
+
+pub(crate) fn name_binding(consumer: &ConsumerRef, name: &BindingName) -> String {
+    ObjectKind::Binding.name_object(format_args!("{consumer} {name}"))
+}
+
+/// A property of one kind of object.
+#[derive(Clone, Copy)]
+pub struct AuditField {
+    object: ObjectKind,
+    pub(crate) name: &'static str,
+}
+
+impl AuditField {
+    pub const ALLOWED_VARIABLE: Self = Self { object: ObjectKind::App, name: "allowed_variable" };
+    pub(crate) const BINDING_TARGET: Self = Self { object: ObjectKind::Binding, name: "target" };
+    pub(crate) const ROLE: Self = Self { object: ObjectKind::Member, name: "role" };
+    pub(crate) const VERSION: Self = Self { object: ObjectKind::Secret, name: "version" };
+    pub(crate) const CANDIDATE: Self = Self { object: ObjectKind::Secret, name: "candidate" };
+    pub(crate) const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
+    pub(crate) const COMMENT: Self = Self { object: ObjectKind::Secret, name: "comment" };
+}
+
+impl AuditChange {
+    pub fn is_of(&self, field: AuditField) -> bool {
+        self.field == field.name && self.object.starts_with(field.object.prefix())
+    }
+
+    pub fn is_of_binding(&self, consumer: &ConsumerRef, name: &BindingName) -> bool {
+        self.object == name_binding(consumer, name)
+    }
+
+    pub fn is_of_store(&self) -> bool {
+        self.object.starts_with(ObjectKind::Store.prefix())
+    }
+}
