@@ -5,6 +5,7 @@
 //! equal the head.
 
 pub(crate) mod fields;
+mod search;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -193,30 +193,9 @@ fn parse_action(name: &str) -> Result<CommandKind, FieldError> {
     })
 }
 
-/// Returns `action` together with the commands that replace it at higher feature levels, so that a search for `action`
-/// matches all of them.
-fn with_successors(action: CommandKind) -> Vec<CommandKind> {
-    let successors: &[CommandKind] = match action {
-        CommandKind::SetValue => &[CommandKind::SetValues, CommandKind::SetValuesByPlan, CommandKind::SetVariables],
-        CommandKind::SetValues => &[CommandKind::SetValuesByPlan, CommandKind::SetVariables],
-        CommandKind::CreateSecrets => &[CommandKind::SetVariables, CommandKind::CreateApp],
-        CommandKind::CreateStore | CommandKind::CreateConsumer | CommandKind::Bind => &[CommandKind::CreateApp],
-        CommandKind::DeleteStore | CommandKind::DeleteConsumer => &[CommandKind::DeleteApp],
-        CommandKind::EditSecret | CommandKind::EditWithReminder => &[CommandKind::ChangeSecret],
-        CommandKind::UploadWorker => &[CommandKind::ChangeWorker],
-        CommandKind::DeployWorker => &[CommandKind::ChangeWorker, CommandKind::DeployKeepingSecrets],
-        CommandKind::EditWorker => &[CommandKind::ConfigureWorker],
-        _ => &[],
-    };
-    [&[action], successors].concat()
-}
-
 impl UnresolvedFilter {
     pub(crate) fn read(message: v1::AuditFilter) -> Result<Self, FieldError> {
-        let mut actions = Vec::new();
-        for name in &message.actions {
-            actions.extend(with_successors(parse_action(name)?));
-        }
+        let actions = message.actions.iter().map(|name| parse_action(name)).collect::<Result<_, _>>()?;
 
         let time = |ms: u64| (ms > 0).then(|| UnixMillis::new(ms));
         let filter = Filter {
@@ -326,7 +305,7 @@ impl Filter {
         visibility: &Visibility,
         mut entry: AuditEntry,
     ) -> Option<(AuditEntry, Vec<usize>)> {
-        if !self.actions.is_empty() && !self.actions.contains(&entry.action) {
+        if !self.matches_action(&entry) {
             return None;
         }
 
@@ -340,8 +319,13 @@ impl Filter {
             return (whole || !indexes.is_empty()).then_some((entry, indexes));
         }
 
+        // Match the action again, so that the result does not reveal a hidden change.
         let entry = visibility.redact(entry)?;
-        self.matches(&entry).then_some((entry, Vec::new()))
+        (self.matches_action(&entry) && self.matches(&entry)).then_some((entry, Vec::new()))
+    }
+
+    fn matches_action(&self, entry: &AuditEntry) -> bool {
+        self.actions.is_empty() || self.actions.iter().any(|action| entry.matches_action(*action))
     }
 
     fn is_whole_but_actions(&self) -> bool {

@@ -73,11 +73,11 @@ kinds! {
     SetValue = 6, "set-value", level 1, needs ManageSecrets on Target,
         audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
     EditSecret = 7, "edit-secret", level 1, needs ManageSecrets on Target,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Edit);
+        audit Update [ChangeSecret], retry Reply, issues Nothing, backup Valid, restore Report(Edit);
     DeleteSecrets = 8, "delete-secrets", level 1, needs ManageSecrets on Target,
         audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Deletion);
     DuplicateSecret = 9, "duplicate-secret", level 1, needs ManageSecrets on Target,
-        audit Create [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+        audit Create [CreateSecrets], retry Outcome, issues Nothing, backup Valid, restore Ignore;
     MovePointer = 10, "move-pointer", level 1, needs ManageSecrets on Target,
         audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
     ResealValue = 11, "reseal-value", level 1, needs ManageDataKeys on Target,
@@ -89,7 +89,8 @@ kinds! {
     CreateConsumerToken = 14, "create-consumer-token", level 1, needs ManageConsumers on Target,
         audit Create [], retry Reply, issues Expiring, backup Valid, restore Replay(NewConsumerToken);
     RollConsumerToken = 15, "roll-consumer-token", level 1, needs ManageConsumers on Target,
-        audit Update [], retry Reply, issues Expiring, backup Outdated, restore Replay(ConsumerTokenRoll);
+        audit Update [CreateConsumerToken, RevokeConsumerToken], retry Reply, issues Expiring,
+        backup Outdated, restore Replay(ConsumerTokenRoll);
     RevokeConsumerToken = 16, "revoke-consumer-token", level 1, needs ManageConsumers on Target,
         audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(ConsumerTokenRevocation);
     Bind = 17, "bind", level 1, needs Bind on Target,
@@ -109,11 +110,11 @@ kinds! {
     SetSignerSet = 24, "set-signer-set", level 1, needs ManageNodes on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     CreateOperatorToken = 25, "create-operator-token", level 1, needs ManageTokens on Target,
-        audit Create [], retry Reply, issues OperatorToken, backup Valid, restore Ignore;
+        audit Create [CreateToken], retry Reply, issues OperatorToken, backup Valid, restore Ignore;
     RevokeOperatorToken = 26, "revoke-operator-token", level 1, needs ManageTokens on Target,
         audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(TokenRevocation);
     SetQuota = 27, "set-quota", level 1, needs SetQuota on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+        audit Update [EditQuota, EditLimits], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     RaiseFeatureLevel = 28, "raise-feature-level", level 1, needs RaiseLevel on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     Tick = 29, "tick", level 1, needs Housekeep on Cluster,
@@ -125,11 +126,11 @@ kinds! {
     RevokeJoinToken = 32, "revoke-join-token", level 1, needs ManageJoinTokens on Cluster,
         audit Delete [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     EnrolNode = 33, "enrol-node", level 1, needs EnrolNodes on Cluster,
-        audit Create [], retry Reply, issues Derived, backup Valid, restore Report(NewNode);
+        audit Create [RegisterNode], retry Reply, issues Derived, backup Valid, restore Report(NewNode);
     UpdateNode = 34, "update-node", level 1, needs ManageNodes on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     EditQuota = 35, "edit-quota", level 2, needs SetQuota on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+        audit Update [SetQuota, EditLimits], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     RotateAuthority = 36, "rotate-authority", level 1, needs ManageAuthority on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Outdated, restore Report(Authority);
     FinishAuthority = 37, "finish-authority", level 1, needs ManageAuthority on Cluster,
@@ -152,41 +153,42 @@ kinds! {
     RevokeRole = 44, "revoke-role", level 3, needs ManageTokens on Target,
         audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Replay(RoleRevocation);
     CreateToken = 45, "create-token", level 3, needs ManageTokens on Target,
-        audit Create [], retry Reply, issues OperatorToken, backup Valid, restore Ignore;
+        audit Create [CreateOperatorToken], retry Reply, issues OperatorToken, backup Valid, restore Ignore;
     RollOperatorToken = 46, "roll-operator-token", level 3, needs ManageTokens on Target,
-        audit Update [], retry Reply, issues OperatorToken, backup Outdated, restore Replay(TokenRoll);
+        audit Update [CreateToken, CreateOperatorToken, RevokeOperatorToken], retry Reply, issues OperatorToken,
+        backup Outdated, restore Replay(TokenRoll);
     EditLimits = 47, "edit-limits", level 3, needs SetQuota on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+        audit Update [SetQuota, EditQuota], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     Undelete = 48, "undelete-secret", level 3, needs ManageSecrets on Target,
         audit Update [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
     Destroy = 49, "destroy-secret", level 3, needs ManageSecrets on Target,
         audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Destruction);
     CreateWithReminders = 50, "create-secrets-with-reminders", level 3, needs ManageSecrets on Target,
-        audit Create [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+        audit Create [CreateSecrets], retry Outcome, issues Nothing, backup Valid, restore Ignore;
     EditWithReminder = 51, "edit-secret-with-reminder", level 3, needs ManageSecrets on Target,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Edit);
+        audit Update [EditSecret, ChangeSecret], retry Reply, issues Nothing, backup Valid, restore Report(Edit);
     NoteCalls = 60, "note-calls", level 3, needs Housekeep on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     RevokeLostNode = 61, "revoke-lost-node", level 3, needs RevokeNode on Cluster,
-        audit Delete [], retry Outcome, issues Nothing, backup Outdated, restore Replay(NodeRevocation);
+        audit Delete [RevokeNode], retry Outcome, issues Nothing, backup Outdated, restore Replay(NodeRevocation);
     UndeleteStore = 62, "undelete-store", level 4, needs ManageStores on Target,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     EditStore = 63, "edit-store", level 5, needs ManageStores on Target,
         audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
     RecoverAccess = 64, "recover-access", level 5, needs Housekeep on Cluster,
-        audit Update [], retry Reply, issues Derived, backup Valid, restore Ignore;
+        audit Update [CreateToken, CreateOperatorToken], retry Reply, issues Derived, backup Valid, restore Ignore;
     NoteReads = 65, "note-reads", level 6, needs Housekeep on Cluster,
         audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     UploadWorker = 66, "upload-worker", level 7, needs DeployWorkers on Target,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+        audit Update [ChangeWorker], retry Reply, issues Nothing, backup Valid, restore Ignore;
     DeployWorker = 67, "deploy-worker", level 7, needs DeployWorkers on Target,
         audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Deployment);
     DeleteWorker = 68, "delete-worker", level 7, needs DeployWorkers on Target,
         audit Delete [], retry Reply, issues Nothing, backup Outdated, restore Report(Deployment);
     EditWorker = 69, "edit-worker", level 7, needs DeployWorkers on Target,
-        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Settings);
+        audit Update [ConfigureWorker], retry Outcome, issues Nothing, backup Valid, restore Report(Settings);
     EditWorkerLimits = 70, "edit-worker-limits", level 7, needs SetQuota on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+        audit Update [ChangeAccount], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     SetValues = 71, "set-values", level 8, needs ManageSecrets on Target,
         audit Update [SetValue], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
     ChangeWorker = 72, "change-worker", level 8, needs DeployWorkers on Target,
@@ -199,17 +201,17 @@ kinds! {
     RetireWorkerVersions = 75, "retire-worker-versions", level 8, needs Housekeep on Cluster,
         audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     ChangeAccount = 76, "change-account", level 8, needs SetQuota on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
+        audit Update [EditWorkerLimits], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     ChangeSecret = 77, "change-secret", level 8, needs ManageSecrets on Target,
         audit Update [EditSecret, EditWithReminder], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
     CreateDomain = 78, "create-key-domain", level 8, needs ManageDomains on Cluster,
         audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageStores on Account,
-        audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+        audit Create [CreateStore], retry Reply, issues Nothing, backup Valid, restore Ignore;
     CreateJoinTokenForDomains = 80, "create-join-token-for-domains", level 8, needs ManageJoinTokens on Cluster,
-        audit Create [], retry Reply, issues Expiring, backup Valid, restore Ignore;
+        audit Create [CreateJoinToken], retry Reply, issues Expiring, backup Valid, restore Ignore;
     MoveStore = 81, "move-store", level 8, needs ManageDomains on Cluster,
-        audit Update [], retry Outcome, issues Nothing, backup Outdated, restore Report(KeyDomain);
+        audit Update [EditStore], retry Outcome, issues Nothing, backup Outdated, restore Report(KeyDomain);
     ChangeKeySettings = 82, "change-key-settings", level 8, needs ManageKekEpochs on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     RotateKek = 83, "rotate-kek", level 8, needs ManageKekEpochs on Cluster,
@@ -233,7 +235,7 @@ kinds! {
     RemoveNode = 93, "remove-node", level 8, needs ManageNodes on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(NodeRemoval);
     LeaveCluster = 94, "leave-cluster", level 8, needs EnrolNodes on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(NodeRemoval);
+        audit Update [RemoveNode], retry Reply, issues Nothing, backup Valid, restore Replay(NodeRemoval);
     UnlistNodes = 95, "unlist-former-nodes", level 8, needs Housekeep on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     // These three affect only the caller's own token. They have no target scope, so any valid token is allowed.
@@ -256,15 +258,15 @@ kinds! {
     LogIn = 115, "login", level 8, needs Housekeep on Cluster,
         audit Create [], retry Reply, issues Derived, backup Valid, restore Ignore;
     AdmitEdge = 116, "admit-edge", level 8, needs EnrolNodes on Cluster,
-        audit Create [], retry Reply, issues Derived, backup Valid, restore Report(NewNode);
+        audit Create [EnrolNode, RegisterNode], retry Reply, issues Derived, backup Valid, restore Report(NewNode);
     SetValuesByPlan = 120, "set-values-by-plan", level 8, needs ManageSecrets on Target,
         audit Update [SetValue, SetValues], retry Outcome, issues Nothing, backup Valid, restore Report(Value);
     SetDefaultPlan = 121, "set-default-plan", level 8, needs ManageStores on Target,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(DefaultPlan);
+        audit Update [EditStore], retry Reply, issues Nothing, backup Valid, restore Report(DefaultPlan);
     SteerRollout = 122, "steer-rollout", level 8, needs ManageSecrets on Target,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     StepRollout = 123, "step-rollout", level 8, needs Housekeep on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+        audit Update [DecideRollout], retry Reply, issues Nothing, backup Valid, restore Ignore;
     RecordRolloutHealth = 124, "note-trials", level 8, needs Housekeep on Cluster,
         audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     LabelNode = 125, "label-node", level 8, needs ManageNodes on Cluster,
@@ -298,7 +300,7 @@ kinds! {
         audit Update [SetValue, SetValues, CreateSecrets], retry Reply, issues Nothing,
         backup Valid, restore Report(Value);
     CopySecrets = 142, "copy-secrets", level 9, needs ManageSecrets on Target,
-        audit Create [], retry Outcome, issues Nothing, backup Valid, restore Ignore;
+        audit Create [CreateSecrets], retry Outcome, issues Nothing, backup Valid, restore Ignore;
     EditIssuer = 143, "edit-issuer", level 9, needs ManageTokens on Cluster,
         audit Update [], retry Reply, issues LoginRule, backup Outdated, restore Report(Issuer);
     ResealClientSecret = 144, "reseal-client-secret", level 9, needs Housekeep on Cluster,
@@ -323,7 +325,7 @@ kinds! {
         audit Delete [DeleteStore, DeleteConsumer], retry Reply, issues Nothing,
         backup Outdated, restore Replay(ConsumerDeletion);
     UndeleteApp = 153, "undelete-app", level 10, needs ManageConsumers on Account,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(AppUndeletion);
+        audit Update [CreateConsumer], retry Reply, issues Nothing, backup Valid, restore Replay(AppUndeletion);
     NameCluster = 154, "name-cluster", level 10, needs Housekeep on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     NoteKubernetesNodes = 155, "note-kubernetes-nodes", level 10, needs Housekeep on Cluster,
@@ -331,7 +333,7 @@ kinds! {
     SetVaultMount = 156, "set-vault-mount", level 10, needs ManageStores on Target,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     SetVersionLimit = 157, "set-version-limit", level 10, needs ManageStores on Target,
-        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(VersionLimit);
+        audit Update [EditStore], retry Outcome, issues Nothing, backup Valid, restore Report(VersionLimit);
 }
 
 impl CommandKind {
