@@ -256,6 +256,8 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         Ok((body, change_set)) => {
             if revokes {
                 backups::outdate(view)?;
+            } else if identity.operator().is_some() {
+                backups::outdate_after_removal(view)?;
             }
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
             (Ok(Reply { position, time: view.time, body }), change_set)

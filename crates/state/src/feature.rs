@@ -181,6 +181,9 @@ features! {
     VersionLimits: level 10;
     /// A conditional batch can replace several candidates of one rollout.
     BatchesEndRollouts: level 10;
+
+    /// Any requested removal of values outdates backups, and so does replacing an issuer.
+    RemovalsOutdateBackups: level 11;
 }
 
 impl Feature {

@@ -106,4 +106,4 @@ use types::FeatureLevel;
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build
 /// must be able to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.
-pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(10);
+pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(11);

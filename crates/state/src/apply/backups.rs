@@ -10,7 +10,7 @@ use types::LogIndex;
 
 use super::{Halt, Verdict, View};
 use crate::{
-    Feature, RecordError, ReplyBody, State, key,
+    Feature, Keyspace, RecordError, ReplyBody, State, TypedKey, key,
     record::{BackupInvalidationRecord, LastBackupRecord},
 };
 
@@ -29,6 +29,41 @@ pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
         view.put(key::LastOutdating, &BackupInvalidationRecord { index: view.index, time: view.time });
     }
     Ok(())
+}
+
+/// Outdates backups if an operator's command, of whichever kind, has removed values or overwritten an issuer.
+pub(super) fn outdate_after_removal(view: &mut View<'_>) -> Result<(), Halt> {
+    let has_replaced_issuer = view.list_writes(Keyspace::Issuer).any(|(key, _)| view.state.stored(key).is_some());
+    if (has_replaced_issuer || has_removed_values(view)?) && view.supports(Feature::RemovalsOutdateBackups)? {
+        outdate(view)?;
+    }
+    Ok(())
+}
+
+/// Whether values were removed for their own sake. Making room does not count, or every write would need a backup.
+fn has_removed_values(view: &View<'_>) -> Result<bool, Halt> {
+    let has_put = |keyspace| view.list_writes(keyspace).any(|(_, record)| record.is_some());
+    let has_deleted = |keyspace| view.list_writes(keyspace).any(|(_, record)| record.is_none());
+    if has_put(Keyspace::Value) || has_put(Keyspace::WorkerVersion) {
+        return Ok(false);
+    }
+
+    // Every job removes values, though perhaps none in its first step.
+    let has_removed = has_deleted(Keyspace::Value) || has_deleted(Keyspace::DeletedValue) || has_put(Keyspace::Job);
+    Ok(has_removed && !has_promoted(view)?)
+}
+
+fn has_promoted(view: &View<'_>) -> Result<bool, Halt> {
+    for (key, _) in view.list_writes(Keyspace::Secret) {
+        if let Ok(TypedKey::Secret { store, secret }) = key.decode()
+            && let Some(before) = view.state.secret(store, secret)?
+            && let Some(after) = view.live_secret(store, secret)?
+            && before.current != after.current
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl State {

@@ -118,6 +118,12 @@ impl<'a> View<'a> {
         propagated.map(|(key, value)| WrittenRecord { key, before: self.state.stored(key), after: value.as_deref() })
     }
 
+    /// The records of one keyspace that this command has written so far. `None` is a deletion.
+    pub(crate) fn list_writes(&self, keyspace: Keyspace) -> impl Iterator<Item = (&Key, Option<&[u8]>)> {
+        let written = self.overlay.iter().filter(move |(key, _)| key.as_bytes().first() == Some(&keyspace.number()));
+        written.map(|(key, value)| (key, value.as_deref()))
+    }
+
     pub(crate) fn count_writes(&self) -> usize {
         self.overlay.len()
     }

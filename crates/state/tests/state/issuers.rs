@@ -218,3 +218,18 @@ fn pod_token_can_be_used_only_once() {
     assert!(fixture.state.records().all(|(key, _)| key.keyspace() != Some(Keyspace::SpentToken)));
     assert_eq!(admit(&mut fixture, 6, "uid-c", "one"), "pod_token_spent");
 }
+
+#[test]
+fn replacing_an_issuer_outdates_backups() {
+    let mut fixture = Fixture::with_issuers();
+    assert_eq!(fixture.state.last_backup_invalidation().unwrap(), None);
+
+    let mut bodies = fixture.log.iter().map(|command| command.body.clone());
+    let Some(CommandBody::PutIssuer { issuer, settings, published, .. }) =
+        bodies.find(|body| matches!(body, CommandBody::PutIssuer { .. }))
+    else {
+        panic!("no issuer was added")
+    };
+    fixture.root(CommandBody::PutIssuer { issuer, settings, published, replace: true }).result.unwrap();
+    assert!(fixture.state.last_backup_invalidation().unwrap().is_some());
+}

@@ -153,3 +153,51 @@ fn older_levels_recognise_evicted_versions_by_a_full_history() {
     fixture.write_history(66);
     assert_eq!(fixture.list_evicted(), [1, 2]);
 }
+
+impl Fixture {
+    fn last_command_outdated_backups(&self) -> bool {
+        self.state.last_backup_invalidation().unwrap().is_some_and(|last| last.index == self.state.applied_index())
+    }
+
+    fn move_pointer_of_a(&mut self, to: PointerMove) {
+        let body = CommandBody::MovePointer {
+            account: account("acme"),
+            store: store("main"),
+            secret: secret("A"),
+            to,
+            expect: None,
+        };
+        assert_eq!(self.run(body), "ok");
+    }
+}
+
+#[test]
+fn requested_removal_outdates_backups_from_level_11() {
+    for (level, outdates) in [(10, false), (11, true)] {
+        let mut fixture = bootstrap_at(level);
+        fixture.write_history(5);
+
+        fixture.limit_versions(2);
+        assert_eq!(fixture.last_command_outdated_backups(), outdates, "a lower limit at level {level}");
+
+        // Without an undelete window, a dropped candidate is destroyed at once.
+        let edit = LimitsEdit { undelete_window_ms: Some(0), ..Default::default() };
+        assert_eq!(fixture.run(CommandBody::EditLimits { account: None, edit }), "ok");
+        fixture.set_as("A", 1, Stage::Candidate);
+        fixture.move_pointer_of_a(PointerMove::DropCandidate);
+        assert_eq!(fixture.last_command_outdated_backups(), outdates, "a dropped candidate at level {level}");
+    }
+}
+
+#[test]
+fn making_room_for_a_version_does_not_outdate_backups() {
+    let mut fixture = bootstrap();
+    fixture.write_history(2);
+    fixture.limit_versions(2);
+    fixture.set("A", 1);
+    fixture.set_as("A", 1, Stage::Candidate);
+    fixture.move_pointer_of_a(PointerMove::Promote);
+
+    assert_eq!(fixture.list_versions("A"), [3, 4]);
+    assert_eq!(fixture.state.last_backup_invalidation().unwrap(), None);
+}
