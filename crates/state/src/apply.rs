@@ -60,7 +60,7 @@ use workers::{WorkerRef, own_secrets};
 
 use crate::{
     Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, Feature, LimitsEdit, Modifier, Principal, Reason,
-    Rejection, Reply, ReplyBody, SecretEdit, State, key, properties::Backup,
+    Rejection, Reply, ReplyBody, SecretEdit, State, StoreEdit, key, properties::Backup,
 };
 
 impl State {
@@ -473,7 +473,10 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::UpdateNode { node, address, feature_level } => {
             nodes::update(view, *node, address.as_ref(), *feature_level)
         }
-        CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
+        CommandBody::EditStore { account, store, scopes } => {
+            stores::edit(view, *account, *store, &[StoreEdit::SetScopes(*scopes)])
+        }
+        CommandBody::ChangeStore { account, store, edits } => stores::edit(view, *account, *store, edits),
         CommandBody::SetVersionLimit { account, store, versions } => {
             version_limit::set(view, *account, *store, *versions)
         }

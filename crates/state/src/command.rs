@@ -27,6 +27,7 @@ mod rollouts;
 mod rotators;
 mod secret_edit;
 mod secrets;
+mod store_edit;
 pub mod target;
 mod workers;
 
@@ -52,6 +53,7 @@ pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
 pub use rotators::{RotatorChange, RotatorStep, UserSurvey, UserWatch};
 pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use secrets::{CopiedSecret, NewSecret, NewValue, PointerMove, Reminder, ReportedRead, SealedInput, Stage};
+pub use store_edit::StoreEdit;
 pub use workers::{BindingSource, NewBinding, NewDeployment, WorkerCode, WorkerEdit, WorkerUpload};
 
 use crate::{FEATURE_LEVEL_MAX, format, format::FormatError, limits::CHANGE_SET_BYTES_MAX};

@@ -184,6 +184,8 @@ features! {
 
     /// Any requested removal of values outdates backups, and so does replacing an issuer.
     RemovalsOutdateBackups: level 11;
+    /// A command carries a list of edits to a store's options.
+    StoreEditLists: level 11;
 }
 
 impl Feature {

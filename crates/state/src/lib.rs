@@ -69,7 +69,7 @@ pub use command::{
     NewNode, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder,
     ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
     RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage,
-    StorageEdit, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    StorageEdit, StoreEdit, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
     properties, target,
 };
 pub use content::Content;

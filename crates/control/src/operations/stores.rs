@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use state::{
-    CommandBody, CommandKind, DeletionPreview, Feature, ReplyBody, Right, State, record::OutcomeRecord, target::Target,
+    CommandBody, CommandKind, DeletionPreview, Feature, ReplyBody, Right, State, StoreEdit, record::OutcomeRecord,
+    target::Target,
 };
 use types::{KeyDomain, StoreId, StoreName};
 use wire::{
@@ -113,7 +114,14 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Res
 
     let plan = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
-        Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes })
+        if !state.supports(Feature::StoreEditLists)? {
+            return Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes });
+        }
+        Ok(CommandBody::ChangeStore {
+            account: store.account,
+            store: store.id,
+            edits: vec![StoreEdit::SetScopes(scopes)],
+        })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
 

@@ -346,7 +346,7 @@ impl Withdrawals {
         let names = Names(state);
 
         let change = match change {
-            Report::Edit => "was edited: check its scopes",
+            Report::Edit => &format!("was edited: check its {}", name_edited_options(entry)),
             Report::Value => "changed: check its value and scopes",
             Report::DefaultPlan => "had its default rollout plan changed: set it again before you write to it",
             Report::Deletion => "was deleted after the backup and is restored",
@@ -522,6 +522,13 @@ fn deny_again(consumer: ConsumerRef, entry: &AuditEntry) -> Option<CommandBody> 
 
     let edits: Vec<_> = denied.collect();
     if edits.is_empty() { None } else { Some(CommandBody::ChangeApp { consumer, edits }) }
+}
+
+/// Names the options of a store that an entry has changed. Otherwise the scopes are what matters for access.
+fn name_edited_options(entry: &AuditEntry) -> String {
+    let options: Vec<_> =
+        entry.changes().iter().filter(|change| change.is_of_store()).map(|change| change.field.as_str()).collect();
+    if options.is_empty() { "scopes".to_owned() } else { options.join(" and ") }
 }
 
 fn describe_join(node: NodeId) -> String {

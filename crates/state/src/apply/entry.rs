@@ -179,8 +179,8 @@ fn add_affected_secrets(
 
 fn describe_action(command: &Command) -> CommandKind {
     match command.body.kind() {
-        // Audit `DecideRollout` as `StepRollout`, because programs that track rollouts in the audit log expect that
-        // action.
+        // These keep the actions of the commands that they replace, which programs that read the log expect.
+        CommandKind::ChangeStore => CommandKind::EditStore,
         CommandKind::DecideRollout => CommandKind::StepRollout,
         CommandKind::CreateApp => CommandKind::CreateApp,
         _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {

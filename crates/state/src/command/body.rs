@@ -13,8 +13,8 @@ use super::{
     AccountEdit, Admission, AppEdit, CopiedSecret, EnrolNode, HealthReport, InitCluster, KekStep, KeyEdit, LimitsEdit,
     MemberNote, NewApp, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet,
     NewValue, PointerMove, Reminder, ReminderEdit, ReportedRead, ResealCursor, ResealStep, Rewrap, RolloutAction,
-    RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, WorkerEdit, WorkerLimitsEdit,
-    WorkerUpload,
+    RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, StoreEdit, TokenHolder, WorkerEdit,
+    WorkerLimitsEdit, WorkerUpload,
     rotators::{RotatorChange, RotatorStep},
 };
 use crate::{
@@ -433,6 +433,8 @@ pub enum CommandBody {
     SetVaultMount { account: AccountId, path: String, version: Option<types::vault_path::KvVersion>, force: bool },
     /// Sets how many versions a store keeps of each secret, and evicts those above the limit.
     SetVersionLimit { account: AccountId, store: StoreId, versions: u64 },
+    /// Changes a store's options. The edits are applied atomically, in order. Since feature level 11.
+    ChangeStore { account: AccountId, store: StoreId, edits: Vec<StoreEdit> },
 }
 
 impl fmt::Debug for CommandBody {

@@ -174,7 +174,7 @@ kinds! {
     UndeleteStore = 62, "undelete-store", level 4, needs ManageStores on Target,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     EditStore = 63, "edit-store", level 5, needs ManageStores on Target,
-        audit Update [], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
+        audit Update [ChangeStore], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
     RecoverAccess = 64, "recover-access", level 5, needs Housekeep on Cluster,
         audit Update [CreateToken, CreateOperatorToken], retry Reply, issues Derived, backup Valid, restore Ignore;
     NoteReads = 65, "note-reads", level 6, needs Housekeep on Cluster,
@@ -334,6 +334,8 @@ kinds! {
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     SetVersionLimit = 157, "set-version-limit", level 10, needs ManageStores on Target,
         audit Update [EditStore], retry Outcome, issues Nothing, backup Valid, restore Report(VersionLimit);
+    ChangeStore = 158, "change-store", level 11, needs ManageStores on Target,
+        audit Update [EditStore], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
 }
 
 impl CommandKind {

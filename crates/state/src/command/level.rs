@@ -6,6 +6,7 @@ use types::FeatureLevel;
 
 use super::{
     AccountEdit, AppEdit, CommandBody, IssuerEdit, KeyEdit, RolloutDecision, RotatorChange, RotatorStep, SecretEdit,
+    StoreEdit,
 };
 use crate::Feature;
 
@@ -18,6 +19,7 @@ impl CommandBody {
         #[expect(clippy::wildcard_enum_match_arm, reason = "other payloads are as old as their commands")]
         let payload = match self {
             Self::ChangeAccount { edits, .. } => edits.iter().map(AccountEdit::level).max(),
+            Self::ChangeStore { edits, .. } => edits.iter().map(StoreEdit::level).max(),
             Self::ChangeSecret { edits, .. } => edits.iter().map(SecretEdit::level).max(),
             Self::ChangeApp { edits, .. } => edits.iter().map(AppEdit::level).max(),
             Self::CreateApp(new) => new.edits.iter().map(AppEdit::level).max(),

@@ -191,7 +191,9 @@ impl CommandBody {
             Self::CreateStore { account, store, .. } | Self::CreateStoreInDomain { account, store, .. } => {
                 Target::Store(*account, *store, StoreEffect::Create)
             }
-            Self::EditStore { account, store, .. } => Target::Store(*account, *store, StoreEffect::Edit),
+            Self::EditStore { account, store, .. } | Self::ChangeStore { account, store, .. } => {
+                Target::Store(*account, *store, StoreEffect::Edit)
+            }
             Self::MoveStore { account, store, .. }
             | Self::SetDefaultPlan { account, store, .. }
             | Self::SetVersionLimit { account, store, .. }

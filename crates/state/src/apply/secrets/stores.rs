@@ -3,7 +3,7 @@
 use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MAX};
 
 use crate::{
-    LimitsEdit, Prefix, Reason, ReplyBody,
+    LimitsEdit, Prefix, Reason, ReplyBody, StoreEdit,
     apply::{Verdict, View, backups, keys::domains, reject},
     key,
     limits::{ACCOUNTS_MAX, Quota},
@@ -52,9 +52,22 @@ pub(crate) fn create_store(
     Ok(ReplyBody::StoreCreated { store })
 }
 
-/// Changes the scopes of a store.
-pub(crate) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scopes: ScopeSet) -> Verdict<ReplyBody> {
-    let record = view.store(account, store)?;
+pub(crate) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, edits: &[StoreEdit]) -> Verdict<ReplyBody> {
+    let before = view.store(account, store)?;
+    let mut record = before.clone();
+    for edit in edits {
+        match edit {
+            StoreEdit::SetScopes(scopes) => set_scopes(view, store, &mut record, *scopes)?,
+        }
+    }
+
+    if record != before {
+        view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
+    }
+    Ok(ReplyBody::StoreEdited)
+}
+
+fn set_scopes(view: &mut View<'_>, store: StoreId, record: &mut StoreRecord, scopes: ScopeSet) -> Verdict<()> {
     let key = key::StoreScopes { store };
     let before = view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS);
     if !before.without(scopes).is_empty() {
@@ -67,9 +80,9 @@ pub(crate) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scop
         } else {
             view.put(key, &scopes)
         }
-        view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
+        record.modified = view.time;
     }
-    Ok(ReplyBody::StoreEdited)
+    Ok(())
 }
 
 /// Writes a store's record and name index, if the quota allows another store.
