@@ -234,7 +234,15 @@ impl Fixture {
         let name: types::StoreName = name.parse().unwrap();
         self.put(
             TypedKey::Store { store },
-            StoreRecord { account, name, created: START, modified: START, deleting: false }.encode(),
+            StoreRecord {
+                account,
+                name,
+                created: START,
+                modified: START,
+                deleting: false,
+                options: Default::default(),
+            }
+            .encode(),
         );
     }
 

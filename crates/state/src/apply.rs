@@ -60,7 +60,7 @@ use workers::{WorkerRef, own_secrets};
 
 use crate::{
     Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, Feature, LimitsEdit, Modifier, Principal, Reason,
-    Rejection, Reply, ReplyBody, SecretEdit, State, StoreEdit, key, properties::Backup,
+    Rejection, Reply, ReplyBody, SecretEdit, State, StoreEdit, key, properties::Backup, record::StoreOptions,
 };
 
 impl State {
@@ -280,6 +280,9 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
 
     let reply = dispatch(view, identity, body)?;
     apps::guard::check_allowed_values(view, identity)?;
+    if let Some(needed) = view.level_of_fields {
+        gate::check_level(view, body, needed)?;
+    }
     Ok(reply)
 }
 
@@ -288,7 +291,9 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
-        CommandBody::CreateStore { account, store, name } => stores::create_store(view, *account, *store, name),
+        CommandBody::CreateStore { account, store, name } => {
+            stores::create_store(view, *account, *store, name, StoreOptions::default())
+        }
         CommandBody::DeleteStore { account, store, force } => cascade::delete_store(view, *account, *store, *force),
         CommandBody::CreateSecrets { account, store, items, new_dek } => {
             secrets::create(view, *account, *store, items, new_dek.as_ref())
@@ -539,8 +544,8 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         }
         CommandBody::ChangeAccount { account, edits } => limits::change_account(view, *account, edits),
         CommandBody::CreateDomain { epoch } => domain_commands::create(view, epoch),
-        CommandBody::CreateStoreInDomain { account, store, name, domain } => {
-            domain_commands::create_store(view, *account, *store, name, domain)
+        CommandBody::CreateStoreInDomain { account, store, name, domain, options } => {
+            domain_commands::create_store(view, *account, *store, name, domain, options)
         }
         CommandBody::CreateJoinTokenForDomains { token, hash, domains } => {
             domain_commands::create_join_token(view, identity, token, *hash, domains)

@@ -6,6 +6,7 @@
 //! 1       4      feature level of the proposer, big-endian
 //! 5       2      kind of the body, big-endian
 //! 7       n      principal, stamp, request, origin and body, as postcard
+//!                then the modifiers, and the body's optional fields
 //! ```
 //!
 //! The feature level and the kind come first, so that an old node can recognise a command that it does not know without
@@ -147,11 +148,15 @@ impl Command {
         let [k0, k1] = self.body.kind().number().to_be_bytes();
         let rest = (self.principal, self.stamp, self.request, &self.origin, &self.body);
 
-        if self.modifiers.is_empty() {
-            format::encode_with_header(&[FORMAT, l0, l1, l2, l3, k0, k1], &rest).into()
+        let mut bytes = if self.modifiers.is_empty() {
+            format::encode_with_header(&[FORMAT, l0, l1, l2, l3, k0, k1], &rest)
         } else {
-            format::encode_with_header(&[WITH_MODIFIERS, l0, l1, l2, l3, k0, k1], &(rest, &self.modifiers)).into()
+            format::encode_with_header(&[WITH_MODIFIERS, l0, l1, l2, l3, k0, k1], &(rest, &self.modifiers))
+        };
+        if let Some(fields) = self.body.optional() {
+            bytes = fields.append_to(bytes);
         }
+        bytes.into()
     }
 
     /// Decodes a log entry.
@@ -180,9 +185,12 @@ impl Command {
         let number = u16::from_be_bytes([k0, k1]);
         let kind = CommandKind::from_number(number).ok_or(CommandError::Kind { number })?;
 
-        let ((principal, stamp, request, origin, body), modifiers): ((_, _, _, _, CommandBody), _) = match format {
-            FORMAT => (format::decode_body(WHAT, bytes.len(), rest)?, Vec::new()),
-            _ => format::decode_body(WHAT, bytes.len(), rest)?,
+        type Fields = (Principal, UnixMillis, Option<RequestKey>, Origin, CommandBody);
+        let ((principal, stamp, request, origin, body), modifiers) = match format {
+            FORMAT => {
+                (format::decode_body::<Fields>(WHAT, bytes.len(), rest, |(.., body)| body.optional_mut())?, Vec::new())
+            }
+            _ => format::decode_body::<(Fields, _)>(WHAT, bytes.len(), rest, |((.., body), _)| body.optional_mut())?,
         };
         if body.kind() != kind {
             return Err(corrupt(format!("the header is {kind}, but the body is {}", body.kind())).into());

@@ -1,8 +1,11 @@
 //! The encoding of stored records, replies and audit entries: one format byte, then the fields as postcard.
+//! [Optional fields](crate::optional) may follow.
 
 use bytes::Bytes;
 use postcard::ser_flavors::Flavor;
 use serde::{Serialize, de::DeserializeOwned};
+
+use crate::optional::OptionalFields;
 
 /// Stored bytes that do not decode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,9 +74,14 @@ pub(crate) fn encode_with_header<T: Serialize>(header: &[u8], value: &T) -> Vec<
 
 /// Checks the format byte, decodes the body and rejects trailing bytes.
 pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: &[u8]) -> Result<T, FormatError> {
+    decode_body(what, bytes.len(), strip_format(what, known, bytes)?, |_| None)
+}
+
+#[inline]
+fn strip_format<'a>(what: &'static str, known: u8, bytes: &'a [u8]) -> Result<&'a [u8], FormatError> {
     match bytes.split_first() {
         None => Err(FormatError::Empty { what }),
-        Some((&format, body)) if format == known => decode_body(what, bytes.len(), body),
+        Some((&format, body)) if format == known => Ok(body),
         Some((&got, _)) if got > known => Err(FormatError::Newer { what, got, known }),
         Some((&got, _)) => {
             Err(FormatError::Corrupt { what, bytes: bytes.len(), detail: format!("format {got} does not exist") })
@@ -81,16 +89,29 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: 
     }
 }
 
-/// Decodes postcard and rejects trailing bytes. `bytes` is the length that errors report.
+/// Decodes postcard, and then the optional fields that `optional` selects. `bytes` is the length that errors report.
 pub(crate) fn decode_body<T: DeserializeOwned>(
     what: &'static str,
     bytes: usize,
     body: &[u8],
+    optional: fn(&mut T) -> Option<&mut dyn OptionalFields>,
 ) -> Result<T, FormatError> {
-    match postcard::take_from_bytes(body) {
-        Ok((value, [])) => Ok(value),
-        Ok((_, rest)) => Err(FormatError::Corrupt { what, bytes, detail: format!("{} trailing bytes", rest.len()) }),
-        Err(error) => Err(FormatError::Corrupt { what, bytes, detail: error.to_string() }),
+    let detail = match postcard::take_from_bytes(body) {
+        Ok((value, [])) => return Ok(value),
+        Ok((mut value, rest)) => match decode_optional(optional(&mut value), rest) {
+            Ok(()) => return Ok(value),
+            Err(detail) => detail,
+        },
+        Err(error) => error.to_string(),
+    };
+    Err(FormatError::Corrupt { what, bytes, detail })
+}
+
+fn decode_optional(fields: Option<&mut dyn OptionalFields>, bytes: &[u8]) -> Result<(), String> {
+    let Some(fields) = fields else { return Err(format!("{} trailing bytes", bytes.len())) };
+    match fields.take_from(bytes).map_err(|error| error.to_string())? {
+        [] => Ok(()),
+        rest => Err(format!("{} trailing bytes, which are no known optional field", rest.len())),
     }
 }
 
@@ -100,12 +121,24 @@ pub(crate) trait Stored: Serialize + DeserializeOwned {
     /// The format that this build writes, and the newest that it reads.
     const FORMAT: u8;
 
+    fn optional(&self) -> Option<&dyn OptionalFields> {
+        None
+    }
+
+    fn optional_mut(&mut self) -> Option<&mut dyn OptionalFields> {
+        None
+    }
+
     fn to_stored(&self) -> Bytes {
-        encode(Self::FORMAT, self)
+        let bytes = encode(Self::FORMAT, self);
+        match self.optional() {
+            Some(fields) => fields.append_to(bytes.into()).into_boxed_slice().into(),
+            None => bytes,
+        }
     }
 
     fn from_stored(bytes: &[u8]) -> Result<Self, FormatError> {
-        decode(Self::WHAT, Self::FORMAT, bytes)
+        decode_body(Self::WHAT, bytes.len(), strip_format(Self::WHAT, Self::FORMAT, bytes)?, Self::optional_mut)
     }
 }
 
@@ -133,12 +166,21 @@ stored_values! {
     crate::limits::Quota, "a quota";
 }
 
-/// Implements [`Stored`] for a type, with public methods `encode` and `decode`.
+/// Implements [`Stored`] for a type, with public methods `encode` and `decode`. `optional` names the field that holds
+/// its optional fields.
 macro_rules! stored {
-    ($type:ty, $what:literal) => {
+    ($type:ty, $what:literal $(, optional $($field:ident).+)?) => {
         impl $crate::format::Stored for $type {
             const WHAT: &'static str = $what;
             const FORMAT: u8 = 1;
+
+            $(fn optional(&self) -> Option<&dyn $crate::optional::OptionalFields> {
+                Some(&self.$($field).+)
+            }
+
+            fn optional_mut(&mut self) -> Option<&mut dyn $crate::optional::OptionalFields> {
+                Some(&mut self.$($field).+)
+            })?
         }
 
         impl $type {

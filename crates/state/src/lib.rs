@@ -43,6 +43,7 @@ mod large;
 pub mod limits;
 mod map;
 mod notes;
+mod optional;
 mod packed;
 mod parallel;
 mod propagated;

@@ -48,9 +48,13 @@ async fn create(
         match domain.clone() {
             // If the request names `global` and no other domain exists, use the plain `CreateStore` command below,
             // which every feature level supports.
-            Some(domain) if !domain.is_global() || state.domains().len() > 1 => {
-                Ok(CommandBody::CreateStoreInDomain { account, store, name: name.clone(), domain })
-            }
+            Some(domain) if !domain.is_global() || state.domains().len() > 1 => Ok(CommandBody::CreateStoreInDomain {
+                account,
+                store,
+                name: name.clone(),
+                domain,
+                options: Default::default(),
+            }),
             _ => Ok(CommandBody::CreateStore { account, store, name: name.clone() }),
         }
     };

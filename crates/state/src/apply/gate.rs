@@ -2,7 +2,8 @@
 //! that a command requires. This module finds the scopes in which the caller must have it.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, NodeId, StoreId, TokenId, UnixMillis, WorkerName, mutation, mutation::Mutation,
+    AccountId, BindingName, ConsumerRef, FeatureLevel, NodeId, StoreId, TokenId, UnixMillis, WorkerName, mutation,
+    mutation::Mutation,
 };
 
 use super::{
@@ -47,15 +48,20 @@ pub(crate) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Ide
     for modifier in &command.modifiers {
         needed = needed.max(modifier.level());
     }
-    let level = view.state.feature_level()?;
-    if needed > level {
-        return reject(Reason::CommandNeedsLevel { command: command.body.kind().name(), needed, level });
-    }
+    check_level(view, &command.body, needed)?;
 
     match identify_principal(view.state, command.principal, view.time) {
         Err(Stop::Rejected(_)) if mutation::is_on(Mutation::StaleGrantAccepted) => Ok(Identity::System),
         identified => identified,
     }
+}
+
+pub(crate) fn check_level(view: &View<'_>, body: &CommandBody, needed: FeatureLevel) -> Verdict<()> {
+    let level = view.state.feature_level()?;
+    if needed > level {
+        return reject(Reason::CommandNeedsLevel { command: body.kind().name(), needed, level });
+    }
+    Ok(())
 }
 
 pub(crate) fn identify_principal(state: &State, principal: Principal, now: UnixMillis) -> Verdict<Identity> {

@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use types::{
-    AccountId, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId, TokenId, UnixMillis,
+    AccountId, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId, TokenId,
+    UnixMillis,
     mutation::{self, Mutation},
 };
 
@@ -41,12 +42,23 @@ pub(crate) struct View<'a> {
     pub(crate) rollout_events: Vec<RolloutEvent>,
     pub(crate) modifiers: &'a [Modifier],
     pub(crate) author: Option<&'a PrincipalName>,
+    /// The highest feature level among the optional fields that were written.
+    pub(crate) level_of_fields: Option<FeatureLevel>,
     overlay: Overlay,
 }
 
 impl<'a> View<'a> {
     pub(crate) const fn new(state: &'a State, index: LogIndex, time: UnixMillis) -> Self {
-        Self { state, index, time, rollout_events: Vec::new(), modifiers: &[], author: None, overlay: BTreeMap::new() }
+        Self {
+            state,
+            index,
+            time,
+            rollout_events: Vec::new(),
+            modifiers: &[],
+            author: None,
+            level_of_fields: None,
+            overlay: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, Halt> {
@@ -71,6 +83,9 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn put<K: RecordKey>(&mut self, key: K, record: &K::Record) {
+        if let Some(fields) = record.optional() {
+            self.level_of_fields = self.level_of_fields.max(fields.level());
+        }
         self.overlay.insert(key.encode(), Some(record.to_stored()));
     }
 

@@ -21,7 +21,8 @@ use crate::{
     AccessItem, CallNotes, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
-        BoundTo, Claims, ClientSecret, DomainSet, IssuerKeys, IssuerSettings, RolloutPlan, RuleResult, WorkerContent,
+        BoundTo, Claims, ClientSecret, DomainSet, IssuerKeys, IssuerSettings, RolloutPlan, RuleResult, StoreOptions,
+        WorkerContent,
     },
 };
 
@@ -275,8 +276,15 @@ pub enum CommandBody {
     ChangeSecret { account: AccountId, store: StoreId, secret: SecretId, edits: Vec<SecretEdit> },
     /// Creates a key domain with its first epoch.
     CreateDomain { epoch: NewEpoch },
-    /// Like `CreateStore`, but chooses the store's key domain.
-    CreateStoreInDomain { account: AccountId, store: StoreId, name: StoreName, domain: KeyDomain },
+    /// Like `CreateStore`, but chooses the store's key domain and options.
+    CreateStoreInDomain {
+        account: AccountId,
+        store: StoreId,
+        name: StoreName,
+        domain: KeyDomain,
+        #[serde(skip)]
+        options: StoreOptions,
+    },
     /// Like `CreateJoinToken`, for edges that hold these key domains instead of `global`.
     CreateJoinTokenForDomains { token: NewJoinToken, hash: [u8; 32], domains: DomainSet },
     /// Moves a store to another key domain. New values use it immediately, and a background job reseals the rest.

@@ -1,5 +1,6 @@
 //! The table of commands. A row declares every constant property of a command, so that no other code needs a list of
-//! commands. A row that lacks a column does not compile. [`Properties`] explains the columns.
+//! commands. A row that lacks a column does not compile. [`Properties`] explains the columns. A last one,
+//! `optional`, names the field that holds a command's [optional fields](crate::optional).
 
 use std::fmt;
 
@@ -10,13 +11,14 @@ use super::{
     CommandBody,
     properties::{AuditType, Backup, Issues, Properties, Replay, Report, Restore, Retry, RightOn},
 };
-use crate::Right;
+use crate::{Right, optional::OptionalFields};
 
 macro_rules! kinds {
     ($(
         $(#[$arm:meta])? $kind:ident = $number:literal, $name:literal, level $level:literal,
         needs $right:ident on $right_on:ident, audit $audit:ident [$($found_by:ident),*], retry $retry:ident,
-        issues $issues:ident, backup $backup:ident, restore $restore:ident $(($change:ident))?;
+        issues $issues:ident, backup $backup:ident, restore $restore:ident $(($change:ident))?
+        $(, optional $optional:ident)?;
     )*) => {
         /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are
         /// never used again.
@@ -53,6 +55,20 @@ macro_rules! kinds {
             pub const fn kind(&self) -> CommandKind {
                 match self {
                     $($(#[$arm])? Self::$kind { .. } => CommandKind::$kind,)*
+                }
+            }
+
+            pub(crate) fn optional(&self) -> Option<&dyn OptionalFields> {
+                match self {
+                    $($(Self::$kind { $optional, .. } => Some($optional),)?)*
+                    _ => None,
+                }
+            }
+
+            pub(crate) fn optional_mut(&mut self) -> Option<&mut dyn OptionalFields> {
+                match self {
+                    $($(Self::$kind { $optional, .. } => Some($optional),)?)*
+                    _ => None,
                 }
             }
         }
@@ -207,7 +223,7 @@ kinds! {
     CreateDomain = 78, "create-key-domain", level 8, needs ManageDomains on Cluster,
         audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageStores on Account,
-        audit Create [CreateStore], retry Reply, issues Nothing, backup Valid, restore Ignore;
+        audit Create [CreateStore], retry Reply, issues Nothing, backup Valid, restore Ignore, optional options;
     CreateJoinTokenForDomains = 80, "create-join-token-for-domains", level 8, needs ManageJoinTokens on Cluster,
         audit Create [CreateJoinToken], retry Reply, issues Expiring, backup Valid, restore Ignore;
     MoveStore = 81, "move-store", level 8, needs ManageDomains on Cluster,

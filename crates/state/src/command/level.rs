@@ -33,7 +33,8 @@ impl CommandBody {
             | Self::RetryRollout { plan: Some(plan), .. } => plan.is_strict.then_some(Feature::UntriedFiles.level()),
             _ => None,
         };
-        self.kind().level().max(payload.unwrap_or(ORIGINAL))
+        let optional = self.optional().and_then(|fields| fields.level());
+        self.kind().level().max(payload.max(optional).unwrap_or(ORIGINAL))
     }
 }
 

@@ -1,6 +1,6 @@
-//! Modifiers are optional extras on a command, since feature level 9. A released command's encoding cannot gain a
-//! field, so a new option becomes a modifier. The command keeps its handler, its permissions and its action in the
-//! audit log.
+//! Modifiers are extras on a command, since feature level 9. The command keeps its handler, its permissions and its
+//! action in the audit log. Add one only for something that applies to many kinds of commands. An option of one command
+//! is an [optional field](crate::optional).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -33,7 +33,7 @@ pub struct DeletedStoreRecord {
     /// When it was deleted, in log time.
     pub deleted: UnixMillis,
 }
-stored!(DeletedStoreRecord, "a deleted store record");
+stored!(DeletedStoreRecord, "a deleted store record", optional store.options);
 
 /// The reminder of a secret, stored under the secret's store and id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use types::{
     StoreId, StoreName, UnixMillis, ValueId, Version, vault_path::KvVersion,
 };
 
-use crate::format::stored;
+use crate::{format::stored, optional::optional_fields};
 
 /// An account, stored under its id. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,8 +45,18 @@ pub struct StoreRecord {
     /// True while the store is being deleted. Readers treat it and everything in it as gone, and a background job
     /// removes it in steps.
     pub deleting: bool,
+    #[serde(skip)]
+    pub options: StoreOptions,
 }
-stored!(StoreRecord, "a store record");
+stored!(StoreRecord, "a store record", optional options);
+
+optional_fields! {
+    /// A store's options since feature level 11. Older ones have keyspaces of their own.
+    StoreOptions {
+        #[cfg(test)]
+        255 => probe: u64, level 11;
+    }
+}
 
 /// A secret, stored under its store and id. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

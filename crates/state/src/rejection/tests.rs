@@ -66,10 +66,10 @@ fn feature_level_8_stores_structured_rejections() {
     {
         let stored = rejection.clone().for_level(level);
         assert_eq!(format::encode_with_header(&[], &stored), bytes);
-        assert_eq!(format::decode_body("a refusal", 0, bytes), Ok(stored));
+        assert_eq!(format::decode_body("a refusal", 0, bytes, |_| None), Ok(stored));
     }
 
-    assert!(format::decode_body::<Rejection>("a refusal", 0, b"\x3f\x00").is_err());
+    assert!(format::decode_body::<Rejection>("a refusal", 0, b"\x3f\x00", |_| None).is_err());
 }
 
 #[test]

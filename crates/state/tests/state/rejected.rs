@@ -26,6 +26,7 @@ fn chain() -> (Fixture, Propagated) {
 
 fn record() -> Bytes {
     let record = StoreRecord {
+        options: Default::default(),
         account: account("acme"),
         name: "x".parse().unwrap(),
         created: UnixMillis::new(0),

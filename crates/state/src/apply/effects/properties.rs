@@ -12,11 +12,12 @@ use crate::{
     audit::fields::{AuditField, ObjectKind, name_binding},
     key,
     limits::VERSIONS_MAX,
-    record::{BindingTarget, NodeRole, RuleResult, SecretRecord, Urgency},
+    record::{BindingTarget, NodeRole, RuleResult, SecretRecord, StoreOptions, StoreRecord, Urgency},
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 26] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 27] = [
+    Keyspace::Store,
     Keyspace::Secret,
     Keyspace::Reminder,
     Keyspace::Rotator,
@@ -112,6 +113,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
         TypedKey::JsonObject { store, secret } => describe_json_mark(view, store, secret),
         TypedKey::VaultMounts { account } => describe_vault_mounts(view, account),
         TypedKey::Rotator { store, secret } => describe_rotator(view, store, secret),
+        TypedKey::Store { store } => describe_store_options(view, store),
         TypedKey::StoreScopes { store } => {
             let scopes = view.read(key::StoreScopes { store })?.unwrap_or(ScopeSet::WORKERS);
             describe_store(view, store, "scopes", join_scopes(scopes))
@@ -217,9 +219,26 @@ fn describe_rotator(view: &View<'_>, store: StoreId, secret: SecretId) -> Proper
 
 fn describe_store(view: &View<'_>, store: StoreId, field: &'static str, value: String) -> Properties {
     let Some(record) = view.read(key::Store { store })? else { return Ok(Vec::new()) };
-    let object =
-        Object { scope: GrantScope::Store(record.account, store), name: ObjectKind::Store.name_object(&record.name) };
-    Ok(vec![object.text(field, value)])
+    Ok(vec![name_store(store, &record).text(field, value)])
+}
+
+fn describe_store_options(view: &View<'_>, store: StoreId) -> Properties {
+    let Some(record) = view.read(key::Store { store })? else { return Ok(Vec::new()) };
+    let object = name_store(store, &record);
+
+    // The pattern has no `..`, so that no option is left out of the audit log by accident.
+    let StoreOptions {
+        #[cfg(test)]
+        probe,
+    } = record.options;
+    Ok(object.numbers(&[
+        #[cfg(test)]
+        ("probe", probe),
+    ]))
+}
+
+fn name_store(store: StoreId, record: &StoreRecord) -> Object {
+    Object { scope: GrantScope::Store(record.account, store), name: ObjectKind::Store.name_object(&record.name) }
 }
 
 fn describe_binding(view: &View<'_>, consumer: ConsumerRef, name: BindingName) -> Properties {

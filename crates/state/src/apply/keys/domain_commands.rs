@@ -12,7 +12,7 @@ use crate::{
     apply::{Identity, Verdict, View, nodes::enrolment, reject, rollouts, secrets::stores},
     key,
     limits::DOMAINS_MAX,
-    record::{DomainSet, KekState, NodeRole, RolloutEnd, StoreRecord},
+    record::{DomainSet, KekState, NodeRole, RolloutEnd, StoreOptions, StoreRecord},
 };
 
 pub(crate) fn create(view: &mut View<'_>, first: &NewEpoch) -> Verdict<ReplyBody> {
@@ -34,8 +34,9 @@ pub(crate) fn create_store(
     store: StoreId,
     name: &StoreName,
     domain: &KeyDomain,
+    options: &StoreOptions,
 ) -> Verdict<ReplyBody> {
-    let reply = stores::create_store(view, account, store, name)?;
+    let reply = stores::create_store(view, account, store, name, options.clone())?;
     assign(view, key::StoreDomain { store }, domain)?;
     Ok(reply)
 }

@@ -7,7 +7,7 @@ use crate::{
     apply::{Verdict, View, backups, keys::domains, reject},
     key,
     limits::{ACCOUNTS_MAX, Quota},
-    record::{AccountRecord, StoreRecord},
+    record::{AccountRecord, StoreOptions, StoreRecord},
 };
 
 pub(crate) fn create_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Verdict<ReplyBody> {
@@ -33,6 +33,7 @@ pub(crate) fn create_store(
     account: AccountId,
     store: StoreId,
     name: &StoreName,
+    options: StoreOptions,
 ) -> Verdict<ReplyBody> {
     view.account(account)?;
     // A store id is also taken while deleted secrets are kept under it for undelete.
@@ -43,7 +44,8 @@ pub(crate) fn create_store(
         return reject(Reason::StoreExists { store: name.clone() });
     }
 
-    let record = StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false };
+    let record =
+        StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false, options };
     insert(view, store, &record)?;
 
     let domain = view.state.default_domain(account)?;

@@ -96,7 +96,9 @@ fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verd
         .map_err(|_| Halt::Broken { what: "the store for Worker secrets has an invalid name" })?;
     match view.read(key::StoreName { account: at.account, name: name.clone() })? {
         Some(known) if known == store => Ok(()),
-        None if !view.has(TypedKey::Store { store }) => stores::create_store(view, at.account, store, &name).map(drop),
+        None if !view.has(TypedKey::Store { store }) => {
+            stores::create_store(view, at.account, store, &name, Default::default()).map(drop)
+        }
         _ => reject(Reason::OwnStoreChanged),
     }
 }

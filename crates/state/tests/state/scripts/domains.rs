@@ -38,6 +38,7 @@ impl Script {
         match &mut body {
             CommandBody::CreateStore { account, store, name } => {
                 return Ok(CommandBody::CreateStoreInDomain {
+                    options: Default::default(),
                     account: *account,
                     store: *store,
                     name: name.clone(),
