@@ -90,6 +90,7 @@ pub(crate) struct Interception {
     pub(crate) planned: Mutex<Option<Result<PlannedCommand, ApiError>>>,
 }
 
+#[derive(Clone)]
 pub(crate) struct PlannedCommand {
     pub(crate) body: CommandBody,
     pub(crate) modifiers: Vec<Modifier>,

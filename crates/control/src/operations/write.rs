@@ -6,8 +6,6 @@
 //! 3. `plan` builds the command, and seals any values.
 //! 4. [`Core::propose`] appends the command to the Raft log, and waits until it is applied.
 //!
-//! In a preview, an operation runs only steps 2 and 3, on the preview's copy of the state.
-//!
 //! **Invariants**
 //! 1. A command never contains plaintext.
 //! 2. No check here is final. `apply` checks permissions, names, quotas and preconditions again, in log order.
@@ -16,10 +14,11 @@
 //! 4. A retry is detected before its target is resolved, because the first attempt may have deleted the target.
 //! 5. A stale local state never causes a `NotFound` error. If `apply` does not find the target, its name is resolved
 //!    once more in the newest state, where it may refer to something else.
+//! 6. A name that matches nothing may be a pasted secret, so it reaches neither the Raft log nor the audit log.
 
 use futures::future::BoxFuture;
 use state::{
-    Command, CommandBody, CommandKind, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State,
+    Command, CommandBody, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State,
     target::{StoreEffect, Target},
 };
 use types::{KeyDomain, RequestId};
@@ -176,27 +175,45 @@ async fn replay_if_retried<T: Send>(
     Ok(Some((target, reply)))
 }
 
-/// Commits a write that seals no value, so `find` and `plan` are one step. The command is authorized with the rules of
+/// Commits a write that seals no value, so `find` and `plan` are one step. The command is checked with the rules of
 /// `apply` before it is proposed.
-pub(crate) async fn commit_command(
-    core: &Core,
-    call: &Call,
-    plan: impl Fn(&State, &Caller) -> Result<CommandBody, ApiError> + Send + Sync,
-) -> Result<Written<CommandBody>, ApiError> {
-    let find = |state: &State, caller: &Caller| {
-        let body = plan(state, caller)?;
-        authorize_command(core, state, caller, &body)?;
+pub(crate) fn commit_command<'a>(
+    core: &'a Core,
+    call: &'a Call,
+    plan: impl Fn(&State, &Caller) -> Result<CommandBody, ApiError> + Send + Sync + 'a,
+) -> Committing<'a> {
+    commit_checked(core, call, Box::new(move |state, caller| plan(state, caller).map(Into::into)))
+}
 
-        // A name that matches nothing may be a pasted secret. Keep it out of the Raft log and the audit log.
-        if refers_by_name(body.kind())
-            && let Err(error) = rehearse_command(core, state, caller, &body)
-            && error.kind == ErrorKind::NotFound
-        {
-            return Err(error);
-        }
-        Ok(body)
+type Committing<'a> = BoxFuture<'a, Result<Written<CommandBody>, ApiError>>;
+type Plan<'a> = dyn Fn(&State, &Caller) -> Result<PlannedCommand, ApiError> + Send + Sync + 'a;
+
+fn commit_checked<'a>(core: &'a Core, call: &'a Call, plan: Box<Plan<'a>>) -> Committing<'a> {
+    let find = move |state: &State, caller: &Caller| {
+        let planned = plan(state, caller)?;
+        authorize_command(core, state, caller, &planned.body)?;
+        check_names_exist(core, state, caller, &planned)?;
+        Ok(planned)
     };
-    commit(core, call, find, |_, _, body| Ok(body.clone())).await
+
+    Box::pin(async move {
+        let (planned, reply) = commit(core, call, find, |_, _, planned| Ok(planned.clone())).await?;
+        Ok((planned.map(|planned| planned.body), reply))
+    })
+}
+
+/// Establishes invariant 6 with a dry run. Any other rejection is left to `apply`, which audits it.
+fn check_names_exist(core: &Core, state: &State, caller: &Caller, planned: &PlannedCommand) -> Result<(), ApiError> {
+    let PlannedCommand { body, modifiers } = planned;
+    // `propose` rejects a command above the cluster's level, with better advice.
+    if body.level() > state.feature_level()? {
+        return Ok(());
+    }
+
+    match convert_check_result(state.dry_run_with_modifiers(caller.principal(), body, modifiers, core.now())) {
+        Err(error) if error.kind == ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Denies a command that `apply` would deny, so that an unauthorized caller adds nothing to the log.
@@ -207,30 +224,6 @@ pub(crate) fn authorize_command(
     body: &CommandBody,
 ) -> Result<(), ApiError> {
     convert_check_result(state.authorize_body(caller.principal(), body, core.now()))
-}
-
-/// Whether the command contains the name of an existing object as the caller typed it, instead of a resolved id.
-const fn refers_by_name(kind: CommandKind) -> bool {
-    use CommandKind as Kind;
-    matches!(
-        kind,
-        Kind::DeleteMember
-            | Kind::GrantRole
-            | Kind::RevokeRole
-            | Kind::CreateToken
-            | Kind::CreateReadGrant
-            | Kind::RevokeReadGrant
-            | Kind::DeleteConsumer
-            | Kind::CreateConsumerToken
-            | Kind::RollConsumerToken
-            | Kind::RevokeConsumerToken
-            | Kind::Bind
-            | Kind::Unbind
-            | Kind::CreateRule
-            | Kind::DeleteRule
-            | Kind::DeleteIssuer
-            | Kind::DeleteWorker
-    )
 }
 
 /// Dry-runs a command on this state, and returns any rejection that `apply` would give. Call this before work that is
