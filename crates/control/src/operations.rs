@@ -26,6 +26,7 @@ pub(crate) mod members;
 pub(crate) mod nodes;
 mod outcome;
 mod ownership;
+mod planning;
 pub(crate) mod receipts;
 pub(crate) mod resolve;
 pub(crate) mod retries;

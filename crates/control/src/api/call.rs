@@ -6,7 +6,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::Peer;
-use state::{CommandBody, GrantScope, Modifier, Origin, State, record::SessionStage};
+use state::{CommandBody, GrantScope, Modifier, Origin, record::SessionStage};
 use types::{NodeId, RequestId, TokenId};
 use wire::parse::FieldError;
 use zeroize::Zeroizing;
@@ -80,14 +80,6 @@ pub(crate) struct Call {
     pub(crate) modifiers: Vec<Modifier>,
     /// The unparsed [`wire::EXPECT_EFFECTS_METADATA`].
     pub(crate) expected_effects: Option<HeaderValue>,
-    /// Set if the call is a step of a preview, and must not be proposed.
-    pub(crate) interception: Option<Arc<Interception>>,
-}
-
-/// Makes a write operation plan its command on `state`, and leave it here.
-pub(crate) struct Interception {
-    pub(crate) state: State,
-    pub(crate) planned: Mutex<Option<Result<PlannedCommand, ApiError>>>,
 }
 
 #[derive(Clone)]
@@ -133,7 +125,6 @@ impl Call {
             resets_time: false,
             modifiers: Vec::new(),
             expected_effects: None,
-            interception: None,
         }
     }
 
@@ -213,8 +204,8 @@ impl Call {
     }
 
     /// Creates the call for one step of a preview. It has its own trace, so that it adds nothing to the audit log.
-    pub(crate) fn intercepted(credential: Credential, interception: Arc<Interception>) -> Self {
-        Self { interception: Some(interception), ..Self::new(credential, Origin::default()) }
+    pub(crate) fn previewed(token: [u8; 32], need: Need) -> Self {
+        Self { need: Some(need), ..Self::new(Credential::Token(token), Origin::default()) }
     }
 
     pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {

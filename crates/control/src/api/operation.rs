@@ -16,10 +16,8 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use parking_lot::Mutex;
 use prost::Message;
 use seams::{Spawn, timeout};
-use state::State;
 use types::RequestId;
 use wire::{Change, ErrorKind, parse};
 use zeroize::Zeroizing;
@@ -27,13 +25,13 @@ use zeroize::Zeroizing;
 pub(crate) use crate::api::need::Need;
 use crate::{
     api::{
-        call::{Call, Credential, IdempotentRequest, Interception, PlannedCommand},
+        call::{Call, IdempotentRequest},
         limits::acquire_permit,
     },
     audit,
     cluster::hand_over::hand_over,
     core::Core,
-    error::{ApiError, unexpected},
+    error::ApiError,
     keys,
 };
 
@@ -145,24 +143,6 @@ impl<M: Send, R: Send> Operation<M, R> {
     pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
         call.need = Some(self.declaration.need);
         (self.runner)(self, core.clone(), call, message)
-    }
-
-    /// Runs a write operation for a preview, without limits, metrics or audit notes. Returns the command that it would
-    /// propose. The operation must write through [`commit`](crate::operations::write::commit) and nothing else.
-    pub(crate) async fn plan(
-        &self,
-        core: &Arc<Core>,
-        state: &State,
-        credential: Credential,
-        message: M,
-    ) -> Result<PlannedCommand, ApiError> {
-        let interception = Arc::new(Interception { state: state.clone(), planned: Mutex::default() });
-        let mut call = Call::intercepted(credential, interception.clone());
-        call.need = Some(self.declaration.need);
-
-        let result = self.function.start(core.clone(), call, message).await;
-        let planned = interception.planned.lock().take();
-        planned.unwrap_or_else(|| Err(result.err().unwrap_or_else(unexpected)))
     }
 }
 

@@ -7,6 +7,7 @@ pub(super) mod warnings;
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use seams::Entropy;
 use state::{
     AppEdit, CommandBody, CommandKind, Feature, GrantScope, Modifier, NewApp, Principal, Reason, ReplyBody, State,
     record::DeletedAppRecord,
@@ -37,6 +38,7 @@ use crate::{
     core::Core,
     error::{ApiError, from_rejection, unexpected},
     keys::SealingKey,
+    operations::planning::{Planned, Planning},
 };
 
 /// How many secrets are undeleted at a time. They share a log sync.
@@ -51,18 +53,7 @@ async fn create(
     mut call: Call,
     message: v1::CreateAppWithValuesRequest,
 ) -> Result<v1::CreateAppWithValuesReply, ApiError> {
-    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
-    let name: StoreName = parse::name("name", target.name.to_string())?;
-    if !message.secrets.is_empty() {
-        check_count("secrets", message.secrets.len(), "")?;
-    }
-
-    let mut allowed = parse_risky_names("allow", message.allow)?;
-    let imported = message.secrets.iter().map(|secret| name_variable(&secret.name));
-    allowed.extend(imported.filter(|name| NameRisk::of(name).is_some_and(NameRisk::is_allowed_by_import)));
-    let mut edits = parse_labels(Some(message.project), Some(message.environment))?;
-    edits.extend(allowed.iter().cloned().map(AppEdit::Allow));
-
+    let request = AppRequest::parse(&message)?;
     let items = NewItem::parse_all("secrets", message.secrets)?;
     if !message.plain.is_empty() {
         let plain = message.plain.into_iter().map(|name| parse::name("plain", name)).collect::<Result<_, _>>()?;
@@ -72,27 +63,14 @@ async fn create(
         call = call.with_modifier(Modifier::ProtectSharedValues);
     }
 
-    let find = |state: &State, caller: &Caller| {
-        let consumer = resolve::consumer(state, caller, &target)?;
-        caller.require(GrantScope::Account(consumer.account))?;
-        write::require_feature(state, Feature::Apps, "creating an app in one change")?;
-        Ok(consumer)
-    };
+    let find = |state: &State, caller: &Caller| request.find_consumer(state, caller);
     let plan = |state: &State, writer: Principal, consumer: &ConsumerRef| {
-        let existing = state.store_id(consumer.account, &name)?;
-        let store = existing.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
-        let mut new = NewApp {
-            consumer: consumer.clone(),
-            store,
-            reuse: message.reuse,
-            edits: edits.clone(),
-            secrets: Vec::new(),
-            new_dek: None,
-        };
+        let mut new = request.plan_without_secrets(state, &*core.entropy, consumer.clone())?;
+        let store = new.store;
 
         let mut declarations = Declarations::default();
         if !items.is_empty() {
-            let domain = if existing.is_some() {
+            let domain = if state.store(store)?.is_some() {
                 state.domain_of_store(store)?
             } else {
                 state.default_domain(consumer.account)?
@@ -110,9 +88,68 @@ async fn create(
 
     let secrets = match outcome::recall_secrets(&core, &call, &reply)? {
         Some(secrets) => secrets,
-        None => show_created(&core, consumer.as_ref(), &name, &items, &reply)?,
+        None => show_created(&core, consumer.as_ref(), &request.name, &items, &reply)?,
     };
-    Ok(v1::CreateAppWithValuesReply { secrets, allowed: Vec::from_iter(allowed), receipt: Some(reply.position.into()) })
+    Ok(v1::CreateAppWithValuesReply {
+        secrets,
+        allowed: Vec::from_iter(request.allowed),
+        receipt: Some(reply.position.into()),
+    })
+}
+
+/// Plans an app without secrets. A preview has no keys to seal any.
+pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateAppWithValuesRequest) -> Planned {
+    let Planning { state, caller, entropy, .. } = planning;
+    if !message.secrets.is_empty() {
+        return Err(FieldError::new("secrets", "must be empty in a preview").into());
+    }
+
+    let request = AppRequest::parse(&message)?;
+    let new = request.plan_without_secrets(state, entropy, request.find_consumer(state, caller)?)?;
+    Ok(CommandBody::CreateApp(Box::new(new)).into())
+}
+
+/// A request for a new app, apart from its secrets.
+struct AppRequest {
+    target: ConsumerTarget,
+    name: StoreName,
+    reuse: bool,
+    allowed: BTreeSet<String>,
+    edits: Vec<AppEdit>,
+}
+
+impl AppRequest {
+    fn parse(message: &v1::CreateAppWithValuesRequest) -> Result<Self, ApiError> {
+        let target: ConsumerTarget = parse_required("consumer", message.consumer.clone())?;
+        let name = parse::name("name", target.name.to_string())?;
+        if !message.secrets.is_empty() {
+            check_count("secrets", message.secrets.len(), "")?;
+        }
+
+        let mut allowed = parse_risky_names("allow", message.allow.clone())?;
+        let imported = message.secrets.iter().map(|secret| name_variable(&secret.name));
+        allowed.extend(imported.filter(|name| NameRisk::of(name).is_some_and(NameRisk::is_allowed_by_import)));
+        let mut edits = parse_labels(Some(message.project.clone()), Some(message.environment.clone()))?;
+        edits.extend(allowed.iter().cloned().map(AppEdit::Allow));
+        Ok(Self { target, name, reuse: message.reuse, allowed, edits })
+    }
+
+    fn find_consumer(&self, state: &State, caller: &Caller) -> Result<ConsumerRef, ApiError> {
+        let consumer = resolve::consumer(state, caller, &self.target)?;
+        caller.require(GrantScope::Account(consumer.account))?;
+        write::require_feature(state, Feature::Apps, "creating an app in one change")?;
+        Ok(consumer)
+    }
+
+    fn plan_without_secrets(
+        &self,
+        state: &State,
+        entropy: &dyn Entropy,
+        consumer: ConsumerRef,
+    ) -> Result<NewApp, ApiError> {
+        let store = state.store_id(consumer.account, &self.name)?.unwrap_or_else(|| StoreId::from_bytes(entropy.id()));
+        Ok(NewApp { consumer, store, reuse: self.reuse, edits: self.edits.clone(), secrets: Vec::new(), new_dek: None })
+    }
 }
 
 /// Describes the secrets of a new app whose request had no id, and therefore no stored outcome.
@@ -161,19 +198,21 @@ pub(crate) static CHANGE: Operation<v1::ChangeAppRequest, v1::ChangeAppReply> =
     Operation::change("apps.change", Need::Of(CommandKind::ChangeApp.right()), &change);
 
 async fn change(core: Arc<Core>, call: Call, message: v1::ChangeAppRequest) -> Result<v1::ChangeAppReply, ApiError> {
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_change).await?;
+    Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_change(planning: Planning<'_>, message: v1::ChangeAppRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let mut edits = parse_labels(message.project, message.environment)?;
     edits.extend(parse_risky_names("allow", message.allow)?.into_iter().map(AppEdit::Allow));
     edits.extend(parse_risky_names("deny", message.deny)?.into_iter().map(AppEdit::Deny));
 
-    let plan = |state: &State, caller: &Caller| {
-        write::require_feature(state, Feature::Apps, "changing an app")?;
-        let app = resolve::app(state, caller, &target)?;
-        caller.require(app.reach())?;
-        Ok(CommandBody::ChangeApp { consumer: app.consumer, edits: edits.clone() })
-    };
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()) })
+    write::require_feature(state, Feature::Apps, "changing an app")?;
+    let app = resolve::app(state, caller, &target)?;
+    caller.require(app.reach())?;
+    Ok(CommandBody::ChangeApp { consumer: app.consumer, edits }.into())
 }
 
 pub(crate) static DELETE: Operation<v1::DeleteAppRequest, v1::DeleteAppReply> =

@@ -25,7 +25,13 @@ use crate::{
     },
     core::Core,
     error::{ApiError, unexpected},
-    operations::{lists, resolve, resolve::parse_required, show, write},
+    operations::{
+        lists,
+        planning::{Planned, Planning},
+        resolve,
+        resolve::parse_required,
+        show, write,
+    },
 };
 
 enum BindTarget {
@@ -39,30 +45,9 @@ pub(crate) static BIND: Operation<v1::BindRequest, v1::BindReply> =
 
 /// Binds a consumer to a secret or a store. A lookup succeeds only if the secret also has the consumer's scope.
 async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v1::BindReply, ApiError> {
-    let consumer_target: ConsumerTarget = parse_required("consumer", message.consumer)?;
-    let name: BindingName = parse::name("name", message.name)?;
-    let target = match message.target {
-        Some(v1::bind_request::Target::Secret(secret)) => BindTarget::Secret(parse_required("secret", Some(secret))?),
-        Some(v1::bind_request::Target::Store(store)) => BindTarget::Store(parse_required("store", Some(store))?),
-        None => return Err(FieldError::missing("target").into()),
-    };
+    let ParsedBind { consumer_target, name, target } = ParsedBind::parse(message.clone())?;
 
-    let plan = |state: &State, caller: &Caller| {
-        let consumer = resolve::consumer(state, caller, &consumer_target)?;
-        let (store, target) = match &target {
-            BindTarget::Secret(target) => {
-                let secret = resolve::secret(state, caller, target)?;
-                (secret.store.id, BoundTo::Secret(secret.id))
-            }
-            BindTarget::Store(target) => {
-                let store = resolve::store(state, caller, target)?.id;
-                (store, BoundTo::Store(store))
-            }
-        };
-        Ok(CommandBody::Bind { consumer, name: name.clone(), store, target, replace: message.replace })
-    };
-
-    let (body, reply) = match write::commit_command(&core, &call, plan).await {
+    let (body, reply) = match write::commit_request(&core, &call, &message, plan_bind).await {
         Err(error) if error.kind == ErrorKind::Denied => {
             return Err(missing_scope(&core, &call, &consumer_target, &target).await.unwrap_or(error));
         }
@@ -88,6 +73,45 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
     Ok(v1::BindReply { binding: Some(binding), receipt })
 }
 
+struct ParsedBind {
+    consumer_target: ConsumerTarget,
+    name: BindingName,
+    target: BindTarget,
+}
+
+impl ParsedBind {
+    fn parse(message: v1::BindRequest) -> Result<Self, ApiError> {
+        let consumer_target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+        let name: BindingName = parse::name("name", message.name)?;
+        let target = match message.target {
+            Some(v1::bind_request::Target::Secret(secret)) => {
+                BindTarget::Secret(parse_required("secret", Some(secret))?)
+            }
+            Some(v1::bind_request::Target::Store(store)) => BindTarget::Store(parse_required("store", Some(store))?),
+            None => return Err(FieldError::missing("target").into()),
+        };
+        Ok(Self { consumer_target, name, target })
+    }
+}
+
+pub(crate) fn plan_bind(planning: Planning<'_>, message: v1::BindRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
+    let ParsedBind { consumer_target, name, target } = ParsedBind::parse(message.clone())?;
+
+    let consumer = resolve::consumer(state, caller, &consumer_target)?;
+    let (store, target) = match &target {
+        BindTarget::Secret(target) => {
+            let secret = resolve::secret(state, caller, target)?;
+            (secret.store.id, BoundTo::Secret(secret.id))
+        }
+        BindTarget::Store(target) => {
+            let store = resolve::store(state, caller, target)?.id;
+            (store, BoundTo::Store(store))
+        }
+    };
+    Ok(CommandBody::Bind { consumer, name, store, target, replace: message.replace }.into())
+}
+
 /// Explains why a binding was rejected if the caller may bind, but the secret lacks the consumer's scope.
 async fn missing_scope(core: &Core, call: &Call, consumer: &ConsumerTarget, target: &BindTarget) -> Option<ApiError> {
     let BindTarget::Secret(target) = target else { return None };
@@ -103,19 +127,20 @@ pub(crate) static UNBIND: Operation<v1::UnbindRequest, v1::UnbindReply> =
     Operation::change("bindings.unbind", Need::Of(CommandKind::Unbind.right()), &unbind);
 
 async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Result<v1::UnbindReply, ApiError> {
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_unbind).await?;
+    Ok(v1::UnbindReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_unbind(planning: Planning<'_>, message: v1::UnbindRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;
 
-    let plan = |state: &State, caller: &Caller| {
-        let consumer = resolve::consumer(state, caller, &target)?;
-        if !deploys_app(state, caller, &consumer)? {
-            caller.require(state.reach_of_binding(&consumer, &name)?)?;
-        }
-        Ok(CommandBody::Unbind { consumer, name: name.clone() })
-    };
-
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    Ok(v1::UnbindReply { receipt: Some(reply.position.into()) })
+    let consumer = resolve::consumer(state, caller, &target)?;
+    if !deploys_app(state, caller, &consumer)? {
+        caller.require(state.reach_of_binding(&consumer, &name)?)?;
+    }
+    Ok(CommandBody::Unbind { consumer, name }.into())
 }
 
 /// Whether the consumer is an app, and the caller is a Deployer of its store. Such a caller sees and may remove all of

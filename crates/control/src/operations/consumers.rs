@@ -13,7 +13,10 @@ use wire::{
     v1,
 };
 
-pub(crate) use self::grants::{CREATE_GRANT, CREATE_READ_TOKEN, LIST_GRANTS, REVOKE_GRANT, list_lookup_addresses};
+pub(crate) use self::grants::{
+    CREATE_GRANT, CREATE_READ_TOKEN, LIST_GRANTS, REVOKE_GRANT, list_lookup_addresses, plan_create_grant,
+    plan_revoke_grant,
+};
 use super::{
     compute_expiry,
     ownership::{show_ownership, warn_if_outlives_caller},
@@ -29,6 +32,7 @@ use crate::{
     error::{ApiError, from_rejection, unexpected},
     keys,
     operations::{
+        planning::{Planned, Planning},
         resolve::{self, parse_required},
         show, write,
     },
@@ -49,13 +53,7 @@ async fn create(
     call: Call,
     message: v1::CreateConsumerRequest,
 ) -> Result<v1::CreateConsumerReply, ApiError> {
-    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
-
-    let plan = |state: &State, caller: &Caller| {
-        let consumer = find_managed(state, caller, &target)?;
-        Ok(CommandBody::CreateConsumer { consumer })
-    };
-    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    let (body, reply) = write::commit_request(&core, &call, &message, plan_create).await?;
 
     let shown = match body {
         Some(CommandBody::CreateConsumer { consumer }) => {
@@ -64,6 +62,14 @@ async fn create(
         _ => None,
     };
     Ok(v1::CreateConsumerReply { consumer: shown, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateConsumerRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+
+    let consumer = find_managed(state, caller, &target)?;
+    Ok(CommandBody::CreateConsumer { consumer }.into())
 }
 
 pub(crate) static LIST: Operation<v1::ListConsumersRequest, v1::ListConsumersReply> =
@@ -94,14 +100,16 @@ async fn delete(
     call: Call,
     message: v1::DeleteConsumerRequest,
 ) -> Result<v1::DeleteConsumerReply, ApiError> {
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
+    Ok(v1::DeleteConsumerReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_delete(planning: Planning<'_>, message: v1::DeleteConsumerRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
 
-    let plan = |state: &State, caller: &Caller| {
-        let consumer = find_managed(state, caller, &target)?;
-        Ok(CommandBody::DeleteConsumer { consumer })
-    };
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    Ok(v1::DeleteConsumerReply { receipt: Some(reply.position.into()) })
+    let consumer = find_managed(state, caller, &target)?;
+    Ok(CommandBody::DeleteConsumer { consumer }.into())
 }
 
 pub(crate) static CREATE_TOKEN: Operation<v1::CreateConsumerTokenRequest, v1::ConsumerTokenReply> =

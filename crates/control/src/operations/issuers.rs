@@ -12,7 +12,7 @@ use state::{
 use types::IssuerName;
 use wire::{parse, parse::FieldError, v1};
 
-pub(crate) use self::rules::{CREATE_RULE, DELETE_RULE, LIST_RULES, TEST};
+pub(crate) use self::rules::{CREATE_RULE, DELETE_RULE, LIST_RULES, TEST, plan_create_rule, plan_delete_rule};
 use crate::{
     api::{
         call::Call,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use state::{CommandBody, CommandKind, Grant, GrantScope, MemberRef, Right, State};
+use state::{CommandBody, CommandKind, Grant, GrantScope, MemberRef, Right, State, target::Target};
 use types::{AccountId, ConsumerRef, PrincipalName};
 use wire::{
     ErrorKind,
@@ -23,7 +23,10 @@ use crate::{
     },
     core::Core,
     error::ApiError,
-    operations::{resolve, write},
+    operations::{
+        planning::{Planned, Planning},
+        resolve, write,
+    },
 };
 
 /// A member as the request names it. The account has not been looked up yet.
@@ -106,32 +109,16 @@ fn show_member(state: &State, member: &MemberRef, grants: &ReadGrants) -> Result
     }))
 }
 
-/// Runs a command on a member, and returns the updated member.
-async fn change_member(
-    core: &Core,
-    call: &Call,
-    target: &MemberTarget,
-    command: impl Fn(&State, &Caller, MemberRef) -> Result<CommandBody, ApiError> + Sync,
-) -> Result<v1::MemberReply, ApiError> {
-    let plan = |state: &State, caller: &Caller| {
-        let member = target.resolve(state, caller)?;
-        command(state, caller, member)
-    };
-    let (body, _) = write::commit_command(core, call, plan).await?;
-
-    let member = match body {
-        Some(
-            CommandBody::CreateMember { member, .. }
-            | CommandBody::GrantRole { member, .. }
-            | CommandBody::RevokeRole { member, .. },
-        ) => {
+fn show_changed_member(core: &Core, body: Option<CommandBody>) -> Result<v1::MemberReply, ApiError> {
+    let member = match body.as_ref().map(CommandBody::target) {
+        Some(Target::Member(member)) => {
             let deleted = || v1::RoleMember {
                 account_id: show_home(member.account),
                 name: member.name.to_string(),
                 ..Default::default()
             };
             let state = core.consensus.local_state();
-            Some(show_member(&state, &member, &collect_read_grants(&state)?)?.unwrap_or_else(deleted))
+            Some(show_member(&state, member, &collect_read_grants(&state)?)?.unwrap_or_else(deleted))
         }
         _ => None,
     };
@@ -142,17 +129,21 @@ pub(crate) static CREATE: Operation<v1::CreateMemberRequest, v1::MemberReply> =
     Operation::change("members.create", Need::Of(CommandKind::CreateMember.right()), &create);
 
 async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -> Result<v1::MemberReply, ApiError> {
+    let (body, _) = write::commit_request(&core, &call, &message, plan_create).await?;
+    show_changed_member(&core, body)
+}
+
+pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateMemberRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target = MemberTarget::required("member", message.member)?;
     parse::new_principal("member.name", target.name.to_string())?;
     let roles = GrantTarget::read_all("roles", message.roles, true)?;
 
-    change_member(&core, &call, &target, |state, caller, member| {
-        check_name_not_reserved(caller, &member.name)?;
-        let grants =
-            roles.iter().map(|role| role.resolve(state, caller, member.home())).collect::<Result<Vec<Grant>, _>>()?;
-        Ok(CommandBody::CreateMember { member, grants })
-    })
-    .await
+    let member = target.resolve(state, caller)?;
+    check_name_not_reserved(caller, &member.name)?;
+    let grants =
+        roles.iter().map(|role| role.resolve(state, caller, member.home())).collect::<Result<Vec<Grant>, _>>()?;
+    Ok(CommandBody::CreateMember { member, grants }.into())
 }
 
 pub(crate) static LIST: Operation<v1::ListMembersRequest, v1::ListMembersReply> =
@@ -192,28 +183,36 @@ pub(crate) static GRANT: Operation<v1::GrantRoleRequest, v1::MemberReply> =
     Operation::change("members.grant", Need::Of(CommandKind::GrantRole.right()), &grant);
 
 async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, ApiError> {
+    let (body, _) = write::commit_request(&core, &call, &message, plan_grant).await?;
+    show_changed_member(&core, body)
+}
+
+pub(crate) fn plan_grant(planning: Planning<'_>, message: v1::GrantRoleRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
 
-    change_member(&core, &call, &target, |state, caller, member| {
-        let grant = role.resolve(state, caller, member.home())?;
-        Ok(CommandBody::GrantRole { member, grant })
-    })
-    .await
+    let member = target.resolve(state, caller)?;
+    let grant = role.resolve(state, caller, member.home())?;
+    Ok(CommandBody::GrantRole { member, grant }.into())
 }
 
 pub(crate) static REVOKE: Operation<v1::RevokeRoleRequest, v1::MemberReply> =
     Operation::change("members.revoke", Need::Of(CommandKind::RevokeRole.right()), &revoke);
 
 async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> Result<v1::MemberReply, ApiError> {
+    let (body, _) = write::commit_request(&core, &call, &message, plan_revoke).await?;
+    show_changed_member(&core, body)
+}
+
+pub(crate) fn plan_revoke(planning: Planning<'_>, message: v1::RevokeRoleRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
 
-    change_member(&core, &call, &target, |state, caller, member| {
-        let grant = role.resolve_held(state, caller, &member)?;
-        Ok(CommandBody::RevokeRole { member, grant })
-    })
-    .await
+    let member = target.resolve(state, caller)?;
+    let grant = role.resolve_held(state, caller, &member)?;
+    Ok(CommandBody::RevokeRole { member, grant }.into())
 }
 
 pub(crate) static DELETE: Operation<v1::DeleteMemberRequest, v1::DeleteMemberReply> =
@@ -225,15 +224,16 @@ async fn delete(
     call: Call,
     message: v1::DeleteMemberRequest,
 ) -> Result<v1::DeleteMemberReply, ApiError> {
-    let target = MemberTarget::required("member", message.member)?;
-    let plan = |state: &State, caller: &Caller| {
-        let member = target.resolve(state, caller)?;
-        Ok(CommandBody::DeleteMember { member })
-    };
-
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
     let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(crate::error::unexpected()) };
     Ok(v1::DeleteMemberReply { tokens })
+}
+
+pub(crate) fn plan_delete(planning: Planning<'_>, message: v1::DeleteMemberRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
+    let target = MemberTarget::required("member", message.member)?;
+    let member = target.resolve(state, caller)?;
+    Ok(CommandBody::DeleteMember { member }.into())
 }
 
 pub(crate) static ALLOWED: Operation<v1::ListAllowedRequest, v1::ListAllowedReply> =

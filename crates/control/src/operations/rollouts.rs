@@ -31,8 +31,9 @@ use crate::{
     keys,
     operations::{
         lists,
+        planning::{Planned, Planning},
         resolve::{self, ResolvedSecret, parse_required},
-        write::{commit_command, commit_confirmed, require_feature},
+        write::{commit_command, commit_confirmed, commit_request, require_feature},
     },
 };
 
@@ -233,15 +234,17 @@ async fn set_default(
     call: Call,
     message: v1::SetDefaultPlanRequest,
 ) -> Result<v1::SetDefaultPlanReply, ApiError> {
+    let (_, reply) = commit_request(&core, &call, &message, plan_set_default).await?;
+    Ok(v1::SetDefaultPlanReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_set_default(planning: Planning<'_>, message: v1::SetDefaultPlanRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target: StoreTarget = parse_required("store", message.store)?;
     let plan = plans::parse_plan(parse::required("plan", message.plan)?)?;
 
-    let make_command = |state: &State, caller: &Caller| {
-        let store = resolve::store(state, caller, &target)?;
-        Ok(CommandBody::SetDefaultPlan { account: store.account, store: store.id, plan: plan.clone() })
-    };
-    let (_, reply) = commit_command(&core, &call, make_command).await?;
-    Ok(v1::SetDefaultPlanReply { receipt: Some(reply.position.into()) })
+    let store = resolve::store(state, caller, &target)?;
+    Ok(CommandBody::SetDefaultPlan { account: store.account, store: store.id, plan }.into())
 }
 
 /// Converts one of a rollout's secrets to its API message, even if the secret has been deleted since.

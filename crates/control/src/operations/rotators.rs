@@ -36,6 +36,7 @@ use crate::{
     core::Core,
     error::{ApiError, from_rejection},
     keys::{SealingKey, SecretLocation},
+    operations::planning::{Planned, Planning},
 };
 
 const SECRETS_MAX: usize = 8;
@@ -95,35 +96,33 @@ pub(crate) static CHANGE: Operation<v1::ChangeRotatorRequest, v1::RotatorReply> 
     Operation::change("rotators.change", Need::Of(CommandKind::ChangeRotator.right()), &change);
 
 async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) -> Result<v1::RotatorReply, ApiError> {
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_change).await?;
+    Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_change(planning: Planning<'_>, message: v1::ChangeRotatorRequest) -> Planned {
+    let Planning { state, caller, now, .. } = planning;
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let change = parse::required("change", message.change)?;
 
-    let plan = |state: &State, caller: &Caller| {
-        let secret = find_writable_secret(state, caller, &target)?;
-        let change = match &change {
-            Change::Enable(enable) => plan_enable(state, &secret, enable)?,
-            Change::Disable(true) => RotatorChange::Disable,
-            Change::Disable(false) => return Err(FieldError::new("disable", "must be true").into()),
-            Change::Rotate(request) => RotatorChange::Rotate { is_leaked: request.leaked },
-            Change::Retire(user) => RotatorChange::Retire { user: parse_user(user)? },
-            Change::Paused(true) => RotatorChange::Pause,
-            Change::Paused(false) => RotatorChange::Resume,
-            Change::Keep(user) => RotatorChange::Keep { user: parse_user(user)? },
-        };
-
-        let body = CommandBody::ChangeRotator {
-            account: secret.store.account,
-            store: secret.store.id,
-            secret: secret.id,
-            change,
-        };
-        // The user name might be a password pasted by mistake. A dry run rejects an unknown name before it reaches the
-        // audit log.
-        write::rehearse_command(&core, state, caller, &body).map(|()| body)
+    let secret = find_writable_secret(state, caller, &target)?;
+    let change = match &change {
+        Change::Enable(enable) => plan_enable(state, &secret, enable)?,
+        Change::Disable(true) => RotatorChange::Disable,
+        Change::Disable(false) => return Err(FieldError::new("disable", "must be true").into()),
+        Change::Rotate(request) => RotatorChange::Rotate { is_leaked: request.leaked },
+        Change::Retire(user) => RotatorChange::Retire { user: parse_user(user)? },
+        Change::Paused(true) => RotatorChange::Pause,
+        Change::Paused(false) => RotatorChange::Resume,
+        Change::Keep(user) => RotatorChange::Keep { user: parse_user(user)? },
     };
 
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
+    let body =
+        CommandBody::ChangeRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, change };
+    // The user name might be a password pasted by mistake. A dry run rejects an unknown name before it reaches the
+    // audit log.
+    write::convert_check_result(state.dry_run_body(caller.principal(), &body, now))?;
+    Ok(body.into())
 }
 
 fn plan_enable(state: &State, secret: &ResolvedSecret, enable: &v1::EnableRotator) -> Result<RotatorChange, ApiError> {

@@ -26,7 +26,13 @@ use crate::{
     },
     core::Core,
     error::{ApiError, corrupt},
-    operations::{outcome, resolve, resolve::parse_required, show, write},
+    operations::{
+        outcome,
+        planning::{Planned, Planning},
+        resolve,
+        resolve::parse_required,
+        show, write,
+    },
 };
 
 pub(crate) static CREATE: Operation<v1::CreateStoreRequest, v1::CreateStoreReply> =
@@ -37,28 +43,7 @@ async fn create(
     call: Call,
     message: v1::CreateStoreRequest,
 ) -> Result<v1::CreateStoreReply, ApiError> {
-    let account = AccountTarget::parse_optional("account", message.account)?;
-    let name: StoreName = parse::name("name", message.name)?;
-    let domain: Option<KeyDomain> =
-        if message.domain.is_empty() { None } else { Some(parse::name("domain", message.domain)?) };
-
-    let store = StoreId::from_bytes(core.entropy.id());
-    let plan = |state: &State, caller: &Caller| {
-        let account = resolve::account(state, caller, account.as_ref())?;
-        match domain.clone() {
-            // If the request names `global` and no other domain exists, use the plain `CreateStore` command below,
-            // which every feature level supports.
-            Some(domain) if !domain.is_global() || state.domains().len() > 1 => Ok(CommandBody::CreateStoreInDomain {
-                account,
-                store,
-                name: name.clone(),
-                domain,
-                options: Default::default(),
-            }),
-            _ => Ok(CommandBody::CreateStore { account, store, name: name.clone() }),
-        }
-    };
-    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    let (body, reply) = write::commit_request(&core, &call, &message, plan_create).await?;
     let ReplyBody::StoreCreated { store } = reply.body else { return Err(crate::error::unexpected()) };
 
     // A retry gets the first response, even if the store has been deleted since.
@@ -71,7 +56,7 @@ async fn create(
     let created_ms = reply.time.get();
     let as_requested = || v1::Store {
         id: store.to_string(),
-        name: name.to_string(),
+        name: message.name,
         account_id,
         created_ms,
         modified_ms: created_ms,
@@ -79,6 +64,25 @@ async fn create(
     };
     let created = show_changed_store(&core, store)?.unwrap_or_else(as_requested);
     Ok(v1::CreateStoreReply { store: Some(created), receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateStoreRequest) -> Planned {
+    let Planning { state, caller, entropy, .. } = planning;
+    let account = AccountTarget::parse_optional("account", message.account)?;
+    let name: StoreName = parse::name("name", message.name)?;
+    let domain: Option<KeyDomain> =
+        if message.domain.is_empty() { None } else { Some(parse::name("domain", message.domain)?) };
+
+    let store = StoreId::from_bytes(entropy.id());
+    let account = resolve::account(state, caller, account.as_ref())?;
+    match domain {
+        // If the request names `global` and no other domain exists, use the plain `CreateStore` command below,
+        // which every feature level supports.
+        Some(domain) if !domain.is_global() || state.domains().len() > 1 => {
+            Ok(CommandBody::CreateStoreInDomain { account, store, name, domain, options: Default::default() }.into())
+        }
+        _ => Ok(CommandBody::CreateStore { account, store, name }.into()),
+    }
 }
 
 /// How many times an undelete polls for the background job to finish emptying the deleted store. The polls take 10
@@ -113,24 +117,23 @@ pub(crate) static EDIT: Operation<v1::EditStoreRequest, v1::EditStoreReply> =
     Operation::change("stores.edit", Need::Of(CommandKind::EditStore.right()), &edit);
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, ApiError> {
-    let target: StoreTarget = parse_required("store", message.store)?;
-    let scopes = parse::store_scopes("scopes", &message.scopes)?;
-
-    let plan = |state: &State, caller: &Caller| {
-        let store = resolve::store(state, caller, &target)?;
-        if !state.supports(Feature::StoreEditLists)? {
-            return Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes });
-        }
-        Ok(CommandBody::ChangeStore {
-            account: store.account,
-            store: store.id,
-            edits: vec![StoreEdit::SetScopes(scopes)],
-        })
-    };
-    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    let (body, reply) = write::commit_request(&core, &call, &message, plan_edit).await?;
 
     let store = show_edited_store(&core, &call, body)?;
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_edit(planning: Planning<'_>, message: v1::EditStoreRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
+    let target: StoreTarget = parse_required("store", message.store)?;
+    let scopes = parse::store_scopes("scopes", &message.scopes)?;
+
+    let store = resolve::store(state, caller, &target)?;
+    if !state.supports(Feature::StoreEditLists)? {
+        return Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes }.into());
+    }
+    Ok(CommandBody::ChangeStore { account: store.account, store: store.id, edits: vec![StoreEdit::SetScopes(scopes)] }
+        .into())
 }
 
 pub(crate) static SET_VERSION_LIMIT: Operation<v1::SetVersionLimitRequest, v1::SetVersionLimitReply> =
@@ -236,19 +239,21 @@ async fn delete(
     call: Call,
     message: v1::DeleteStoreRequest,
 ) -> Result<v1::DeleteStoreReply, ApiError> {
-    let target: StoreTarget = parse_required("store", message.store)?;
-    let force = message.force;
-
-    let plan = |state: &State, caller: &Caller| {
-        let store = resolve::store(state, caller, &target)?;
-        Ok(CommandBody::DeleteStore { account: store.account, store: store.id, force })
-    };
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
 
     let state = core.consensus.local_state();
     let kept = state.deleted_store(store)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
     Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept })
+}
+
+pub(crate) fn plan_delete(planning: Planning<'_>, message: v1::DeleteStoreRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
+    let target: StoreTarget = parse_required("store", message.store)?;
+    let force = message.force;
+
+    let store = resolve::store(state, caller, &target)?;
+    Ok(CommandBody::DeleteStore { account: store.account, store: store.id, force }.into())
 }
 
 pub(crate) static PREVIEW_DELETE: Operation<v1::PreviewDeleteRequest, v1::PreviewDeleteReply> =

@@ -32,7 +32,11 @@ use crate::{
     core::Core,
     error::{self, ApiError},
     keys,
-    operations::{apps::warnings::VariableChange, legacy},
+    operations::{
+        apps::warnings::VariableChange,
+        legacy,
+        planning::{Planned, Planning},
+    },
 };
 
 /// How many times a command is planned before the caller gets an error and must retry.
@@ -78,17 +82,6 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
     needs_newest: fn(&T) -> bool,
     plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
-    if let Some(interception) = &call.interception {
-        let state = &interception.state;
-        let planned = Caller::identify(state, call, core.now()).and_then(|caller| {
-            let PlannedCommand { body, modifiers } = plan(state, caller.principal(), &find(state, &caller)?)?.into();
-            Ok(PlannedCommand { body, modifiers: [call.modifiers.clone(), modifiers].concat() })
-        });
-        *interception.planned.lock() = Some(planned);
-        // End the operation here. Nobody sees this error.
-        return Err(ApiError::new(ErrorKind::Internal, "the call was only previewed"));
-    }
-
     let mut freshness = Freshness::LocalFirst;
     for round in 0..PLANS_MAX {
         // Only the first round checks for a recorded response. Later rounds leave deduplication to `apply`.
@@ -183,6 +176,19 @@ pub(crate) fn commit_command<'a>(
     plan: impl Fn(&State, &Caller) -> Result<CommandBody, ApiError> + Send + Sync + 'a,
 ) -> Committing<'a> {
     commit_checked(core, call, Box::new(move |state, caller| plan(state, caller).map(Into::into)))
+}
+
+/// Like [`commit_command`], for an operation that can be [previewed](super::planning).
+pub(crate) fn commit_request<'a, M: Clone + Sync>(
+    core: &'a Core,
+    call: &'a Call,
+    message: &'a M,
+    plan: fn(Planning<'_>, M) -> Planned,
+) -> Committing<'a> {
+    let plan = move |state: &State, caller: &Caller| {
+        plan(Planning { state, caller, now: keys::now(core, state), entropy: &*core.entropy }, message.clone())
+    };
+    commit_checked(core, call, Box::new(plan))
 }
 
 type Committing<'a> = BoxFuture<'a, Result<Written<CommandBody>, ApiError>>;

@@ -1,7 +1,7 @@
 //! `Access.Preview` tries a series of ordinary requests on a copy of the state. `cinnabar apply` uses it to check a
 //! whole plan before the first change, and to say what the plan means for access.
 //!
-//! No rule is repeated here. Each request goes through its own operation, which plans the command, and a
+//! No rule is repeated here. Each request's operation [plans](crate::operations::planning) the command, and a
 //! [`Rehearsal`] applies that command. If the caller is denied, the step is tried again with the rehearsal's stand-in,
 //! so that a read-only credential gets the same preview.
 
@@ -9,24 +9,30 @@ mod outcome;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use seams::Entropy;
 use state::{Feature, GrantScope, Principal, Rehearsal, Right, State};
 use types::UnixMillis;
 use wire::{
     ErrorKind,
-    parse::{self, AccountTarget, FieldError},
+    parse::{self, AccountTarget},
     reason,
     v1::{self, access_step::Request},
 };
 
 use crate::{
     api::{
-        call::{Call, Credential, PlannedCommand},
+        call::{Call, PlannedCommand},
+        caller::Caller,
         operation::{Need, Operation},
     },
     core::Core,
     error::{ApiError, unexpected},
     keys,
-    operations::{apps, bindings, consumers, issuers, members, resolve, rollouts, rotators, stores, write},
+    operations::{
+        apps, bindings, consumers, issuers, members,
+        planning::{Planned, Planning},
+        resolve, rollouts, rotators, stores, write,
+    },
 };
 
 const STEPS_MAX: usize = 25_000;
@@ -57,10 +63,11 @@ async fn preview(
     };
 
     let now = keys::now(&core, &before);
-    let mut run = Run::new(core, &before, caller.grants(), token, now)?;
+    let rehearsal = write::convert_check_result(Rehearsal::new(&before, caller.grants(), now).map(Ok))?;
+    let mut run = Run { rehearsal, token, now, entropy: core.entropy.clone(), denials: BTreeSet::new() };
     let mut previews = Vec::new();
     for step in steps {
-        previews.push(run.preview_step(parse::required("steps.request", step.request)?).await?);
+        previews.push(run.preview_step(parse::required("steps.request", step.request)?)?);
         tokio::task::yield_now().await;
     }
     let after = run.rehearsal.finish();
@@ -75,8 +82,10 @@ async fn preview(
     compare.await.map_err(|_| unexpected())?
 }
 
+/// It holds no [`Core`], so no step can reach the log.
 struct Run {
-    core: Arc<Core>,
+    now: UnixMillis,
+    entropy: Arc<dyn Entropy>,
     rehearsal: Rehearsal,
     /// The hash of the caller's token.
     token: [u8; 32],
@@ -85,25 +94,14 @@ struct Run {
 }
 
 impl Run {
-    fn new(
-        core: Arc<Core>,
-        state: &State,
-        grants: &[state::Grant],
-        token: [u8; 32],
-        now: UnixMillis,
-    ) -> Result<Self, ApiError> {
-        let rehearsal = write::convert_check_result(Rehearsal::new(state, grants, now).map(Ok))?;
-        Ok(Self { core, rehearsal, token, denials: BTreeSet::new() })
-    }
-
-    async fn preview_step(&mut self, request: Request) -> Result<v1::StepPreview, ApiError> {
+    fn preview_step(&mut self, request: Request) -> Result<v1::StepPreview, ApiError> {
         let before = self.rehearsal.state().clone();
 
-        let mut result = self.rehearse(self.token, request.clone()).await;
+        let mut result = self.rehearse(self.token, request.clone());
         let mut denial = None;
         if result.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Denied | ErrorKind::Unauthenticated)) {
             denial = result.err();
-            result = self.rehearse(Rehearsal::STAND_IN, request).await;
+            result = self.rehearse(Rehearsal::STAND_IN, request);
         }
 
         let mut preview = match result {
@@ -125,40 +123,56 @@ impl Run {
     }
 
     /// Plans and applies one request as the holder of `token`.
-    async fn rehearse(&mut self, token: [u8; 32], request: Request) -> Result<v1::StepPreview, ApiError> {
+    fn rehearse(&mut self, token: [u8; 32], request: Request) -> Result<v1::StepPreview, ApiError> {
         let state = self.rehearsal.state();
-        let PlannedCommand { body, modifiers } = plan(&self.core, state, Credential::Token(token), request).await?;
+        let PlannedCommand { body, modifiers } = self.plan_step(token, request)?;
         let ended = outcome::count_ended(state, &body)?;
 
         let effects = write::convert_check_result(self.rehearsal.apply(token, body, modifiers))?;
         Ok(v1::StepPreview { effects, ..ended })
     }
-}
 
-async fn plan(core: &Arc<Core>, state: &State, by: Credential, request: Request) -> Result<PlannedCommand, ApiError> {
-    match request {
-        Request::CreateStore(message) => stores::CREATE.plan(core, state, by, message).await,
-        Request::EditStore(message) => stores::EDIT.plan(core, state, by, message).await,
-        Request::DeleteStore(message) => stores::DELETE.plan(core, state, by, message).await,
-        Request::SetDefaultPlan(message) => rollouts::SET_DEFAULT.plan(core, state, by, message).await,
-        Request::ChangeRotator(message) => rotators::CHANGE.plan(core, state, by, message).await,
-        Request::CreateApp(message) if !message.secrets.is_empty() => {
-            Err(FieldError::new("secrets", "must be empty in a preview").into())
+    fn plan_step(&self, token: [u8; 32], request: Request) -> Planned {
+        match request {
+            Request::CreateStore(message) => self.plan(token, &stores::CREATE, stores::plan_create, message),
+            Request::EditStore(message) => self.plan(token, &stores::EDIT, stores::plan_edit, message),
+            Request::DeleteStore(message) => self.plan(token, &stores::DELETE, stores::plan_delete, message),
+            Request::SetDefaultPlan(message) => {
+                self.plan(token, &rollouts::SET_DEFAULT, rollouts::plan_set_default, message)
+            }
+            Request::ChangeRotator(message) => self.plan(token, &rotators::CHANGE, rotators::plan_change, message),
+            Request::CreateApp(message) => self.plan(token, &apps::CREATE, apps::plan_create, message),
+            Request::ChangeApp(message) => self.plan(token, &apps::CHANGE, apps::plan_change, message),
+            Request::CreateConsumer(message) => self.plan(token, &consumers::CREATE, consumers::plan_create, message),
+            Request::DeleteConsumer(message) => self.plan(token, &consumers::DELETE, consumers::plan_delete, message),
+            Request::Bind(message) => self.plan(token, &bindings::BIND, bindings::plan_bind, message),
+            Request::Unbind(message) => self.plan(token, &bindings::UNBIND, bindings::plan_unbind, message),
+            Request::CreateReadGrant(message) => {
+                self.plan(token, &consumers::CREATE_GRANT, consumers::plan_create_grant, message)
+            }
+            Request::RevokeReadGrant(message) => {
+                self.plan(token, &consumers::REVOKE_GRANT, consumers::plan_revoke_grant, message)
+            }
+            Request::CreateMember(message) => self.plan(token, &members::CREATE, members::plan_create, message),
+            Request::DeleteMember(message) => self.plan(token, &members::DELETE, members::plan_delete, message),
+            Request::GrantRole(message) => self.plan(token, &members::GRANT, members::plan_grant, message),
+            Request::RevokeRole(message) => self.plan(token, &members::REVOKE, members::plan_revoke, message),
+            Request::CreateRule(message) => self.plan(token, &issuers::CREATE_RULE, issuers::plan_create_rule, message),
+            Request::DeleteRule(message) => self.plan(token, &issuers::DELETE_RULE, issuers::plan_delete_rule, message),
         }
-        Request::CreateApp(message) => apps::CREATE.plan(core, state, by, message).await,
-        Request::ChangeApp(message) => apps::CHANGE.plan(core, state, by, message).await,
-        Request::CreateConsumer(message) => consumers::CREATE.plan(core, state, by, message).await,
-        Request::DeleteConsumer(message) => consumers::DELETE.plan(core, state, by, message).await,
-        Request::Bind(message) => bindings::BIND.plan(core, state, by, message).await,
-        Request::Unbind(message) => bindings::UNBIND.plan(core, state, by, message).await,
-        Request::CreateReadGrant(message) => consumers::CREATE_GRANT.plan(core, state, by, message).await,
-        Request::RevokeReadGrant(message) => consumers::REVOKE_GRANT.plan(core, state, by, message).await,
-        Request::CreateMember(message) => members::CREATE.plan(core, state, by, message).await,
-        Request::DeleteMember(message) => members::DELETE.plan(core, state, by, message).await,
-        Request::GrantRole(message) => members::GRANT.plan(core, state, by, message).await,
-        Request::RevokeRole(message) => members::REVOKE.plan(core, state, by, message).await,
-        Request::CreateRule(message) => issuers::CREATE_RULE.plan(core, state, by, message).await,
-        Request::DeleteRule(message) => issuers::DELETE_RULE.plan(core, state, by, message).await,
+    }
+
+    /// Plans a request with the permission that its operation declares.
+    fn plan<M, R>(
+        &self,
+        token: [u8; 32],
+        operation: &Operation<M, R>,
+        plan: fn(Planning<'_>, M) -> Planned,
+        message: M,
+    ) -> Planned {
+        let state = self.rehearsal.state();
+        let caller = &Caller::identify(state, &Call::previewed(token, operation.declaration.need), self.now)?;
+        plan(Planning { state, caller, now: self.now, entropy: &*self.entropy }, message)
     }
 }
 

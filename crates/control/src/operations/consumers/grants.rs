@@ -16,7 +16,7 @@ use wire::{
 use super::find_managed;
 use crate::{
     api::{
-        call::Call,
+        call::{Call, PlannedCommand},
         caller::Caller,
         operation::{Need, Operation},
     },
@@ -27,6 +27,7 @@ use crate::{
         compute_expiry,
         members::show_named_ref,
         ownership::{show_ownership, warn_if_outlives_caller},
+        planning::{Planned, Planning},
         resolve::parse_required,
         write,
     },
@@ -54,28 +55,28 @@ pub(crate) static CREATE_GRANT: Operation<v1::CreateReadGrantRequest, v1::ReadGr
 
 async fn create_grant(
     core: Arc<Core>,
-    mut call: Call,
+    call: Call,
     message: v1::CreateReadGrantRequest,
 ) -> Result<v1::ReadGrantReply, ApiError> {
-    let target = parse_required("consumer", message.consumer)?;
-    let name = parse::name("member", message.member)?;
-    if message.replace {
-        call = call.with_modifier(Modifier::Replace);
-    }
-
-    let plan = |state: &State, caller: &Caller| {
-        let consumer = find_managed(state, caller, &target)?;
-        let expires = compute_expiry("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
-        let member = choose_member(state, &consumer, &name, message.cluster_member)?;
-        Ok(CommandBody::CreateReadGrant { member, consumer, expires })
-    };
-    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    let (body, reply) = write::commit_request(&core, &call, &message, plan_create_grant).await?;
 
     let mut shown = show_change(&core, &reply)?;
     if let Some(CommandBody::CreateReadGrant { expires, .. }) = body {
         shown.warning = warn_if_outlives_caller(&core, &call, expires);
     }
     Ok(shown)
+}
+
+pub(crate) fn plan_create_grant(planning: Planning<'_>, message: v1::CreateReadGrantRequest) -> Planned {
+    let Planning { state, caller, now, .. } = planning;
+    let target = parse_required("consumer", message.consumer)?;
+    let name = parse::name("member", message.member)?;
+    let modifiers = if message.replace { vec![Modifier::Replace] } else { Vec::new() };
+
+    let consumer = find_managed(state, caller, &target)?;
+    let expires = compute_expiry("lifetime_ms", now, message.lifetime_ms)?;
+    let member = choose_member(state, &consumer, &name, message.cluster_member)?;
+    Ok(PlannedCommand { body: CommandBody::CreateReadGrant { member, consumer, expires }, modifiers })
 }
 
 pub(crate) static REVOKE_GRANT: Operation<v1::RevokeReadGrantRequest, v1::ReadGrantReply> =
@@ -86,15 +87,17 @@ async fn revoke_grant(
     call: Call,
     message: v1::RevokeReadGrantRequest,
 ) -> Result<v1::ReadGrantReply, ApiError> {
+    show_change(&core, &write::commit_request(&core, &call, &message, plan_revoke_grant).await?.1)
+}
+
+pub(crate) fn plan_revoke_grant(planning: Planning<'_>, message: v1::RevokeReadGrantRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
 
-    let plan = |state: &State, caller: &Caller| {
-        let consumer = find_managed(state, caller, &target)?;
-        let member = choose_member(state, &consumer, &name, message.cluster_member)?;
-        Ok(CommandBody::RevokeReadGrant { member, consumer })
-    };
-    show_change(&core, &write::commit_command(&core, &call, plan).await?.1)
+    let consumer = find_managed(state, caller, &target)?;
+    let member = choose_member(state, &consumer, &name, message.cluster_member)?;
+    Ok(CommandBody::RevokeReadGrant { member, consumer }.into())
 }
 
 fn show_change(core: &Core, reply: &state::Reply) -> Result<v1::ReadGrantReply, ApiError> {

@@ -17,14 +17,22 @@ use wire::{
 
 use crate::{
     api::{
-        call::Call,
+        call::{Call, PlannedCommand},
         caller::Caller,
         operation::{Need, Operation},
     },
     cluster::issuers::verify_with_newest_keys,
     core::Core,
     error::{ApiError, from_rejection},
-    operations::{members, members::MemberTarget, page_token, parse_page, resolve, show, tokens::show_reach, write},
+    operations::{
+        members,
+        members::MemberTarget,
+        page_token, parse_page,
+        planning::{Planned, Planning},
+        resolve, show,
+        tokens::show_reach,
+        write,
+    },
 };
 
 const PIPELINE_LOGIN_MS: u64 = 15 * 60 * 1000;
@@ -134,30 +142,31 @@ fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Ru
 pub(crate) static CREATE_RULE: Operation<v1::CreateRuleRequest, v1::RuleReply> =
     Operation::change("issuers.create_rule", Need::Everywhere(CommandKind::CreateRule.right()), &create_rule);
 
-async fn create_rule(
-    core: Arc<Core>,
-    mut call: Call,
-    message: v1::CreateRuleRequest,
-) -> Result<v1::RuleReply, ApiError> {
-    let requested = parse::required("rule", message.rule.clone())?;
+async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest) -> Result<v1::RuleReply, ApiError> {
+    let (body, reply) = write::commit_request(&core, &call, &message, plan_create_rule).await?;
+
+    let state = core.consensus.local_state();
+    let shown = match body {
+        Some(CommandBody::CreateRule { rule, .. }) => {
+            state.rule(&rule)?.map(|record| show_rule(&state, &rule, record)).transpose()?
+        }
+        _ => None,
+    };
+    Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_create_rule(planning: Planning<'_>, message: v1::CreateRuleRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
+    let requested = parse::required("rule", message.rule)?;
     let rule = parse_rule_ref(requested.issuer, requested.name)?;
     let claims = parse_claims(requested.claims)?;
     let gives =
         requested.gives.ok_or_else(|| FieldError::new("rule", "must specify a login, a consumer or an admission"))?;
-    if message.replace {
-        call = call.with_modifier(Modifier::Replace);
-    }
+    let modifiers = if message.replace { vec![Modifier::Replace] } else { Vec::new() };
 
-    let plan = |state: &State, caller: &Caller| {
-        caller.require(GrantScope::Cluster)?;
-        let result = resolve_result(state, caller, &rule.issuer, gives.clone())?;
-        Ok(CommandBody::CreateRule { rule: rule.clone(), claims: claims.clone(), result })
-    };
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
-
-    let state = core.consensus.local_state();
-    let shown = state.rule(&rule)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
-    Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()) })
+    caller.require(GrantScope::Cluster)?;
+    let result = resolve_result(state, caller, &rule.issuer, gives)?;
+    Ok(PlannedCommand { body: CommandBody::CreateRule { rule, claims, result }, modifiers })
 }
 
 pub(crate) static LIST_RULES: Operation<v1::ListRulesRequest, v1::ListRulesReply> =
@@ -191,10 +200,12 @@ async fn delete_rule(
     call: Call,
     message: v1::DeleteRuleRequest,
 ) -> Result<v1::DeleteRuleReply, ApiError> {
-    let rule = parse_rule_ref(message.issuer, message.name)?;
-    let (_, reply) =
-        write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteRule { rule: rule.clone() })).await?;
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_delete_rule).await?;
     Ok(v1::DeleteRuleReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_delete_rule(_: Planning<'_>, message: v1::DeleteRuleRequest) -> Planned {
+    Ok(CommandBody::DeleteRule { rule: parse_rule_ref(message.issuer, message.name)? }.into())
 }
 
 pub(crate) static TEST: Operation<v1::TestTokenRequest, v1::TestTokenReply> =
