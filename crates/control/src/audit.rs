@@ -29,7 +29,11 @@ use storage::LogError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::ErrorKind;
 
-use crate::{api::limits::acquire_permit, core::Core, error::ApiError};
+use crate::{
+    api::limits::acquire_permit,
+    core::Core,
+    error::{ApiError, internal},
+};
 pub(crate) use filter::{Filter, Visibility};
 pub(crate) use notes::{
     Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes,
@@ -76,7 +80,7 @@ async fn read_log_with_permit<T: Send + 'static>(
         work(&log)
     });
 
-    let result = work.await.map_err(|_| ApiError::new(ErrorKind::Internal, "the audit log reader thread exited"))?;
+    let result = work.await.map_err(|error| internal("the audit log reader thread exited", &error))?;
     result.map_err(|error| unread(&error))
 }
 

@@ -1,7 +1,7 @@
 //! Converts internal errors to [`PublicError`]. Except in [`not_sealed`], no match has a wildcard arm, so each new kind
 //! of error must be mapped here.
 
-use std::{collections::BTreeMap, ops::Deref, time::Duration};
+use std::{collections::BTreeMap, error::Error, ops::Deref, panic::Location, time::Duration};
 
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
@@ -61,6 +61,7 @@ impl Deref for ApiError {
 }
 
 impl From<RecordError> for ApiError {
+    #[track_caller]
     fn from(error: RecordError) -> Self {
         corrupt(error)
     }
@@ -138,6 +139,7 @@ pub(crate) fn not_read(error: ReadError) -> ApiError {
 
 /// Converts an error from sealing or opening a value. Details of the key hierarchy are logged, but hidden from the
 /// caller.
+#[track_caller]
 pub(crate) fn not_sealed(error: SealError) -> ApiError {
     match error {
         SealError::KeyUnavailable { .. } => ApiError::new(
@@ -146,20 +148,23 @@ pub(crate) fn not_sealed(error: SealError) -> ApiError {
              this one and restart it",
         ),
         SealError::TooLong { .. } => ApiError::new(ErrorKind::TooLarge, error.to_string()),
-        _ => {
-            tracing::error!(%error, "cannot encrypt or decrypt a value");
-            ApiError::new(ErrorKind::Internal, "the value could not be encrypted or decrypted; see this node's log")
-        }
+        _ => internal("the value could not be encrypted or decrypted", &error),
     }
 }
 
 /// Converts the error of a read of this node's own state. The log names the corrupt record, and the caller learns only
 /// that this node cannot read it.
+#[track_caller]
 pub(crate) fn corrupt(error: RecordError) -> ApiError {
     match &error {
         RecordError::Format { source, .. } => {
-            tracing::error!(%error, cause = %source, "a record in this node's state is corrupt; replace the node (see \
-                docs/operations/replace-node.md)");
+            let location = Location::caller();
+            tracing::error!(
+                %location,
+                %error,
+                cause = %source,
+                "a record in this node's state is corrupt; replace the node (see docs/operations/replace-node.md)"
+            );
             ApiError::new(ErrorKind::Internal, "a record in this node's state is corrupt; see this node's log")
         }
         RecordError::Unreadable { source, .. } => {
@@ -172,14 +177,30 @@ pub(crate) fn corrupt(error: RecordError) -> ApiError {
     }
 }
 
-/// Reports a reply that does not match its command. Only a bug in Cinnabar can cause this, so it is logged as an error.
-pub(crate) fn unexpected() -> ApiError {
-    tracing::error!("the Raft log returned a reply for a different command");
-    ApiError::new(
-        ErrorKind::Internal,
-        "the response does not match the request, which is a bug in Cinnabar: check whether the change was \
-         applied before you retry",
-    )
+/// Reports a failure that only a bug or corruption can cause. The log gets the cause and the calling line, and the
+/// caller only `what`. The cause must not contain a value.
+#[track_caller]
+pub(crate) fn internal(what: &'static str, cause: &dyn Error) -> ApiError {
+    report_internal(what, Some(types::with_causes(cause)))
+}
+
+/// Like [`internal`], for a broken invariant, which has no further cause.
+#[track_caller]
+pub(crate) fn broken(what: &'static str) -> ApiError {
+    report_internal(what, None)
+}
+
+/// Reports a reply from `apply` that does not match its command.
+#[track_caller]
+pub(crate) fn wrong_reply() -> ApiError {
+    broken("the response does not match the request, so check whether the change was applied before you retry")
+}
+
+#[track_caller]
+fn report_internal(what: &'static str, cause: Option<String>) -> ApiError {
+    let location = Location::caller();
+    tracing::error!(%location, cause, "{what}");
+    ApiError::new(ErrorKind::Internal, format!("{what}; see this node's log"))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use wire::{ErrorKind, internal};
 use self::recipients::Addressee;
 use crate::{
     core::Core,
-    error::{ApiError, not_sealed},
+    error::{ApiError, broken, not_sealed},
 };
 
 /// The secret that a ciphertext is bound to. A value opens only with the location that it was sealed for.
@@ -323,7 +323,7 @@ fn open_sealed(
 ) -> Result<seal::Plaintext, ApiError> {
     let dek = state.dek(record.account, value.dek)?;
     let wrap = dek.as_ref().and_then(|dek| dek.wrap(&value.domain));
-    let wrap = wrap.ok_or_else(|| ApiError::new(ErrorKind::Internal, "a value's data key is missing"))?;
+    let wrap = wrap.ok_or_else(|| broken("a value's data key is missing"))?;
 
     let context = ValueContext {
         account: record.account,

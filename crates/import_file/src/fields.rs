@@ -16,6 +16,8 @@ pub enum NotAnObject {
     Syntax { line: usize, column: usize },
 }
 
+impl std::error::Error for NotAnObject {}
+
 impl fmt::Display for NotAnObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

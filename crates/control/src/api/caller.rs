@@ -20,7 +20,7 @@ use crate::{
         need::Need,
     },
     core::Core,
-    error::{self, ApiError},
+    error::{self, ApiError, broken},
 };
 
 /// [`Core::identify_here`] waits this long for the newest state before it checks whether there is a leader.
@@ -213,7 +213,7 @@ impl Caller {
 
     fn needed_right(&self) -> Result<Right, ApiError> {
         let message = "this operation declares no required permission, which is a bug in Cinnabar";
-        self.needs.ok_or_else(|| ApiError::new(ErrorKind::Internal, message))
+        self.needs.ok_or_else(|| broken(message))
     }
 
     /// Denies the call unless the caller has the required permission in at least one scope. List operations use this

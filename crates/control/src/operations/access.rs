@@ -36,7 +36,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, from_rejection, unexpected},
+    error::{ApiError, from_rejection, internal},
     keys,
 };
 
@@ -81,7 +81,7 @@ async fn scan_newest_state<T: Send + 'static>(
         let _permit = permit;
         scan(&state, &caller, now)
     });
-    work.await.map_err(|_| unexpected())?
+    work.await.map_err(|error| internal("the access review did not finish", &error))?
 }
 
 fn review_store(state: &State, caller: &Caller, now: UnixMillis, store: v1::StoreRef) -> Result<Review, ApiError> {

@@ -20,7 +20,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::ApiError,
+    error::{ApiError, wrong_reply},
     operations::{legacy, resolve, show, write},
 };
 
@@ -80,7 +80,7 @@ async fn create(
     let account = requested_id.unwrap_or_else(|| AccountId::from_bytes(core.entropy.id()));
     let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateAccount { account, name: name.clone() });
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::AccountCreated { account } = reply.body else { return Err(crate::error::unexpected()) };
+    let ReplyBody::AccountCreated { account } = reply.body else { return Err(wrong_reply()) };
 
     let account = Some(show_account(&core.consensus.local_state(), account)?);
     Ok(v1::CreateAccountReply { account, receipt: Some(reply.position.into()) })

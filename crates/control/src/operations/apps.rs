@@ -36,7 +36,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{ApiError, from_rejection, unexpected},
+    error::{ApiError, from_rejection, wrong_reply},
     keys::SealingKey,
     operations::planning::{Planned, Planning},
 };
@@ -160,7 +160,7 @@ fn show_created(
     items: &[NewItem],
     reply: &state::Reply,
 ) -> Result<Vec<v1::Secret>, ApiError> {
-    let ReplyBody::SecretsCreated { secrets } = &reply.body else { return Err(unexpected()) };
+    let ReplyBody::SecretsCreated { secrets } = &reply.body else { return Err(wrong_reply()) };
     let store = match consumer {
         Some(consumer) => core.consensus.local_state().store_id(consumer.account, name)?,
         None => None,
@@ -228,7 +228,7 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteAppRequest) -> R
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
 
-    let ReplyBody::AppDeleted { is_store_deleted } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::AppDeleted { is_store_deleted } = reply.body else { return Err(wrong_reply()) };
     Ok(v1::DeleteAppReply { store_deleted: is_store_deleted, receipt: Some(reply.position.into()) })
 }
 

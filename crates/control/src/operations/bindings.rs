@@ -24,7 +24,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
     operations::{
         lists,
         planning::{Planned, Planning},
@@ -53,7 +53,7 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
         }
         bound => bound?,
     };
-    let ReplyBody::Bound { target } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::Bound { target } = reply.body else { return Err(wrong_reply()) };
 
     let receipt = Some(reply.position.into());
     let consumer = match body {

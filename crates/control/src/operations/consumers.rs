@@ -29,7 +29,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, from_rejection, unexpected},
+    error::{ApiError, from_rejection, wrong_reply},
     keys,
     operations::{
         planning::{Planned, Planning},
@@ -237,7 +237,7 @@ fn token_reply(
     body: Option<CommandBody>,
     reply: &state::Reply,
 ) -> Result<v1::ConsumerTokenReply, ApiError> {
-    let state::ReplyBody::ConsumerTokenCreated { token: stored } = &reply.body else { return Err(unexpected()) };
+    let state::ReplyBody::ConsumerTokenCreated { token: stored } = &reply.body else { return Err(wrong_reply()) };
     let is_first_attempt = *stored == id;
 
     let expires = match body {

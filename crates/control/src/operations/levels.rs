@@ -18,7 +18,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
     operations::write,
 };
 
@@ -117,7 +117,7 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::LevelRaised = reply.body else { return Err(unexpected()) };
+    let ReplyBody::LevelRaised = reply.body else { return Err(wrong_reply()) };
 
     let in_force = core.consensus.local_state().feature_level()?;
     Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })

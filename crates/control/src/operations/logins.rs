@@ -25,7 +25,7 @@ use crate::{
     },
     cluster::issuers::{Identified, identify_holder, name_login, provider},
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken, wrong_reply},
     keys,
     operations::{members, write},
 };
@@ -85,7 +85,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
         )
     })?;
     let (rule, record) = chosen;
-    let RuleResult::Login(terms) = &record.result else { return Err(unexpected()) };
+    let RuleResult::Login(terms) = &record.result else { return Err(broken("the chosen rule gives no login")) };
 
     let id = TokenId::from_bytes(core.entropy.id());
     let token = OperatorToken::generate(&*core.entropy);
@@ -115,7 +115,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
 
     let matched = identified.describe_match(chosen);
     let login = NewLogin { matched, member: terms.member.clone(), token: id, hash: token.hash(), name: name.clone() };
-    let ReplyBody::LoggedIn { expires } = propose_login(&core, &call, login).await? else { return Err(unexpected()) };
+    let ReplyBody::LoggedIn { expires } = propose_login(&core, &call, login).await? else { return Err(wrong_reply()) };
 
     Ok(v1::LoginReply {
         token: token.text().expose().to_owned(),
@@ -256,7 +256,7 @@ async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Resul
     let plan =
         |state: &State, caller: &Caller| write::rehearse_command(core, state, caller, &body).map(|()| body.clone());
     let ReplyBody::LoginsRevoked { count } = write::commit_command(core, call, plan).await?.1.body else {
-        return Err(unexpected());
+        return Err(wrong_reply());
     };
     Ok(v1::RevokeLoginsReply { count })
 }

@@ -22,7 +22,7 @@ use crate::{
         rpcs::rpcs,
     },
     core::Core,
-    error::ApiError,
+    error::{ApiError, wrong_reply},
     operations::{
         planning::{Planned, Planning},
         resolve, write,
@@ -225,7 +225,7 @@ async fn delete(
     message: v1::DeleteMemberRequest,
 ) -> Result<v1::DeleteMemberReply, ApiError> {
     let (_, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
-    let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(crate::error::unexpected()) };
+    let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(wrong_reply()) };
     Ok(v1::DeleteMemberReply { tokens })
 }
 

@@ -42,7 +42,7 @@ use crate::{
     },
     cluster::{enrol::replace, vanished::ABSENCE_MIN},
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken, wrong_reply},
     keys::{self, exposure},
     operations::{show, write},
 };
@@ -148,10 +148,8 @@ async fn wait_for_current_certificate(core: &Core) -> Result<State, ApiError> {
 pub(super) fn read_pins(core: &Core, state: &State) -> Result<(Hash, Hash), ApiError> {
     let unavailable = || ApiError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
     let authority = state.authority()?.ok_or_else(unavailable)?;
-    let ca = runtime::tls::authority_fingerprint(&authority.certificate).ok_or_else(|| {
-        tracing::error!("cannot read the stored CA certificate");
-        ApiError::new(ErrorKind::Internal, "cannot read the CA certificate; see this node's log")
-    })?;
+    let ca = runtime::tls::authority_fingerprint(&authority.certificate)
+        .ok_or_else(|| broken("cannot read the CA certificate"))?;
 
     let first: Hash = state.first_signer_set()?.ok_or_else(unavailable)?.hash(core.cluster);
     Ok((ca, first))
@@ -218,7 +216,7 @@ async fn create_join_token(
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::JoinTokenCreated { token: stored_id } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::JoinTokenCreated { token: stored_id } = reply.body else { return Err(wrong_reply()) };
     let warning = warn_if_outlives_caller(&core, &call, Some(expires));
     if stored_id == id {
         let token = [token.text().expose(), &hints].concat();
@@ -305,7 +303,7 @@ async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> 
     let successor_id = Box::pin(revoke::revoke_successor(&core, &call, node)).await?.map_or(0, NodeId::get);
 
     let state = core.consensus.local_state();
-    let record = state.node_even_former(node)?.ok_or_else(unexpected)?;
+    let record = state.node_even_former(node)?.ok_or_else(|| broken("a node's record is missing"))?;
     let revoked_tokens =
         revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = revoked_tokens.map(|token| token.token_id.to_string()).collect();

@@ -27,7 +27,7 @@ use crate::{
     },
     cluster::usage,
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
     keys,
     operations::{
         lists,
@@ -168,7 +168,7 @@ async fn steer(
 
     // Plan on the newest state, because a stale node may not know which rollout is running.
     let (secret, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
-    let ReplyBody::RolloutChanged { rollout: id } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::RolloutChanged { rollout: id } = reply.body else { return Err(wrong_reply()) };
 
     let account = match secret {
         Some(secret) => Some(secret.store.account),
@@ -217,7 +217,7 @@ async fn retry(
         Ok(CommandBody::RetryRollout { account: store.account, store: store.id, secret, version, plan: plan.clone() })
     };
     let (_, reply) = commit_command(&core, &call, make_command).await?;
-    let ReplyBody::RolloutStarted { rollout: id, .. } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::RolloutStarted { rollout: id, .. } = reply.body else { return Err(wrong_reply()) };
 
     let account = core.find(&call, |state, caller| resolve::account(state, caller, target.account.as_ref())).await?;
     let rollout = show_after_change(&core, account, id)

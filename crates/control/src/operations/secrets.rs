@@ -53,7 +53,7 @@ use crate::{
     },
     cluster::holders::list_held_secrets,
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
         legacy::{self, scopes::scopes_for_level},
@@ -254,7 +254,7 @@ async fn create(
 
     // The state has no `OutcomeRecord` for this request (for example, because the request has no id), so take the ids
     // of the new secrets from the state machine's reply.
-    let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(wrong_reply()) };
     let store = store.map_or(StoreId::from_bytes([0; 16]), |store| store.id);
     let shown = |((id, _), item): ((SecretId, _), &NewItem)| item.show_created(&core, store, id, reply.position);
     let secrets = secrets.into_iter().zip(&items).map(shown).collect::<Result<_, _>>()?;
@@ -403,11 +403,11 @@ impl ValueWrite {
         let written = match &reply.body {
             ReplyBody::ValueSet { version } => Some(*version),
             ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => {
-                Some(values.first().ok_or_else(unexpected)?.1)
+                Some(values.first().ok_or_else(|| broken("the reply to a write has no version"))?.1)
             }
             // The secret already had this value, so there is no new version.
             ReplyBody::SecretEdited => None,
-            _ => return Err(unexpected()),
+            _ => return Err(wrong_reply()),
         };
 
         // A candidate, or a value that is being rolled out, is not current yet.
@@ -656,7 +656,7 @@ async fn move_pointer(
         Ok(CommandBody::MovePointer { account, store, secret: secret.id, to, expect: None })
     };
     let (secret, reply) = commit(&core, &call, find, plan).await?;
-    let ReplyBody::PointersMoved { current, .. } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::PointersMoved { current, .. } = reply.body else { return Err(wrong_reply()) };
 
     let secret =
         outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), Some(current))?;

@@ -16,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt, from_rejection, unexpected},
+    error::{ApiError, corrupt, from_rejection, wrong_reply},
     operations::write,
 };
 
@@ -35,7 +35,7 @@ async fn create_code(core: Arc<Core>, call: Call, _: v1::CreateSignInCodeRequest
         .find(&call, |state, caller| write::rehearse_command(&core, state, caller, &body).map(|()| caller.principal()))
         .await?;
     let ReplyBody::SignInCodeCreated { expires } = core.propose(&call, principal, body).await?.body else {
-        return Err(unexpected());
+        return Err(wrong_reply());
     };
 
     let code = code.text();
@@ -65,7 +65,7 @@ async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) ->
     let reply = core
         .propose(&call, Principal::Operator { token }, CommandBody::StartSession { code, session: session.hash() })
         .await?;
-    let ReplyBody::SessionStarted { expires } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::SessionStarted { expires } = reply.body else { return Err(wrong_reply()) };
     Ok(v1::StartedSession { session: session.text().expose().to_owned(), expires_ms: expires.get() })
 }
 

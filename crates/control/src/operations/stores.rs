@@ -25,7 +25,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, corrupt, wrong_reply},
     operations::{
         outcome,
         planning::{Planned, Planning},
@@ -44,7 +44,7 @@ async fn create(
     message: v1::CreateStoreRequest,
 ) -> Result<v1::CreateStoreReply, ApiError> {
     let (body, reply) = write::commit_request(&core, &call, &message, plan_create).await?;
-    let ReplyBody::StoreCreated { store } = reply.body else { return Err(crate::error::unexpected()) };
+    let ReplyBody::StoreCreated { store } = reply.body else { return Err(wrong_reply()) };
 
     // A retry gets the first response, even if the store has been deleted since.
     let account_id = match body {
@@ -240,7 +240,7 @@ async fn delete(
     message: v1::DeleteStoreRequest,
 ) -> Result<v1::DeleteStoreReply, ApiError> {
     let (_, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
-    let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
+    let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(wrong_reply()) };
 
     let state = core.consensus.local_state();
     let kept = state.deleted_store(store)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
@@ -349,7 +349,7 @@ async fn undelete(
     };
     wait_until_cleared(&core, &call, &target).await;
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::StoreUndeleted { store } = reply.body else { return Err(crate::error::unexpected()) };
+    let ReplyBody::StoreUndeleted { store } = reply.body else { return Err(wrong_reply()) };
 
     let shown =
         show_changed_store(&core, store)?.unwrap_or_else(|| v1::Store { id: store.to_string(), ..Default::default() });

@@ -28,7 +28,7 @@ use crate::{
     },
     cluster::bootstrap::FIRST_OPERATOR,
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
     keys,
     operations::{resolve, write},
 };
@@ -330,7 +330,7 @@ fn show_new_token(
         ReplyBody::OperatorTokenRolled { token: stored_id, check } => {
             (stored_id, token.hash().first_chunk().is_some_and(|start| u64::from_be_bytes(*start) == check))
         }
-        _ => return Err(unexpected()),
+        _ => return Err(wrong_reply()),
     };
 
     let state = core.consensus.local_state();

@@ -252,12 +252,12 @@ pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Re
 }
 
 /// Converts the result of a state machine check. A `Halt` means that the state is corrupt.
+#[track_caller]
 pub(crate) fn convert_check_result<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, ApiError> {
-    let result = result.map_err(|halt| {
-        tracing::error!(%halt, "cannot check a command");
-        ApiError::new(ErrorKind::Internal, "this node's state is corrupt; see its log")
-    })?;
-    result.map_err(error::from_rejection)
+    match result {
+        Ok(checked) => checked.map_err(error::from_rejection),
+        Err(halt) => Err(error::internal("this node's state is corrupt", &halt)),
+    }
 }
 
 impl Core {

@@ -14,7 +14,7 @@ use wire::{ErrorKind, reason};
 
 use crate::{
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken, internal},
     keys,
 };
 
@@ -69,7 +69,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: TrustOverlap) ->
         return Err(ApiError::new(ErrorKind::Precondition, message).with_reason(reason::DEVELOPMENT_AUTHORITY));
     }
 
-    let number = issuing_number(state)?.checked_add(1).ok_or_else(unexpected)?;
+    let number = issuing_number(state)?.checked_add(1).ok_or_else(|| broken("the CA's number overflowed"))?;
     let validity = Validity::lease(core.now(), AUTHORITY_LIFETIME);
     let (next, next_key) =
         Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(not_issued)?;
@@ -157,6 +157,5 @@ const fn certified_role(role: NodeRole) -> CertifiedRole {
 }
 
 fn not_issued(error: impl std::error::Error + 'static) -> ApiError {
-    tracing::error!(error = &error as &dyn std::error::Error, "cannot issue a certificate");
-    ApiError::new(ErrorKind::Internal, "cannot issue a certificate; see this node's log")
+    internal("cannot issue a certificate", &error)
 }

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::call::Call,
     core::Core,
-    error::{ApiError, not_sealed, unexpected},
+    error::{ApiError, broken, not_sealed, wrong_reply},
     keys,
 };
 
@@ -77,7 +77,7 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
             }
             Err(error) => return Err(error),
             Ok(applied) => {
-                let ReplyBody::NodeEnrolled { node: enrolled } = applied.body else { return Err(unexpected()) };
+                let ReplyBody::NodeEnrolled { node: enrolled } = applied.body else { return Err(wrong_reply()) };
                 if enrolled == node {
                     tracing::info!(
                         %node,
@@ -290,8 +290,8 @@ fn seal_envelopes(
 }
 
 fn build_reply(core: &Core, state: &State, node: NodeId, joining: &JoiningNode) -> Result<JoinReply, ApiError> {
-    let record = state.node(node)?.ok_or_else(unexpected)?;
-    let first = state.first_signer_set()?.ok_or_else(unexpected)?;
+    let record = state.node(node)?.ok_or_else(|| broken("a node's record is missing"))?;
+    let first = state.first_signer_set()?.ok_or_else(|| broken("the first signer set is missing"))?;
 
     let mut names = Vec::new();
     if record.role == NodeRole::Control

@@ -14,7 +14,7 @@ use super::{renew::identify_member, signers};
 use crate::{
     api::call::{Call, own_call},
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken, internal},
     keys,
 };
 
@@ -52,13 +52,17 @@ pub(super) async fn register_own(
 ) -> Result<(), ApiError> {
     let state = core.newest_state().await?;
     let node = core.node;
-    let replaces = state.node(node)?.ok_or_else(unexpected)?.public_key;
+    let replaces = state.node(node)?.ok_or_else(|| broken("a node's record is missing"))?.public_key;
     if replaces == certificate.public_key || !certificate.continues(&replaces) {
         return Ok(());
     }
 
-    let file = core.node_keys.get(KeyName::Signing).map_err(|_| unexpected())?;
-    let key = SigningKey::read_with_previous(file.expose()).map_err(|_| unexpected())?.0.public();
+    let file =
+        core.node_keys.get(KeyName::Signing).map_err(|error| internal("cannot get this node's signing key", &error))?;
+    let key = SigningKey::read_with_previous(file.expose())
+        .map_err(|error| internal("cannot read this node's signing key", &error))?
+        .0
+        .public();
     let set = signers::sign_next_set(core, &state, |keys| {
         for member in keys.iter_mut().filter(|member| member.node == node) {
             member.key = key;

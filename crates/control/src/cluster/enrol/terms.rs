@@ -16,7 +16,7 @@ use crate::{
     api::call::Call,
     cluster::issuers,
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken},
     keys,
     operations::write::convert_check_result,
 };
@@ -58,9 +58,9 @@ impl Proof {
         let accept =
             |token: SignedToken, cluster: &ClusterNames| token.accept_for(Purpose::Admission, cluster, core.now());
         let identified = issuers::identify_holder(core, call, text, accept).await?;
-        let rule = identified.rules.first().ok_or_else(unexpected)?;
+        let rule = identified.rules.first().ok_or_else(|| broken("an accepted token matches no rule"))?;
         let (RuleResult::Edge(domains), Ok(machine)) = (&rule.1.result, identified.token.machine()) else {
-            return Err(unexpected());
+            return Err(broken("an accepted token admits no edge"));
         };
 
         let name = Some(parse::name("the pod's node name", derive_edge_name(machine.name))?);

@@ -26,7 +26,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, internal},
     keys,
     operations::{
         apps, bindings, consumers, issuers, members,
@@ -79,7 +79,7 @@ async fn preview(
         outcome::add_needs(&mut reply, &after, account, needs)?;
         Ok(reply)
     });
-    compare.await.map_err(|_| unexpected())?
+    compare.await.map_err(|error| internal("the preview did not finish", &error))?
 }
 
 /// It holds no [`Core`], so no step can reach the log.

@@ -17,7 +17,7 @@ use crate::{
         replace::{self, RenewalProgress, nodes_behind},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken},
     operations::write,
 };
 
@@ -87,7 +87,9 @@ async fn finish(
 }
 
 fn describe_authority(number: u32, certificate: &[u8]) -> Result<v1::Authority, ApiError> {
-    let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
+    let fingerprint = runtime::tls::authority_fingerprint(certificate)
+        .ok_or_else(|| broken("cannot read a stored CA certificate"))?
+        .to_string();
     Ok(v1::Authority { number, certificate: certificate.to_vec().into(), fingerprint, ..Default::default() })
 }
 

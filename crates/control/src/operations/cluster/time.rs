@@ -13,7 +13,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
 };
 
 pub(crate) static RESET_TIME: Operation<v1::ResetTimeRequest, v1::ResetTimeReply> =
@@ -34,6 +34,6 @@ async fn reset_time(core: Arc<Core>, call: Call, _: v1::ResetTimeRequest) -> Res
         None => core.propose(&call, caller.principal(), CommandBody::ResetTime { to: core.now() }).await?,
     };
 
-    let ReplyBody::TimeReset { from } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::TimeReset { from } = reply.body else { return Err(wrong_reply()) };
     Ok(v1::ResetTimeReply { from_ms: from.get(), to_ms: reply.time.get() })
 }

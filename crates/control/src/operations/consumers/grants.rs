@@ -21,7 +21,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, from_rejection, unexpected},
+    error::{ApiError, broken, from_rejection, wrong_reply},
     keys,
     operations::{
         compute_expiry,
@@ -101,7 +101,7 @@ pub(crate) fn plan_revoke_grant(planning: Planning<'_>, message: v1::RevokeReadG
 }
 
 fn show_change(core: &Core, reply: &state::Reply) -> Result<v1::ReadGrantReply, ApiError> {
-    let ReplyBody::ReadGrantChanged { member } = &reply.body else { return Err(unexpected()) };
+    let ReplyBody::ReadGrantChanged { member } = &reply.body else { return Err(wrong_reply()) };
     Ok(v1::ReadGrantReply {
         member: Some(show_named_ref(&core.consensus.local_state(), member)?),
         receipt: Some(reply.position.into()),
@@ -125,7 +125,7 @@ async fn list_grants(
     }
 
     let show = |(consumer, member): (ConsumerRef, MemberRef)| {
-        let grant = state.read_grant(&consumer, &member)?.ok_or_else(unexpected)?;
+        let grant = state.read_grant(&consumer, &member)?.ok_or_else(|| broken("a listed read grant is missing"))?;
         let created_ms = grant.created.get();
         let expires_ms = grant.expires.map_or(0, UnixMillis::get);
         let ownership = Some(show_ownership(&state.ownership(&AccessItem::ReadGrant(consumer, member.clone()))?));
@@ -157,7 +157,7 @@ async fn create_read_token(
         Ok(body)
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::ReadTokenCreated { expires } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::ReadTokenCreated { expires } = reply.body else { return Err(wrong_reply()) };
 
     Ok(v1::ReadTokenReply {
         token: token.text().expose().to_owned(),

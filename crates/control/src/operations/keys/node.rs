@@ -12,7 +12,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
     operations::{nodes::revoke::find_node, write},
 };
 
@@ -34,6 +34,6 @@ async fn rotate_node_keys(
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::NodeKeysRequested { node } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::NodeKeysRequested { node } = reply.body else { return Err(wrong_reply()) };
     Ok(v1::RotateNodeKeysReply { node_id: node.get(), receipt: Some(reply.position.into()) })
 }

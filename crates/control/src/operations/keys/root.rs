@@ -13,7 +13,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
     keys::{keepers, root_key},
     operations::write,
 };
@@ -45,6 +45,6 @@ async fn rotate_root(core: Arc<Core>, call: Call, _: v1::RotateRootRequest) -> R
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::RootRotationBegun { began } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::RootRotationBegun { began } = reply.body else { return Err(wrong_reply()) };
     Ok(v1::RotateRootReply { rotation_ms: began.get(), receipt: Some(reply.position.into()) })
 }

@@ -18,7 +18,7 @@ use wire::{
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
-    error::{ApiError, from_rejection, level_needed, unexpected},
+    error::{ApiError, from_rejection, level_needed, wrong_reply},
     operations::{
         resolve, secrets, stores,
         workers::{
@@ -55,7 +55,7 @@ pub(crate) async fn upload(
 
     let (_, reply) =
         write::commit_command(core, call, |state, caller| plan_version(core, state, caller, &upload)).await?;
-    let ReplyBody::WorkerUploaded { number } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::WorkerUploaded { number } = reply.body else { return Err(wrong_reply()) };
     let version = show_uploaded(core, call, &upload.target, number).await?;
 
     let mut receipt = Some(reply.position.into());

@@ -20,7 +20,7 @@ use crate::{
     },
     cluster::vanished::measure_absence,
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken, wrong_reply},
     keys::rotate,
     operations::write,
 };
@@ -44,10 +44,10 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
         Ok(CommandBody::RemoveNode { node: find_node(state, &target)?.0 })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::NodeRemoved { node } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::NodeRemoved { node } = reply.body else { return Err(wrong_reply()) };
 
     let state = core.consensus.local_state();
-    let record = state.node_even_former(node)?.ok_or_else(unexpected)?;
+    let record = state.node_even_former(node)?.ok_or_else(|| broken("a node's record is missing"))?;
     let new_keys_ms = find_new_keys_ms(&state, node)?;
     Ok(v1::RemoveNodeReply {
         node: Some(show_node(&state, node, record)?),
@@ -105,7 +105,9 @@ async fn remove_unseen(
     }
 
     let state = core.consensus.local_state();
-    let show = |node| show_node(&state, node, state.node_even_former(node)?.ok_or_else(unexpected)?);
+    let show = |node| {
+        show_node(&state, node, state.node_even_former(node)?.ok_or_else(|| broken("a node's record is missing"))?)
+    };
     Ok(v1::RemoveUnseenNodesReply { nodes: unseen.into_iter().map(show).collect::<Result<_, _>>()?, remaining })
 }
 

@@ -13,7 +13,7 @@ use crate::{
     api::call::Call,
     cluster::enrol::{replace, signers},
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, broken, corrupt},
     keys,
     operations::outcome,
 };
@@ -167,7 +167,7 @@ pub(super) fn find_changed_node(
     target: &IdOrName<NodeId, NodeName>,
 ) -> Result<(NodeId, NodeRecord), ApiError> {
     let Some(OutcomeRecord::Node(node)) = outcome::recall(core, call)? else { return find_node(state, target) };
-    Ok((node, state.node_even_former(node)?.ok_or_else(crate::error::unexpected)?))
+    Ok((node, state.node_even_former(node)?.ok_or_else(|| broken("a node's record is missing"))?))
 }
 
 /// Lists the removed or revoked nodes that had this name, in ascending id order. Scans every node that ever joined.

@@ -20,7 +20,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt, unexpected},
+    error::{ApiError, broken, corrupt, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
         legacy::scopes::scopes_for_level,
@@ -43,7 +43,7 @@ fn seal_copy(
     record: &SecretRecord,
     name: &SecretName,
 ) -> Result<CopiedSecret, ApiError> {
-    let current = record.current_entry().ok_or_else(unexpected)?;
+    let current = record.current_entry().ok_or_else(|| broken("a secret's current version is missing"))?;
     let id = SecretId::from_bytes(core.entropy.id());
     let plaintext = keys::open_value(core, state, source, record, current.value_id)?;
     let location = SecretLocation { store, secret: id, name };
@@ -93,8 +93,8 @@ async fn duplicate(
         return Ok(v1::DuplicateSecretReply { secret: secrets.pop(), receipt: Some(reply.position.into()) });
     }
 
-    let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
-    let (copy, _) = *secrets.first().ok_or_else(unexpected)?;
+    let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(wrong_reply()) };
+    let (copy, _) = *secrets.first().ok_or_else(|| broken("the reply to a copy has no secret"))?;
     let copy = show::RequestedSecret { id: copy, name: &name, scopes, comment: &comment, version: Version::new(1) };
     let secret = source.map(|source| show::created(&core, source.store.id, &copy, reply.position)).transpose()?;
     Ok(v1::DuplicateSecretReply { secret, receipt: Some(reply.position.into()) })

@@ -16,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::ApiError,
+    error::{ApiError, wrong_reply},
     operations::{
         lists, outcome, page_token, parse_page,
         resolve::{self, parse_required},
@@ -85,7 +85,7 @@ async fn undelete(
             .map(|found| (found.store.id, found.id)),
     };
 
-    let state::ReplyBody::SecretUndeleted { current } = reply.body else { return Err(crate::error::unexpected()) };
+    let state::ReplyBody::SecretUndeleted { current } = reply.body else { return Err(wrong_reply()) };
     let secret = outcome::show_secret(&core, &call, &reply, restored, Some(current))?;
     Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()) })
 }

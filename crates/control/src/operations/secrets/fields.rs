@@ -26,7 +26,7 @@ use crate::{
     },
     cluster::hand_over::hand_to_leader,
     core::Core,
-    error::{ApiError, from_rejection, unexpected},
+    error::{ApiError, broken, from_rejection, internal},
     keys,
     operations::{
         resolve::ResolvedSecret,
@@ -159,11 +159,13 @@ impl FieldWrite {
         }
 
         let base = state.staged(secret.id)?.map_or(secret.record.current, |staged| staged.version);
-        let entry = secret.record.version(base).ok_or_else(unexpected)?;
+        let entry = secret.record.version(base).ok_or_else(|| broken("the version to change is missing"))?;
         let old = keys::open_value(core, state, secret.id, &secret.record, entry.value_id)?;
 
-        let text = std::str::from_utf8(&self.write.value).map_err(|_| unexpected())?;
-        let fields = Fields::parse(old.expose()).map_err(|_| unexpected())?;
+        let text = std::str::from_utf8(&self.write.value)
+            .map_err(|error| internal("a field's checked value is not UTF-8", &error))?;
+        let fields = Fields::parse(old.expose())
+            .map_err(|error| internal("a value that is marked as a JSON object is none", &error))?;
         Ok((base, fields.encode_with(&self.field, if self.remove { None } else { Some(text) })))
     }
 }

@@ -26,7 +26,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, wrong_reply},
     keys::{SealingKey, SecretLocation},
     operations::{
         outcome,
@@ -144,7 +144,7 @@ pub(super) async fn set_values(
         ReplyBody::RolloutStarted { rollout, values, created, .. } => {
             (values, created, Some(v1::Position::from(rollout)))
         }
-        _ => return Err(unexpected()),
+        _ => return Err(wrong_reply()),
     };
     if let Some(mut secrets) = recalled {
         let created = secrets.split_off(values.len().min(secrets.len()));

@@ -13,7 +13,7 @@ use crate::{
     },
     cluster::hand_over::hand_over,
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken},
     keys,
     operations::{resolve, resolve::parse_required},
 };
@@ -61,7 +61,7 @@ async fn read_variables(
         if let Some((id, record)) = resolve::find_in_store(state, store.id, variable)?
             && state.is_plain(id)
         {
-            let current = record.current_entry().ok_or_else(unexpected)?;
+            let current = record.current_entry().ok_or_else(|| broken("a secret's current version is missing"))?;
             let value = keys::open_value(&core, state, id, &record, current.value_id)?.expose().to_vec();
             variables.push(v1::Variable {
                 id: id.to_string(),

@@ -32,7 +32,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{ApiError, unexpected},
+    error::{ApiError, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
         legacy,
@@ -94,7 +94,7 @@ async fn upload(
     }
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::WorkerChanged { version, number } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::WorkerChanged { version, number } = reply.body else { return Err(wrong_reply()) };
 
     // Prepare a fallback response. By the time of a retry, the version may be gone, and its number may belong to a new
     // Worker of the same name.
@@ -253,7 +253,7 @@ impl Upload {
         for (name, requested) in &self.bindings {
             let source = match (requested, &key) {
                 (RequestedBinding::Value(value), Some(key)) => planner.seal_value(key, name, value),
-                (RequestedBinding::Value(_), None) => Err(unexpected()),
+                (RequestedBinding::Value(_), None) => Err(broken("no key was chosen for a value")),
                 (RequestedBinding::Other(target), _) => planner.resolve_target(name, target.clone()),
             };
             let add_context = |error: ApiError| PublicError {
