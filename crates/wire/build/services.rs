@@ -1,6 +1,6 @@
 //! Generates the table of control node services, so that servers, clients and tests need no list of their own.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeSet, fmt::Write as _};
 
 use prost_types::{FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto};
 
@@ -14,7 +14,7 @@ const LOOKUP: &str = "Lookup";
 const CLIENT_NAMES: [(&str, &str); 3] =
     [("exposure", "node_exposure"), ("show_status", "status"), ("wait_live", "wait_live_once")];
 
-/// Returns the Rust code of the macro `with_services`, and of `Change` for each request that has a request id.
+/// Returns the Rust code of the macro `with_services`, and the implementations of `Rpc`, `Payload` and `Change`.
 pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
     let files: Vec<_> = descriptors.file.iter().filter(|file| file.package() == "cinnabar.v1").collect();
     let messages = files.iter().flat_map(|file| &file.message_type);
@@ -22,14 +22,22 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
         messages.filter(|message| message.field.iter().any(|field| field.name() == "request_id")).collect();
 
     let mut table = String::new();
-    let mut changes = String::new();
+    let mut impls = String::new();
+    let mut payloads = BTreeSet::new();
     for file in files {
         for (service_index, service) in file.service.iter().enumerate().filter(|(_, service)| service.name() != LOOKUP)
         {
+            let name = service.name();
+            let module = snake_case(service.name());
             let mut unary = String::new();
             let mut streams = String::new();
             for (method_index, method) in service.method.iter().enumerate() {
                 let request = short_name(method.input_type());
+                let reply = short_name(method.output_type());
+                let operation = format!("{module}.{}", snake_case(method.name()));
+                writeln!(impls, "rpc!({name} {} {operation:?} ({request}) -> {reply});", method.name())?;
+                payloads.extend([request, reply]);
+
                 let row = describe_method(method);
                 if method.server_streaming() {
                     writeln!(streams, "{}Stream = {row};", method.name())?;
@@ -39,7 +47,7 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                 let has_id = with_id.iter().any(|message| message.name() == request);
                 if has_id {
                     writeln!(
-                        changes,
+                        impls,
                         "impl Change for v1::{request} {{ fn request_id(&mut self) -> &mut String {{ &mut \
                          self.request_id }} }}"
                     )?;
@@ -55,8 +63,6 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                 writeln!(unary, "{comment:?} {retry} {} = {row};", name_client_method(request))?;
             }
 
-            let name = service.name();
-            let module = snake_case(service.name());
             writeln!(
                 table,
                 "{name} {module} {module}_server {module}_client::{name}Client {{ {unary} }} streams {{ {streams} }}"
@@ -64,10 +70,14 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
         }
     }
 
+    for message in payloads {
+        writeln!(impls, "payload!({message});")?;
+    }
+
     let header = include_str!("services.md");
     Ok(format!(
         "#[doc = {header:?}]\n#[macro_export]\nmacro_rules! with_services {{ ($then:ident) => {{ $then! {{\n\
-         {table}}} }}; }}\n{changes}"
+         {table}}} }}; }}\n{impls}"
     ))
 }
 

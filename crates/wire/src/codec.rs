@@ -26,7 +26,7 @@ const BUFFER_BYTES: usize = 2 << 10;
 /// A stream sends its waiting messages once they have this many bytes.
 const SEND_BYTES: usize = 32 << 10;
 
-/// The codec of all services, as configured in the build script.
+/// The codec of the generated stubs, as configured in the build script.
 pub(crate) struct FieldLimitCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for FieldLimitCodec<T, U> {
@@ -46,11 +46,11 @@ where
     type Decoder = FieldLimitDecoder<<ProstCodec<T, U> as Codec>::Decoder>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, SEND_BYTES))
+        ProstCodec::<T, U>::raw_encoder(buffer_settings())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        FieldLimitDecoder(ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, SEND_BYTES)))
+        FieldLimitDecoder(ProstCodec::<T, U>::raw_decoder(buffer_settings()))
     }
 }
 
@@ -62,18 +62,27 @@ impl<D: Decoder<Error = Status>> Decoder for FieldLimitDecoder<D> {
     type Error = Status;
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<D::Item>, Status> {
-        // tonic passes a complete message in one contiguous chunk.
-        if has_too_many_fields(src.chunk()) {
-            return Err(Status::invalid_argument(format!(
-                "the message has more than {FIELDS_MAX} entries: split it into smaller requests"
-            )));
-        }
+        check_field_count(src)?;
         self.0.decode(src)
     }
 
     fn buffer_settings(&self) -> BufferSettings {
         self.0.buffer_settings()
     }
+}
+
+pub(crate) fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, SEND_BYTES)
+}
+
+pub(crate) fn check_field_count(src: &DecodeBuf<'_>) -> Result<(), Status> {
+    // tonic passes a complete message in one contiguous chunk.
+    if has_too_many_fields(src.chunk()) {
+        return Err(Status::invalid_argument(format!(
+            "the message has more than {FIELDS_MAX} entries: split it into smaller requests"
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) fn has_too_many_fields(message: &[u8]) -> bool {

@@ -22,6 +22,35 @@ pub trait Change: prost::Message {
     fn request_id(&mut self) -> &mut String;
 }
 
+macro_rules! payload {
+    ($message:ident) => {
+        impl crate::rpc::Payload for v1::$message {
+            fn append_to(&self, buffer: &mut Vec<u8>) {
+                // A vector grows, so this cannot fail.
+                let _ = prost::Message::encode(self, buffer);
+            }
+
+            fn to_vec(&self) -> Vec<u8> {
+                prost::Message::encode_to_vec(self)
+            }
+
+            fn from_bytes(bytes: bytes::Bytes) -> Result<Self, prost::DecodeError> {
+                prost::Message::decode(bytes)
+            }
+        }
+    };
+}
+
+macro_rules! rpc {
+    ($service:ident $rpc:ident $operation:literal ($request:ident) -> $reply:ident) => {
+        impl crate::rpc::Rpc for v1::$request {
+            const PATH: &'static str = concat!("/cinnabar.v1.", stringify!($service), "/", stringify!($rpc));
+            const OPERATION: &'static str = $operation;
+            type Reply = v1::$reply;
+        }
+    };
+}
+
 include!(concat!(env!("OUT_DIR"), "/services.rs"));
 
 /// Returns the files of `cinnabar.v1`, without those that nodes use among themselves.

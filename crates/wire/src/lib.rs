@@ -28,6 +28,8 @@ mod reader;
 pub mod reason;
 mod redact;
 mod reply;
+#[doc(hidden)]
+pub mod rpc;
 mod timeout;
 
 pub use error::{
