@@ -5,11 +5,18 @@
 //! response is lost, the call fails with an error that contains the token's id. If the caller chose the request id, the
 //! call succeeds instead, and the reply lacks the secret token.
 
-use std::time::Duration;
+use std::{pin::Pin, time::Duration};
 
+use bytes::Bytes;
+use http::uri::PathAndQuery;
 use tokio::time::Instant;
+use tonic::{Status, client::Grpc};
 use types::{Position, to_millis};
-use wire::{LOOKUP_REPLY_BYTES_MAX, PublicError, internal, v1};
+use wire::{
+    LOOKUP_REPLY_BYTES_MAX, PublicError, internal,
+    rpc::{ByteCodec, Payload, Rpc},
+    v1,
+};
 
 use crate::{Client, ClientError, client::CallPolicy};
 
@@ -26,42 +33,37 @@ const SLOW_CALLS: [&str; 8] = [
 ];
 
 macro_rules! write_methods {
-    ($($service:ident $module:ident $_server:ident $client_module:ident :: $client:ident {
+    ($($service:ident $_module:ident $_server:ident $_client:path {
         $(
             $doc:literal $retry:ident $method:ident =
-                $rpc:ident $function:ident $_operation:ident($request:ident) -> $reply:ident;
+                $rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;
         )*
     } streams $_streams:tt)*) => {
         impl Client {
             $($(
                 #[doc = concat!(" Calls `", stringify!($service), ".", stringify!($rpc), "`.\n", $doc)]
                 pub async fn $method(&self, request: v1::$request) -> Result<v1::$reply, ClientError> {
-                    let call = concat!(stringify!($module), ".", stringify!($function));
-                    let send = |channel, request| async move {
-                        v1::$client_module::$client::new(channel).$function(request).await
-                    };
-                    write_methods!(@call $retry self call request send)
+                    write_methods!(@call $retry self $request request)
                 }
             )*)*
         }
     };
-    (@call repeatable $client:ident $call:ident $request:ident $send:ident) => {{
-        let policy = if SLOW_CALLS.contains(&$call) { CallPolicy::slow() } else { CallPolicy::read() };
-        $client.call($call, policy, $request, $send).await
-    }};
-    (@call change $client:ident $call:ident $request:ident $send:ident) => {{
+    (@call repeatable $client:ident $type:ident $request:ident) => {
+        $client.decode_reply::<v1::$type>($client.send(choose_read_policy(v1::$type::OPERATION), $request).await)
+    };
+    (@call change $client:ident $type:ident $request:ident) => {{
         let mut request = $request;
-        $client.call($call, CallPolicy::change(&mut request.request_id), request, $send).await
+        $client.decode_reply::<v1::$type>($client.send(CallPolicy::change(&mut request.request_id), request).await)
     }};
-    (@call once $client:ident $call:ident $request:ident $send:ident) => {{
+    (@call once $client:ident $type:ident $request:ident) => {{
         let mut request = $request;
         let needs_text = request.request_id.is_empty();
         let policy = CallPolicy::change(&mut request.request_id);
         let id = request.request_id.clone();
 
-        let reply = $client.call($call, policy, request, $send).await?;
+        let reply = $client.decode_reply::<v1::$type>($client.send(policy, request).await)?;
         if needs_text && reply.token.is_empty() {
-            Err($client.explain_lost_token($call, &id, &reply.token_id))
+            Err($client.explain_lost_token(v1::$type::OPERATION, &id, &reply.token_id))
         } else {
             Ok(reply)
         }
@@ -69,6 +71,38 @@ macro_rules! write_methods {
 }
 
 wire::with_services!(write_methods);
+
+fn choose_read_policy(call: &str) -> CallPolicy {
+    if SLOW_CALLS.contains(&call) { CallPolicy::slow() } else { CallPolicy::read() }
+}
+
+type Sending<'a> = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + 'a>>;
+
+impl Client {
+    fn send<M: Rpc>(&self, policy: CallPolicy, request: M) -> Sending<'_> {
+        self.send_encoded(M::OPERATION, M::PATH, policy, request.to_vec())
+    }
+
+    /// Boxed and not generic, so that the retry loop and the gRPC stack are compiled once for all calls.
+    fn send_encoded(
+        &self,
+        call: &'static str,
+        path: &'static str,
+        policy: CallPolicy,
+        request: Vec<u8>,
+    ) -> Sending<'_> {
+        let send = move |channel, request| async move {
+            let mut grpc = Grpc::new(channel);
+            grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+            grpc.unary(request, PathAndQuery::from_static(path), ByteCodec).await
+        };
+        Box::pin(self.call(call, policy.for_size(request.len()), Bytes::from(request), send))
+    }
+
+    fn decode_reply<M: Rpc>(&self, reply: Result<Bytes, ClientError>) -> Result<M::Reply, ClientError> {
+        M::Reply::from_bytes(reply?).map_err(|error| self.explain_malformed_reply(M::OPERATION, &error))
+    }
+}
 
 /// The longest time that one `wait_live` request waits at the server. Longer waits are split, so that a lost connection
 /// is noticed.

@@ -63,6 +63,7 @@ pub(crate) struct CallPolicy {
     /// Whether the call may modify the cluster's state.
     changes: bool,
     failover: Failover,
+    is_upload: bool,
 }
 
 /// When to abandon an unresponsive attempt for another server.
@@ -93,12 +94,18 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 
 impl CallPolicy {
     pub(crate) fn read() -> Self {
-        Self { id: retry::make_request_id(), repeatable: true, changes: false, failover: Failover::WhenUnhealthy }
+        Self {
+            id: retry::make_request_id(),
+            repeatable: true,
+            changes: false,
+            failover: Failover::WhenUnhealthy,
+            is_upload: false,
+        }
     }
 
     /// The policy for a lookup. It generates no request id, to save time. The edge assigns an id if the lookup fails.
     pub(crate) fn lookup() -> Self {
-        Self { id: String::new(), repeatable: true, changes: false, failover: Failover::WhenSilent }
+        Self { id: String::new(), repeatable: true, changes: false, failover: Failover::WhenSilent, is_upload: false }
     }
 
     /// The policy for a slow call that is read-only or idempotent.
@@ -116,7 +123,12 @@ impl CallPolicy {
             repeatable: !request_id.is_empty(),
             changes: true,
             failover: Failover::WhenUnhealthy,
+            is_upload: false,
         }
+    }
+
+    pub(crate) fn for_size(self, request_bytes: usize) -> Self {
+        Self { is_upload: self.changes && request_bytes > UPLOAD_BYTES_MIN, ..self }
     }
 
     /// The policy for a write without a request id. Such a write is retried only if it was never sent.
@@ -210,13 +222,12 @@ impl Client {
         send: impl Fn(Channel, Request<Q>) -> F,
     ) -> Result<A, ClientError>
     where
-        Q: Clone + prost::Message,
+        Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let deadline = Instant::now() + self.timeout;
         let has_others = self.shared.servers > 1 || self.remote().is_some();
         let failover = if has_others && policy.repeatable { policy.failover } else { Failover::Never };
-        let is_upload = policy.changes && request.encoded_len() > UPLOAD_BYTES_MIN;
         let mut attempts = 0;
         // A frozen server gets at most half of the time, so that another one can respond.
         let mut silence_limit = SILENCE_MAX.min(self.timeout / 2);
@@ -240,7 +251,7 @@ impl Client {
             };
 
             // Send the request, racing it against the search for a healthier server.
-            let channel = if is_upload { route.uploads.clone() } else { route.channel.clone() };
+            let channel = if policy.is_upload { route.uploads.clone() } else { route.channel.clone() };
             let abandon = async {
                 let healthier = Box::pin(self.wait_for_healthier_server(server, &route, silence_limit)).await;
                 self.shared.current.store(healthier, Ordering::Relaxed);
@@ -430,6 +441,14 @@ impl Client {
         let error =
             ClientError::new(call, &self.pick_route().1.server, PublicError::new(ErrorKind::Unavailable, message));
         ClientError { is_change: true, ..error.or_request_id(request_id) }
+    }
+
+    pub(crate) fn explain_malformed_reply(&self, call: &'static str, error: &prost::DecodeError) -> ClientError {
+        let error = PublicError::new(
+            ErrorKind::Internal,
+            format!("the call succeeded, but its response is malformed: {error}"),
+        );
+        ClientError::new(call, &self.pick_route().1.server, error)
     }
 
     pub(crate) fn trust(&self) -> &Trust {
