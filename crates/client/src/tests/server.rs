@@ -20,9 +20,14 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::{Stream, StreamExt, wrappers::ReceiverStream};
 use tonic::{
     Request, Response, Status, Streaming,
+    service::Routes,
     transport::server::{Connected, Server as Transport},
 };
-use wire::{ErrorKind, PublicError, REQUEST_ID_METADATA, v1};
+use wire::{
+    ErrorKind, PublicError, REQUEST_ID_METADATA,
+    rpc::{ByteCodec, Payload, Rpc},
+    v1,
+};
 
 use crate::Identity;
 
@@ -239,16 +244,33 @@ where
     I: Stream<Item = io::Result<C>> + Send + 'static,
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let router = Transport::builder()
-        .add_service(v1::stores_server::StoresServer::new(script.clone()))
-        .add_service(v1::consumers_server::ConsumersServer::new(script.clone()))
-        .add_service(v1::status_server::StatusServer::new(script.clone()))
-        .add_service(v1::cluster_server::ClusterServer::new(script.clone()))
-        .add_service(v1::receipts_server::ReceiptsServer::new(script.clone()))
-        .add_service(
-            v1::lookup_server::LookupServer::new(script).max_encoding_message_size(wire::LOOKUP_REPLY_BYTES_MAX),
-        );
-    let _ = router.serve_with_incoming(incoming).await;
+    let lookups = v1::lookup_server::LookupServer::new(script.clone());
+    let mut routes = Routes::new(lookups.max_encoding_message_size(wire::LOOKUP_REPLY_BYTES_MAX));
+    routes = add_rpc(routes, &script, Script::create_store);
+    routes = add_rpc(routes, &script, Script::show_store);
+    routes = add_rpc(routes, &script, Script::create_consumer_token);
+    routes = add_rpc(routes, &script, Script::show_authority);
+    routes = add_rpc(routes, &script, Script::wait_live);
+    routes = add_rpc(routes, &script, Script::who_am_i);
+
+    let _ = Transport::builder().add_routes(routes).serve_with_incoming(incoming).await;
+}
+
+/// Serves a single RPC, so that a new one in its service needs no stub here.
+fn add_rpc<M: Rpc, F>(routes: Routes, script: &Script, handle: fn(Script, Request<M>) -> F) -> Routes
+where
+    F: Future<Output = RpcResult<M::Reply>> + Send + 'static,
+{
+    let script = script.clone();
+    let unary = tower::service_fn(move |request: Request<bytes::Bytes>| {
+        let reply = handle(script.clone(), request.map(|message| M::from_bytes(message).unwrap()));
+        async move { Ok(reply.await?.map(|reply| bytes::Bytes::from(reply.to_vec()))) }
+    });
+    let service = tower::service_fn(move |request| {
+        let unary = unary.clone();
+        async move { Ok(tonic::server::Grpc::new(ByteCodec).unary(unary, request).await) }
+    });
+    routes.into_axum_router().route_service(M::PATH, service).into()
 }
 
 /// Whether the client presented a certificate.
@@ -339,136 +361,34 @@ fn unsupported<T>() -> RpcResult<T> {
     Err(PublicError::new(ErrorKind::Unsupported, "not in this test").into())
 }
 
-#[tonic::async_trait]
-impl v1::stores_server::Stores for Script {
-    async fn create(&self, request: Request<v1::CreateStoreRequest>) -> RpcResult<v1::CreateStoreReply> {
+impl Script {
+    async fn create_store(self, request: Request<v1::CreateStoreRequest>) -> RpcResult<v1::CreateStoreReply> {
         self.record(&request, &request.get_ref().request_id, None).await?;
         let store = v1::Store { name: request.into_inner().name, ..Default::default() };
         self.with_bundle_version(v1::CreateStoreReply { store: Some(store), receipt: None })
     }
-    async fn show(&self, request: Request<v1::ShowStoreRequest>) -> RpcResult<v1::Store> {
+
+    async fn show_store(self, request: Request<v1::ShowStoreRequest>) -> RpcResult<v1::Store> {
         self.record(&request, "", None).await?;
         Ok(Response::new(v1::Store::default()))
     }
-    async fn list(&self, _: Request<v1::ListStoresRequest>) -> RpcResult<v1::ListStoresReply> {
-        unsupported()
-    }
-    async fn compare(&self, _: Request<v1::CompareStoresRequest>) -> RpcResult<v1::CompareStoresReply> {
-        unsupported()
-    }
-    async fn compare_many(&self, _: Request<v1::CompareManyStoresRequest>) -> RpcResult<v1::CompareManyStoresReply> {
-        unsupported()
-    }
-    async fn edit(&self, _: Request<v1::EditStoreRequest>) -> RpcResult<v1::EditStoreReply> {
-        unsupported()
-    }
-    async fn set_version_limit(&self, _: Request<v1::SetVersionLimitRequest>) -> RpcResult<v1::SetVersionLimitReply> {
-        unsupported()
-    }
-    async fn change_domain(&self, _: Request<v1::MoveStoreRequest>) -> RpcResult<v1::MoveStoreReply> {
-        unsupported()
-    }
-    async fn delete(&self, _: Request<v1::DeleteStoreRequest>) -> RpcResult<v1::DeleteStoreReply> {
-        unsupported()
-    }
-    async fn preview_edit(&self, _: Request<v1::PreviewStoreEditRequest>) -> RpcResult<v1::LostAccess> {
-        unsupported()
-    }
-    async fn preview_delete(&self, _: Request<v1::PreviewDeleteRequest>) -> RpcResult<v1::PreviewDeleteReply> {
-        unsupported()
-    }
-    async fn list_deleted(&self, _: Request<v1::ListDeletedStoresRequest>) -> RpcResult<v1::ListStoresReply> {
-        unsupported()
-    }
-    async fn undelete(&self, _: Request<v1::UndeleteStoreRequest>) -> RpcResult<v1::UndeleteStoreReply> {
-        unsupported()
-    }
-}
 
-#[tonic::async_trait]
-impl v1::consumers_server::Consumers for Script {
-    async fn create_token(
-        &self,
+    async fn create_consumer_token(
+        self,
         request: Request<v1::CreateConsumerTokenRequest>,
     ) -> RpcResult<v1::ConsumerTokenReply> {
         self.record(&request, &request.get_ref().request_id, None).await?;
         let token = if self.has_shown_token { "" } else { "cbc_made" };
         Ok(Response::new(v1::ConsumerTokenReply { token: token.into(), token_id: "70ce".into(), ..Default::default() }))
     }
-    async fn create(&self, _: Request<v1::CreateConsumerRequest>) -> RpcResult<v1::CreateConsumerReply> {
-        unsupported()
-    }
-    async fn list(&self, _: Request<v1::ListConsumersRequest>) -> RpcResult<v1::ListConsumersReply> {
-        unsupported()
-    }
-    async fn delete(&self, _: Request<v1::DeleteConsumerRequest>) -> RpcResult<v1::DeleteConsumerReply> {
-        unsupported()
-    }
-    async fn roll_token(&self, _: Request<v1::RollConsumerTokenRequest>) -> RpcResult<v1::ConsumerTokenReply> {
-        unsupported()
-    }
-    async fn revoke_token(
-        &self,
-        _: Request<v1::RevokeConsumerTokenRequest>,
-    ) -> RpcResult<v1::RevokeConsumerTokenReply> {
-        unsupported()
-    }
-    async fn list_tokens(&self, _: Request<v1::ListConsumerTokensRequest>) -> RpcResult<v1::ListConsumerTokensReply> {
-        unsupported()
-    }
-    async fn create_grant(&self, _: Request<v1::CreateReadGrantRequest>) -> RpcResult<v1::ReadGrantReply> {
-        unsupported()
-    }
-    async fn revoke_grant(&self, _: Request<v1::RevokeReadGrantRequest>) -> RpcResult<v1::ReadGrantReply> {
-        unsupported()
-    }
-    async fn list_grants(&self, _: Request<v1::ListReadGrantsRequest>) -> RpcResult<v1::ListReadGrantsReply> {
-        unsupported()
-    }
-    async fn create_read_token(&self, _: Request<v1::CreateReadTokenRequest>) -> RpcResult<v1::ReadTokenReply> {
-        unsupported()
-    }
-}
 
-#[tonic::async_trait]
-impl v1::cluster_server::Cluster for Script {
-    async fn show_authority(&self, _: Request<v1::ShowAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
+    async fn show_authority(self, _: Request<v1::ShowAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
         self.bundle_requests.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let bundle = self.trust.lock().unwrap().clone();
         self.with_bundle_version(bundle)
     }
-    async fn rotate_authority(&self, _: Request<v1::RotateAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
-        unsupported()
-    }
-    async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> RpcResult<v1::ResetTimeReply> {
-        unsupported()
-    }
-    async fn finish_authority(&self, _: Request<v1::FinishAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
-        unsupported()
-    }
-    async fn members(&self, _: Request<v1::ClusterMembersRequest>) -> RpcResult<v1::ClusterMembersReply> {
-        unsupported()
-    }
-    async fn status(&self, _: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatusReply> {
-        unsupported()
-    }
-    async fn add(&self, _: Request<v1::ClusterAddRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        unsupported()
-    }
-    async fn promote(&self, _: Request<v1::ClusterPromoteRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        unsupported()
-    }
-    async fn remove(&self, _: Request<v1::ClusterRemoveRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        unsupported()
-    }
-    async fn transfer(&self, _: Request<v1::ClusterTransferRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        unsupported()
-    }
-}
 
-#[tonic::async_trait]
-impl v1::receipts_server::Receipts for Script {
-    async fn wait_live(&self, request: Request<v1::WaitLiveRequest>) -> RpcResult<v1::WaitLiveReply> {
+    async fn wait_live(self, request: Request<v1::WaitLiveRequest>) -> RpcResult<v1::WaitLiveReply> {
         let calls = self.record(&request, "", None).await?;
         let position = request.into_inner().position;
         Ok(Response::new(v1::WaitLiveReply {
@@ -531,12 +451,8 @@ impl v1::lookup_server::Lookup for Script {
     }
 }
 
-#[tonic::async_trait]
-impl v1::status_server::Status for Script {
-    async fn show(&self, _: Request<v1::ShowStatusRequest>) -> RpcResult<v1::NodeStatus> {
-        unsupported()
-    }
-    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIReply> {
+impl Script {
+    async fn who_am_i(self, _: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIReply> {
         match &self.unhealthy {
             Some(status) => Err(status.clone()),
             None if self.silent => std::future::pending().await,
