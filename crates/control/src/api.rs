@@ -17,3 +17,4 @@ pub(crate) mod rest;
 pub(crate) mod rpcs;
 pub(crate) mod serve;
 pub(crate) mod services;
+mod supervise;

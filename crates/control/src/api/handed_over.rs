@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use crate::{
     api::{
         call::{Call, LABEL_BYTES_MAX},
-        operation::unknown_hand_over,
+        operation::{EncodedReply, unknown_hand_over},
         rpcs::find_operation,
     },
     core::Core,
@@ -40,11 +40,12 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
 
     // The encoded message is wiped once it is decoded. The operation that seals the value wipes the decoded one.
     let message = Bytes::from_owner(Zeroizing::new(request.message));
-    let running =
-        find_operation(&request.operation).and_then(|operation| operation.run_handed_over(core, call, message));
+    let operation = find_operation(&request.operation).filter(|operation| operation.accepts_hand_over());
+    let running = operation.and_then(|operation| operation.run_encoded(core, call, message).ok());
 
     let outcome = match running.ok_or_else(unknown_hand_over)?.await {
-        Ok(reply) => Outcome::Reply(reply),
+        Ok(EncodedReply::Unary(reply)) => Outcome::Reply(reply),
+        Ok(EncodedReply::Stream(_)) => return Err(unknown_hand_over()),
         Err(error) => Outcome::Error(error.into_public().detail().encode_to_vec().into()),
     };
     let warnings = std::mem::take(&mut trace.lock().warnings);

@@ -11,31 +11,34 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
-    time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, future::BoxFuture};
-use prost::Message;
-use seams::{Spawn, timeout};
+use futures::{StreamExt, stream::BoxStream};
+use prost::DecodeError;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 use types::RequestId;
-use wire::{Change, ErrorKind, parse};
+use wire::{
+    Change, ErrorKind, parse,
+    rpc::{Payload, Rpc},
+};
 use zeroize::Zeroizing;
 
-pub(crate) use crate::api::need::Need;
+pub(crate) use crate::api::{
+    need::Need,
+    supervise::{Pending, run_detached},
+};
 use crate::{
     api::{
         call::{Call, IdempotentRequest},
-        limits::acquire_permit,
+        supervise::{Work, supervise},
     },
-    audit,
     cluster::hand_over::hand_over,
     core::Core,
     error::ApiError,
     keys,
 };
-
-pub(crate) type Pending<R> = BoxFuture<'static, Result<R, ApiError>>;
 
 /// Implemented by every `async fn(Arc<Core>, Call, M) -> Result<R, ApiError>`.
 pub(crate) trait Function<M, R>: Sync {
@@ -81,10 +84,10 @@ impl KeyUse {
 pub(crate) struct Operation<M: 'static, R: 'static> {
     pub(crate) declaration: Declaration,
     function: &'static dyn Function<M, R>,
-    /// Either [`run_attached`] or [`run_change`].
-    runner: Runner<M, R, M, R>,
-    /// Runs the operation from an encoded message. Set only if another control node may forward the operation.
-    encoded_runner: Option<Runner<M, R, Bytes, Bytes>>,
+    /// Set if the operation is a write with a request id.
+    prepare_change: Option<PrepareChange<M, R>>,
+    /// Whether another control node may forward the operation.
+    accepts_hand_over: bool,
     key_use: fn(&M) -> KeyUse,
     map_field: MapField<M>,
     notes_success: bool,
@@ -92,7 +95,7 @@ pub(crate) struct Operation<M: 'static, R: 'static> {
 
 type MapField<M> = fn(&mut M) -> Option<&mut HashMap<String, String>>;
 
-type Runner<M, R, In, Out> = fn(&'static Operation<M, R>, Arc<Core>, Call, In) -> Pending<Out>;
+type PrepareChange<M, R> = fn(&Operation<M, R>, Arc<Core>, Call, M) -> Result<Pending<R>, ApiError>;
 
 impl<M: Send, R: Send> Operation<M, R> {
     /// Declares a read-only operation. It is cancelled when the caller disconnects or the deadline passes.
@@ -100,8 +103,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         Self {
             declaration: Declaration { name, need, changes: false },
             function,
-            runner: |operation, core, call, message| Box::pin(run_attached(operation, core, call, message)),
-            encoded_runner: None,
+            prepare_change: None,
+            accepts_hand_over: false,
             key_use: |_| KeyUse::default(),
             map_field: |_| None,
             notes_success: true,
@@ -140,22 +143,38 @@ impl<M: Send, R: Send> Operation<M, R> {
 
     /// Runs the operation for any front end. Records metrics, enforces the deadline, labels errors and writes audit
     /// notes.
-    pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
+    pub(crate) fn run(&self, core: &Arc<Core>, call: Call, message: M) -> Pending<R> {
+        self.run_and_convert(core, call, message, std::convert::identity)
+    }
+
+    /// The reply is converted first, so that all gRPC calls share one copy of the code that supervises them.
+    fn run_and_convert<T: Send + 'static>(
+        &self,
+        core: &Arc<Core>,
+        mut call: Call,
+        message: M,
+        convert: fn(Pending<R>) -> Pending<T>,
+    ) -> Pending<T> {
         call.need = Some(self.declaration.need);
-        (self.runner)(self, core.clone(), call, message)
+        let work = match self.prepare_change {
+            Some(prepare) => Work::Detached(prepare(self, core.clone(), call.clone(), message).map(convert)),
+            None => Work::Attached {
+                run: convert(self.function.start(core.clone(), call.clone(), message)),
+                notes_success: self.notes_success,
+            },
+        };
+        supervise(core.clone(), self.name(), call, work)
     }
 }
 
-impl<M: Message + Default, R: Message + Default> Operation<M, R> {
+impl<M: Payload, R: Payload> Operation<M, R> {
     /// Declares a write operation. It runs in a task of its own, so a client that hangs up cannot stop it between
     /// proposal and reply. A retry is recognised by its request id.
     pub(crate) const fn change(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self
     where
         M: Change,
     {
-        let runner: Runner<M, R, M, R> =
-            |operation, core, call, message| Box::pin(run_change(operation, core, call, message));
-        Self { runner, ..Self::repeatable_change(name, need, function) }
+        Self { prepare_change: Some(prepare_change), ..Self::repeatable_change(name, need, function) }
     }
 
     /// Declares which requests to this write operation need the cluster's keys.
@@ -171,11 +190,7 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
 
     /// Allows another control node to forward this operation on behalf of its caller.
     pub(crate) const fn open_to_hand_over(self) -> Self {
-        let runner: Runner<M, R, Bytes, Bytes> = |operation, core, call, message| match M::decode(message) {
-            Ok(message) => operation.run(&core, call, message).map(|reply| Ok(reply?.encode_to_vec().into())).boxed(),
-            Err(_) => std::future::ready(Err(unknown_hand_over())).boxed(),
-        };
-        Self { encoded_runner: Some(runner), ..self }
+        Self { accepts_hand_over: true, ..self }
     }
 }
 
@@ -183,17 +198,46 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
 pub(crate) trait AnyOperation: Sync {
     fn declaration(&self) -> Declaration;
 
-    /// Runs an encoded message and encodes the reply. Returns `None` if the operation cannot be forwarded.
-    fn run_handed_over(&'static self, core: &Arc<Core>, call: Call, message: Bytes) -> Option<Pending<Bytes>>;
+    fn accepts_hand_over(&self) -> bool;
+
+    fn run_encoded(&self, core: &Arc<Core>, call: Call, message: Bytes) -> Result<Pending<EncodedReply>, DecodeError>;
 }
 
-impl<M, R> AnyOperation for Operation<M, R> {
+impl<M: Rpc, R: EncodeReply<M::Reply>> AnyOperation for Operation<M, R> {
     fn declaration(&self) -> Declaration {
         self.declaration
     }
 
-    fn run_handed_over(&'static self, core: &Arc<Core>, call: Call, message: Bytes) -> Option<Pending<Bytes>> {
-        self.encoded_runner.map(|runner| runner(self, core.clone(), call, message))
+    fn accepts_hand_over(&self) -> bool {
+        self.accepts_hand_over
+    }
+
+    fn run_encoded(&self, core: &Arc<Core>, call: Call, message: Bytes) -> Result<Pending<EncodedReply>, DecodeError> {
+        Ok(self.run_and_convert(core, call, M::from_bytes(message)?, |work| {
+            Box::pin(async { work.await.map(R::encode_reply) })
+        }))
+    }
+}
+
+pub(crate) enum EncodedReply {
+    Unary(Bytes),
+    Stream(BoxStream<'static, Result<Bytes, Status>>),
+}
+
+/// What an operation may return if its RPC replies with `P`: that message, or a stream of them.
+trait EncodeReply<P>: Send {
+    fn encode_reply(self) -> EncodedReply;
+}
+
+impl<P: Payload> EncodeReply<P> for P {
+    fn encode_reply(self) -> EncodedReply {
+        EncodedReply::Unary(self.to_vec().into())
+    }
+}
+
+impl<P: Payload> EncodeReply<P> for ReceiverStream<Result<P, Status>> {
+    fn encode_reply(self) -> EncodedReply {
+        EncodedReply::Stream(self.map(|part| Ok(part?.to_vec().into())).boxed())
     }
 }
 
@@ -204,54 +248,14 @@ pub(crate) fn unknown_hand_over() -> ApiError {
     )
 }
 
-/// Runs an operation in the caller's task, so that it is cancelled with the call.
-async fn run_attached<M, R>(
-    operation: &'static Operation<M, R>,
+/// Returns the work of a write, on this node or on one that has the keys. Nothing happens until it is polled.
+fn prepare_change<M: Change + Payload, R: Payload>(
+    operation: &Operation<M, R>,
     core: Arc<Core>,
-    call: Call,
-    message: M,
-) -> Result<R, ApiError> {
-    let name = operation.declaration.name;
-    let started = core.clock.monotonic();
-
-    let limit = call.time_left(&core);
-    let work = operation.function.start(core.clone(), call.clone(), message);
-    let timed_out = || Err(ApiError::new(ErrorKind::DeadlineExceeded, format!("no response within {limit:.1?}")));
-    let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(timed_out);
-
-    record_outcome(&core, name, &call, started, result.as_ref().err());
-    if result.is_ok() && operation.notes_success {
-        audit::note_read(&core, &call, name);
-    }
-    result.map_err(|error| report_error(&core, name, &call, error))
-}
-
-/// Runs a write operation in its own task, on this node or on one that has the keys.
-async fn run_change<M: Change, R: Message + Default>(
-    operation: &'static Operation<M, R>,
-    core: Arc<Core>,
-    call: Call,
-    message: M,
-) -> Result<R, ApiError> {
-    let name = operation.declaration.name;
-    let started = core.clock.monotonic();
-    let received = call.clone();
-
-    let result = dispatch_change(operation, &core, call, message).await;
-
-    record_outcome(&core, name, &received, started, result.as_ref().err());
-    result.map_err(|error| report_error(&core, name, &received, error))
-}
-
-/// Enforces the rate and concurrency limits on writes, starts the write's task and waits for its result.
-async fn dispatch_change<M: Change, R: Message + Default>(
-    operation: &'static Operation<M, R>,
-    core: &Arc<Core>,
     mut call: Call,
     mut message: M,
-) -> Result<R, ApiError> {
-    let name = operation.declaration.name;
-    call.count_change(core)?;
+) -> Result<Pending<R>, ApiError> {
+    let name = operation.name();
 
     // Record the request id and content, so that a retry can be recognised.
     let id_in_message = parse::request_id(&std::mem::take(message.request_id()))?;
@@ -264,24 +268,17 @@ async fn dispatch_change<M: Change, R: Message + Default>(
         return Err(parse::FieldError::new(wire::EXPECT_EFFECTS_METADATA, "does not apply to this call").into());
     }
 
-    // Bound the number of concurrent writes. The task holds the permit until it finishes.
-    let busy = "this node is busy with too many concurrent changes: try again in a moment";
-    let permit = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
-
     // Forward the write if this node lacks the keys. A call is forwarded at most once, so it cannot loop.
-    let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(core) {
+    if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(&core) {
         // Include the request id, so that the receiving node can recognise a retry.
         *message.request_id() = id.map(|id| id.to_string()).unwrap_or_default();
-        hand_over(core.clone(), call, name, message).boxed()
-    } else {
-        operation.function.start(core.clone(), call, message)
-    };
-
-    run_detached(core, name, work.inspect(|_| drop(permit)).boxed()).await
+        return Ok(Box::pin(hand_over(core, call, name, message)));
+    }
+    Ok(operation.function.start(core, call, message))
 }
 
 /// Encodes a request deterministically, so that its retries have the same fingerprint.
-fn encode_request<M: Message>(
+fn encode_request<M: Payload>(
     id: RequestId,
     operation: &str,
     message: &mut M,
@@ -291,14 +288,14 @@ fn encode_request<M: Message>(
     // Take the map out of the message to sort it. A map with one entry stays in the message, so that the fingerprint
     // matches the one that older nodes compute.
     let map = map_field(message).filter(|map| map.len() > 1).map(std::mem::take);
-    let sorted = map.as_ref().map(|map| serde_json::json!(BTreeMap::from_iter(map)).to_string()).unwrap_or_default();
+    let sorted = map.as_ref().map(encode_sorted).unwrap_or_default();
 
     let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + sorted.len() + 1 + message.encoded_len()));
     content.extend_from_slice(operation.as_bytes());
     content.extend_from_slice(sorted.as_bytes());
     content.push(0);
-    // The buffer is preallocated, so encoding cannot fail, and no reallocation leaves a copy of a secret in memory.
-    let _ = message.encode(&mut *content);
+    // The buffer is preallocated, so no reallocation leaves a copy of a secret in memory.
+    message.append_to(&mut content);
 
     // Put the map back into the message.
     if let (Some(map), Some(field)) = (map, map_field(message)) {
@@ -307,38 +304,6 @@ fn encode_request<M: Message>(
     IdempotentRequest { id, content, holds_value: key_use.holds_value }
 }
 
-/// Runs `work` in a tracked task and waits for its result. The work continues if the caller disconnects.
-pub(crate) async fn run_detached<R: Send + 'static>(
-    core: &Core,
-    name: &'static str,
-    work: BoxFuture<'static, Result<R, ApiError>>,
-) -> Result<R, ApiError> {
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    core.tasks.spawn(name, Box::pin(async move { drop(sender.send(work.await)) }));
-    receiver
-        .await
-        .unwrap_or_else(|_| Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
-}
-
-/// Records a call's duration, outcome and token.
-fn record_outcome(core: &Core, operation: &'static str, call: &Call, started: Duration, error: Option<&ApiError>) {
-    let token = call.lock_trace().token;
-    core.used_credentials.lock().extend(token.map(state::AccessItem::OperatorToken));
-
-    let outcome = error.map_or("ok", |error| error.kind.name());
-    metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
-    metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation)
-        .record((core.clock.monotonic() - started).as_secs_f64());
-}
-
-/// Labels a call's error, and notes it in the audit log.
-fn report_error(core: &Core, operation: &'static str, call: &Call, error: ApiError) -> ApiError {
-    // Log denials of authenticated callers. Unauthenticated requests are only counted, because they would flood the log.
-    if error.kind == ErrorKind::Denied {
-        tracing::info!(operation, request = call.origin.request, "permission denied");
-    }
-
-    let error = error.with_request_id(call.origin.request.clone());
-    audit::note_rejection(core, call, operation, &error);
-    error
+fn encode_sorted(map: &HashMap<String, String>) -> String {
+    serde_json::json!(BTreeMap::from_iter(map)).to_string()
 }

@@ -13,7 +13,7 @@ macro_rules! list_operations {
     } streams {
         $($_stream:ident = $stream_rpc:ident $_start:ident $stream_operation:ident($_first:ty) -> $_part:ty;)*
     })*) => {
-        static RPCS: &[(&str, &dyn AnyOperation)] = &[$(
+        pub(super) static RPCS: &[(&str, &dyn AnyOperation)] = &[$(
             $((concat!(stringify!($service), ".", stringify!($rpc)), &operations::$module::$operation),)*
             $((concat!(stringify!($service), ".", stringify!($stream_rpc)), &operations::$module::$stream_operation),)*
         )*];

@@ -19,14 +19,13 @@ use wire::{
         enrol_server::EnrolServer, feed_server::FeedServer, reads_server::ReadsServer, runners_server::RunnersServer,
         scripts_server::ScriptsServer, usage_server::UsageServer,
     },
-    v1,
 };
 
 use crate::{
     api::{
         admission::{Access, guard_routes},
         reflection, rest,
-        services::{Services, serve_in_frames},
+        services::{Services, public, serve_in_frames},
     },
     cluster::{peers::RaftService, scripts, watermarks::PeersService},
     core::Core,
@@ -44,48 +43,31 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 /// The maximum size of a join or login request. It is twice what a certificate request, two keys and a signed token
 /// need together.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
+/// The maximum size of any other request, which is also the default of gRPC libraries.
+const DEFAULT_BYTES_MAX: usize = 4 << 20;
+
+/// The only public service that admits unauthenticated clients.
+const LOGINS: &str = "Logins";
 
 /// Builds the public API, without the admission layer.
 fn build_public_routes(core: &Arc<Core>) -> Router {
-    let services = || Services(core.clone());
-    let general = routes()
-        .add_service(v1::accounts_server::AccountsServer::new(services()))
-        .add_service(v1::stores_server::StoresServer::new(services()))
-        .add_service(v1::secrets_server::SecretsServer::new(services()).max_decoding_message_size(REQUEST_BYTES_MAX))
-        .add_service(v1::rollouts_server::RolloutsServer::new(services()))
-        .add_service(v1::rotators_server::RotatorsServer::new(services()))
-        .add_service(v1::consumers_server::ConsumersServer::new(services()))
-        .add_service(v1::bindings_server::BindingsServer::new(services()))
-        .add_service(v1::apps_server::AppsServer::new(services()))
-        .add_service(v1::audit_server::AuditServer::new(services()))
-        .add_service(v1::levels_server::LevelsServer::new(services()))
-        .add_service(v1::keys_server::KeysServer::new(services()))
-        .add_service(v1::receipts_server::ReceiptsServer::new(services()))
-        .add_service(v1::snapshots_server::SnapshotsServer::new(services()))
-        .add_service(v1::doctor_server::DoctorServer::new(services()))
-        .add_service(v1::fleet_server::FleetServer::new(services()))
-        .add_service(v1::cluster_server::ClusterServer::new(services()))
-        .add_service(v1::nodes_server::NodesServer::new(services()))
-        .add_service(v1::access_server::AccessServer::new(services()))
-        .add_service(v1::members_server::MembersServer::new(services()))
-        .add_service(v1::tokens_server::TokensServer::new(services()))
-        .add_service(v1::issuers_server::IssuersServer::new(services()))
-        .add_service(v1::status_server::StatusServer::new(services()))
-        .add_service(v1::sessions_server::SessionsServer::new(services()));
-
-    let workers = routes().add_service(
-        v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX),
-    );
-    let workers =
-        workers.into_axum_router().layer(axum::middleware::from_fn_with_state(core.clone(), super::large::limit_grpc));
-    general.into_axum_router().merge(workers)
+    let mut router = Router::new();
+    for name in public::list_services() {
+        let service = match name {
+            LOGINS => continue,
+            "Secrets" => public::build_service(core, name, REQUEST_BYTES_MAX),
+            "Workers" => public::build_service(core, name, scripts::MESSAGE_BYTES_MAX)
+                .layer(axum::middleware::from_fn_with_state(core.clone(), super::large::limit_grpc)),
+            _ => public::build_service(core, name, DEFAULT_BYTES_MAX),
+        };
+        router = router.merge(service);
+    }
+    router
 }
 
 /// Builds the unauthenticated part of the public API, without the admission layer.
 fn build_login_routes(core: &Arc<Core>) -> Routes {
-    routes().add_service(
-        v1::logins_server::LoginsServer::new(Services(core.clone())).max_decoding_message_size(JOIN_BYTES_MAX),
-    )
+    public::build_service(core, LOGINS, JOIN_BYTES_MAX).into()
 }
 
 /// Returns the public API for the dashboard, which calls it within this process.

@@ -3,6 +3,7 @@
 
 mod enrol;
 mod feed;
+pub(super) mod public;
 mod reads;
 mod runners;
 mod scripts;
@@ -13,10 +14,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use state::record::OperatorTokenRecord;
 use tonic::{
-    Extensions, Request, Response, Status, async_trait,
+    Extensions, Request, Response, Status,
     metadata::{AsciiMetadataValue, MetadataMap},
 };
-use wire::v1;
 
 pub(crate) use self::feed::serve_in_frames;
 use crate::{
@@ -26,7 +26,6 @@ use crate::{
     },
     cluster::doctor::expiry,
     core::Core,
-    operations,
 };
 
 #[derive(Clone)]
@@ -88,27 +87,3 @@ impl Labels {
         metadata
     }
 }
-
-macro_rules! serve {
-    ($($service:ident $module:ident $server:ident $_client:path {
-        $($_doc:literal $_retry:ident $_method:ident =
-            $_rpc:ident $function:ident $operation:ident($request:ident) -> $reply:ident;)*
-    } streams {
-        $($stream:ident = $_stream_rpc:ident $start:ident $stream_operation:ident($first:ident) -> $_part:ty;)*
-    })*) => {$(
-        #[async_trait]
-        impl v1::$server::$service for Services {
-            $(async fn $function(&self, request: Request<v1::$request>) -> Result<Response<v1::$reply>, Status> {
-                run_grpc(&self.0, &operations::$module::$operation, request).await
-            })*
-
-            $(type $stream = operations::$module::Parts;
-
-            async fn $start(&self, request: Request<v1::$first>) -> Result<Response<Self::$stream>, Status> {
-                run_grpc(&self.0, &operations::$module::$stream_operation, request).await
-            })*
-        }
-    )*};
-}
-
-wire::with_services!(serve);

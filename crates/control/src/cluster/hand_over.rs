@@ -23,7 +23,9 @@ use types::NodeId;
 use wire::{
     ErrorKind, PublicError, REQUEST_BYTES_MAX,
     internal::{HandOverRequest, hand_over_reply::Outcome, peers_client::PeersClient},
-    reason, v1,
+    reason,
+    rpc::Payload,
+    v1,
 };
 use zeroize::Zeroizing;
 
@@ -50,7 +52,7 @@ enum HandOverError {
 }
 
 /// Forwards the request to a control node that holds the keys.
-pub(crate) async fn hand_over<M: Message, R: Message + Default>(
+pub(crate) async fn hand_over<M: Payload, R: Payload>(
     core: Arc<Core>,
     call: Call,
     operation: &'static str,
@@ -96,7 +98,7 @@ async fn hand_over_encoded(
 }
 
 /// Forwards the request to the leader.
-pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
+pub(crate) async fn hand_to_leader<M: Payload, R: Payload>(
     core: &Core,
     call: &Call,
     leader: NodeId,
@@ -120,12 +122,12 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     decode_reply(reply)
 }
 
-fn encode_message(message: impl Message) -> Bytes {
-    Bytes::from_owner(Zeroizing::new(message.encode_to_vec()))
+fn encode_message(message: impl Payload) -> Bytes {
+    Bytes::from_owner(Zeroizing::new(message.to_vec()))
 }
 
-fn decode_reply<R: Message + Default>(reply: Bytes) -> Result<R, ApiError> {
-    R::decode(reply).map_err(|_| unreadable("response"))
+fn decode_reply<R: Payload>(reply: Bytes) -> Result<R, ApiError> {
+    R::from_bytes(reply).map_err(|_| unreadable("response"))
 }
 
 fn explain_lost_response(node: NodeId, reason: &str) -> ApiError {

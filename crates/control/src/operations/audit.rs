@@ -17,7 +17,7 @@ use crate::{
     core::Core,
     error::ApiError,
 };
-pub(crate) use export::{EXPORT, Parts};
+pub(crate) use export::EXPORT;
 
 /// An audit log query, with its names resolved in the newest state.
 pub(crate) struct AuditQuery {

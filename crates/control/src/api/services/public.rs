@@ -1,0 +1,77 @@
+//! Serves every RPC of the public API with one handler. It passes bytes to the RPC's operation, which decodes them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use axum::{Router, body::Body};
+use bytes::Bytes;
+use futures::{FutureExt, future::Either, stream::BoxStream};
+use tokio_stream::Once;
+use tonic::{Extensions, Request, Response, Status, server::Grpc};
+use wire::rpc::ByteCodec;
+
+use super::{Labels, take_call};
+use crate::{
+    api::{
+        operation::{AnyOperation, EncodedReply},
+        rpcs::RPCS,
+    },
+    core::Core,
+};
+
+/// Lists the public services, such as `Stores`.
+pub(crate) fn list_services() -> BTreeSet<&'static str> {
+    RPCS.iter().filter_map(|(rpc, _)| Some(rpc.split_once('.')?.0)).collect()
+}
+
+/// Builds the route of a service whose requests may have up to `bytes_max` bytes.
+pub(crate) fn build_service(core: &Arc<Core>, name: &str, bytes_max: usize) -> Router {
+    let methods =
+        RPCS.iter().filter_map(|(rpc, operation)| Some((rpc.strip_prefix(name)?.strip_prefix('.')?, *operation)));
+    let prefix = format!("/cinnabar.v1.{name}/");
+    let path = format!("{prefix}{{*method}}");
+
+    let service = Arc::new(Service { core: core.clone(), prefix, methods: methods.collect(), bytes_max });
+    Router::new().route_service(&path, tower::service_fn(move |request| service.clone().serve(request).map(Ok)))
+}
+
+struct Service {
+    core: Arc<Core>,
+    /// The part of a path that precedes the method.
+    prefix: String,
+    methods: BTreeMap<&'static str, &'static dyn AnyOperation>,
+    bytes_max: usize,
+}
+
+impl Service {
+    async fn serve(self: Arc<Self>, request: http::Request<Body>) -> http::Response<tonic::body::Body> {
+        let method = request.uri().path().strip_prefix(&self.prefix).unwrap_or_default();
+        let Some(&operation) = self.methods.get(method) else { return Status::unimplemented("").into_http() };
+
+        // On the wire, a unary reply is a stream of one message.
+        let run = tower::service_fn(|request| run_operation(&self.core, operation, request));
+        Grpc::new(ByteCodec).max_decoding_message_size(self.bytes_max).server_streaming(run, request).await
+    }
+}
+
+type Replies = Either<Once<Result<Bytes, Status>>, BoxStream<'static, Result<Bytes, Status>>>;
+
+async fn run_operation(
+    core: &Arc<Core>,
+    operation: &dyn AnyOperation,
+    request: Request<Bytes>,
+) -> Result<Response<Replies>, Status> {
+    let (metadata, extensions, message) = request.into_parts();
+    let call = take_call(core, &metadata, extensions);
+    let labels = Labels::prepare(core, &call);
+
+    // gRPC prescribes `INTERNAL` for a request that does not decode.
+    let running = operation.run_encoded(core, call, message).map_err(|error| Status::internal(error.to_string()))?;
+    let replies = match running.await? {
+        EncodedReply::Unary(reply) => Either::Left(tokio_stream::once(Ok(reply))),
+        EncodedReply::Stream(parts) => Either::Right(parts),
+    };
+    Ok(Response::from_parts(labels.into_metadata(core), replies, Extensions::new()))
+}
