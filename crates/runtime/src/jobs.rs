@@ -75,6 +75,22 @@ pub fn step<'a>(
 
 pub type Step<'a> = BoxFuture<'a, JobResult>;
 
+/// Hides the type of a job's state, so that the runner's loop is compiled once.
+trait Repeated: Send {
+    fn run_once(&mut self) -> Step<'_>;
+}
+
+struct WithState<S, F> {
+    state: S,
+    run: F,
+}
+
+impl<S: Send, F: FnMut(&mut S) -> Step<'_> + Send> Repeated for WithState<S, F> {
+    fn run_once(&mut self) -> Step<'_> {
+        (self.run)(&mut self.state)
+    }
+}
+
 /// The failures of one job since its last success.
 struct FailureStreak {
     since: Duration,
@@ -143,10 +159,11 @@ impl Jobs {
 
     /// Runs a job until the node stops. Each run gets `state`.
     pub fn start<S: Send + 'static>(&self, job: Job, state: S, run: impl FnMut(&mut S) -> Step<'_> + Send + 'static) {
-        self.spawn_task(job, Box::pin(self.clone().repeat(job, state, run)));
+        self.spawn_task(job, Box::new(WithState { state, run }));
     }
 
-    fn spawn_task(&self, job: Job, task: BoxFuture<'static, ()>) {
+    fn spawn_task(&self, job: Job, work: Box<dyn Repeated>) {
+        let task = self.clone().repeat(job, work);
         let current = CurrentJob { jobs: self.clone(), job };
         self.tasks.spawn(job.name, Box::pin(CURRENT_JOB.scope(current, task)));
     }
@@ -205,7 +222,7 @@ impl Jobs {
         failing.last_key_value().map(|(_, error)| format!("{names}: {error}")).unwrap_or_default()
     }
 
-    async fn repeat<S>(self, job: Job, mut state: S, mut run: impl FnMut(&mut S) -> Step<'_>) {
+    async fn repeat(self, job: Job, mut work: Box<dyn Repeated>) {
         // The label is `name`, because Prometheus reserves `job`.
         let labels = [("node", self.node.clone()), ("name", job.name.to_owned())];
         let last_success = metrics::gauge!("cinnabar_job_last_success_timestamp_seconds", &labels);
@@ -230,9 +247,9 @@ impl Jobs {
 
             self.restart_hang_timer(&job);
             let result = if job.writes_files {
-                Some(run(&mut state).await)
+                Some(work.run_once().await)
             } else {
-                stop.run_until_cancelled(run(&mut state)).await
+                stop.run_until_cancelled(work.run_once()).await
             };
             self.running.lock().remove(job.name);
 

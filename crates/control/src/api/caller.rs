@@ -310,25 +310,30 @@ impl Core {
         find: impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync + 'a,
     ) -> BoxFuture<'a, Result<T, ApiError>> {
         Box::pin(async move {
-            require_credential(call)?;
-            let find_in = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
-
-            // Check a session against the newest state, to catch a sign-out on another node. `apply` would not catch
-            // it, because it checks only the token.
-            if call.session().is_some() {
-                return find_in(&self.newest_state_for(call).await?);
-            }
-
-            match find_in(&self.consensus.local_state()) {
-                // The local state may be stale, so retry on the newest state. For example, an unknown token may have
-                // just been created. Or the token may have just been revoked, and then the error must not reveal which
-                // objects exist. An invalid request is not retried.
-                Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
-                    find_in(&self.newest_state_for(call).await?)
+            if let Some((caller, state)) = self.identify_on_local(call) {
+                match find(&state, &caller) {
+                    // The local state may be stale, so retry on the newest state. For example, the token may have just
+                    // been revoked, and then the error must not reveal which objects exist. An invalid request is not
+                    // retried.
+                    Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {}
+                    result => return result,
                 }
-                result => result,
             }
+
+            let (caller, state) = self.identify_on_newest(call).await?;
+            find(&state, &caller)
         })
+    }
+
+    /// Returns `None` if only the newest state can tell. For example, an unknown token may have just been created.
+    fn identify_on_local(&self, call: &Call) -> Option<(Caller, State)> {
+        // A session may have been closed on another node. `apply` would miss that, because it checks only the token.
+        if call.session().is_some() {
+            return None;
+        }
+
+        let state = self.consensus.local_state();
+        Some((Caller::identify(&state, call, self.now()).ok()?, state))
     }
 
     /// Returns the caller and the newest state. Metadata is always read from this state.
