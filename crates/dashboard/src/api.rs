@@ -6,34 +6,17 @@ use axum::{Router, body::Body};
 use bytes::Bytes;
 use http::{HeaderValue, header};
 use http_body_util::BodyExt;
-use prost::Message;
 use runtime::listen::Peer;
 use tonic::{Code, Status, Streaming, metadata::MetadataMap};
 use tower::ServiceExt;
-use wire::{ErrorKind, PublicError, v1};
+use wire::{
+    ErrorKind, PublicError,
+    rpc::{Payload, Rpc},
+    v1,
+};
 
 /// A gRPC frame starts with a one-byte compression flag and a four-byte length.
 const PREFIX_BYTES: usize = 5;
-
-/// The request message of a unary RPC, with its method path and reply type.
-pub(crate) trait Rpc: Message {
-    const PATH: &'static str;
-    type Reply: Message + Default;
-}
-
-macro_rules! declare_rpcs {
-    ($($service:ident $_module:ident $_server:ident $_client:path {
-            $($_doc:literal $_retry:ident $_method:ident
-            = $rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;)*
-    } streams $_streams:tt)*) => {
-        $($(impl Rpc for v1::$request {
-            const PATH: &'static str = concat!("/cinnabar.v1.", stringify!($service), "/", stringify!($rpc));
-            type Reply = v1::$reply;
-        })*)*
-    };
-}
-
-wire::with_services!(declare_rpcs);
 
 /// An in-process gRPC client that acts on behalf of one user.
 #[derive(Clone)]
@@ -60,16 +43,13 @@ impl Api {
     }
 
     pub(crate) async fn call<M: Rpc>(&self, message: M) -> Result<M::Reply, PublicError> {
-        let mut frame = Vec::with_capacity(PREFIX_BYTES + message.encoded_len());
-        frame.push(0);
-        frame.extend(u32::try_from(message.encoded_len()).map_err(internal_error)?.to_be_bytes());
-        message.encode(&mut frame).map_err(internal_error)?;
-
-        M::Reply::decode(self.send(M::PATH, frame).await?).map_err(internal_error)
+        M::Reply::from_bytes(self.send(M::PATH, message.to_vec()).await?).map_err(internal_error)
     }
 
     /// The non-generic part of [`Self::call`], split out so that it is compiled only once.
-    async fn send(&self, path: &str, frame: Vec<u8>) -> Result<Bytes, PublicError> {
+    async fn send(&self, path: &str, message: Vec<u8>) -> Result<Bytes, PublicError> {
+        let length = u32::try_from(message.len()).map_err(internal_error)?;
+        let frame = [&[0][..], &length.to_be_bytes(), &message].concat();
         let mut request = http::Request::post(path)
             .header(header::CONTENT_TYPE, "application/grpc")
             .body(Body::from(frame))

@@ -4,14 +4,9 @@ use std::sync::Arc;
 
 use axum::response::{IntoResponse, Redirect, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, PublicError, rpc::Rpc, v1};
 
-use crate::{
-    api::{Api, Rpc},
-    fields::Fields,
-    problem::Problem,
-    site::Site,
-};
+use crate::{api::Api, fields::Fields, problem::Problem, site::Site};
 
 pub(crate) type PageResult = Result<Response, Problem>;
 
@@ -83,7 +78,7 @@ impl PageRequest {
         }
 
         match needs {
-            Some(operation) => require(operation, self.may_within(operation)),
+            Some(operation) => require_operation(operation, is_listed(&self.allowed_here.within, operation)),
             None => Ok(()),
         }
     }
@@ -92,18 +87,18 @@ impl PageRequest {
         Ok(self.api.call(message).await?)
     }
 
-    pub(crate) fn may(&self, operation: &str) -> bool {
-        self.allowed_here.operations.iter().any(|allowed| allowed == operation)
+    pub(crate) fn may<M: Rpc>(&self) -> bool {
+        is_listed(&self.allowed_here.operations, M::OPERATION)
     }
 
-    /// Returns true if the user is allowed to perform `operation` on the current account, or on at least one of its
+    /// Returns true if the user is allowed to send a request `M` on the current account, or on at least one of its
     /// stores.
-    pub(crate) fn may_within(&self, operation: &str) -> bool {
-        self.allowed_here.within.iter().any(|allowed| allowed == operation)
+    pub(crate) fn may_within<M: Rpc>(&self) -> bool {
+        is_listed(&self.allowed_here.within, M::OPERATION)
     }
 
-    pub(crate) fn may_anywhere(&self, operation: &str) -> bool {
-        self.allowed_anywhere.iter().any(|allowed| allowed == operation)
+    pub(crate) fn may_anywhere<M: Rpc>(&self) -> bool {
+        is_listed(&self.allowed_anywhere, M::OPERATION)
     }
 
     /// Returns false if the user has only store-level roles. The node then hides Workers, consumers and the quota.
@@ -233,7 +228,15 @@ pub(crate) fn quote(text: &str) -> String {
     if is_plain { text.to_owned() } else { format!("'{}'", types::escape_invisible(text).replace('\'', r"'\''")) }
 }
 
-pub(crate) fn require(operation: &str, is_allowed: bool) -> Result<(), Problem> {
+pub(crate) fn require<M: Rpc>(is_allowed: bool) -> Result<(), Problem> {
+    require_operation(M::OPERATION, is_allowed)
+}
+
+fn is_listed(allowed: &[String], operation: &str) -> bool {
+    allowed.iter().any(|name| name == operation)
+}
+
+fn require_operation(operation: &str, is_allowed: bool) -> Result<(), Problem> {
     if is_allowed {
         return Ok(());
     }

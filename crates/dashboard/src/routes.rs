@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use http::Method;
+use wire::{rpc::Rpc, v1};
 
 use crate::{
     pages::{
@@ -33,11 +34,11 @@ pub fn routes() -> &'static [Route] {
 }
 
 macro_rules! list_routes {
-    ($($method:ident $path:literal $(needs $needs:literal)? $(takes $bytes:ident)? => $page:path;)*) => {
+    ($($method:ident $path:literal $(needs $needs:ident)? $(takes $bytes:ident)? => $page:path;)*) => {
         &[$(Route {
             method: Method::$method,
             path: $path,
-            needs: list_routes!(@or None $(, Some($needs))?),
+            needs: list_routes!(@or None $(, Some(v1::$needs::OPERATION))?),
             bytes_max: list_routes!(@or FORM_BYTES_MAX $(, $bytes)?),
             page: |request| Box::pin($page(request)),
         }),*]
@@ -56,95 +57,99 @@ static ROUTES: &[Route] = list_routes! {
     GET "/live" => live::show;
     POST "/sign-out" => sign_in::sign_out;
     GET "/accounts" => accounts::list;
-    POST "/accounts" needs "accounts.create" => accounts::create;
+    POST "/accounts" needs CreateAccountRequest => accounts::create;
 
-    GET "/accounts/{account}" needs "stores.list" => apps::overview::open;
-    GET "/accounts/{account}/apps" needs "apps.list" => apps::overview::show;
-    GET "/accounts/{account}/new-app" needs "bindings.create_app" => apps::create::show;
-    POST "/accounts/{account}/new-app" needs "bindings.create_app" takes IMPORT_BYTES_MAX => apps::create::send;
-    GET "/accounts/{account}/apps/{kind}/{name}" needs "apps.show" => apps::detail::show;
-    POST "/accounts/{account}/apps/{kind}/{name}/values" needs "secrets.set_values" takes IMPORT_BYTES_MAX
+    GET "/accounts/{account}" needs ListStoresRequest => apps::overview::open;
+    GET "/accounts/{account}/apps" needs ListAppsRequest => apps::overview::show;
+    GET "/accounts/{account}/new-app" needs CreateAppRequest => apps::create::show;
+    POST "/accounts/{account}/new-app" needs CreateAppRequest takes IMPORT_BYTES_MAX => apps::create::send;
+    GET "/accounts/{account}/apps/{kind}/{name}" needs ShowAppRequest => apps::detail::show;
+    POST "/accounts/{account}/apps/{kind}/{name}/values" needs SetValuesRequest takes IMPORT_BYTES_MAX
         => apps::values::save;
-    POST "/accounts/{account}/apps/{kind}/{name}/edit" needs "apps.change" => apps::detail::edit;
-    POST "/accounts/{account}/apps/{kind}/{name}/allow" needs "apps.change" => apps::detail::allow;
-    POST "/accounts/{account}/apps/{kind}/{name}/delete" needs "apps.delete" => apps::detail::delete;
+    POST "/accounts/{account}/apps/{kind}/{name}/edit" needs ChangeAppRequest => apps::detail::edit;
+    POST "/accounts/{account}/apps/{kind}/{name}/allow" needs ChangeAppRequest => apps::detail::allow;
+    POST "/accounts/{account}/apps/{kind}/{name}/delete" needs DeleteAppRequest => apps::detail::delete;
 
-    GET "/accounts/{account}/secrets" needs "stores.list" => stores::open;
-    GET "/accounts/{account}/stores" needs "stores.list" => stores::list;
-    POST "/accounts/{account}/stores" needs "stores.create" => stores::create;
-    GET "/accounts/{account}/compare" needs "stores.compare" => compare::show;
-    GET "/accounts/{account}/stores/{store}/scopes" needs "stores.edit" => stores::show_scopes;
-    POST "/accounts/{account}/stores/{store}/scopes" needs "stores.edit" => stores::set_scopes;
-    GET "/accounts/{account}/search" needs "secrets.browse" => search::show;
-    POST "/accounts/{account}/copy" needs "secrets.copy_across" => selection::copy;
-    GET "/accounts/{account}/stores/{store}/copy-selected" needs "bindings.bind" => selection::show_copy;
-    GET "/accounts/{account}/stores/{store}/delete-selected" needs "secrets.delete" => selection::show_delete;
-    POST "/accounts/{account}/stores/{store}/delete-selected" needs "secrets.delete" => selection::delete;
-    GET "/accounts/{account}/stores/{store}" needs "secrets.browse" => secrets::list;
-    POST "/accounts/{account}/stores/{store}/delete" needs "stores.delete" => stores::delete;
-    GET "/accounts/{account}/stores/{store}/new" needs "secrets.create" => secret_forms::show_create;
-    POST "/accounts/{account}/stores/{store}/new" needs "secrets.create" => secret_forms::create;
-    GET "/accounts/{account}/stores/{store}/import" needs "secrets.set_values" => import::show;
-    POST "/accounts/{account}/stores/{store}/import" needs "secrets.set_values" takes IMPORT_BYTES_MAX => import::send;
-    GET "/accounts/{account}/stores/{store}/secrets/{secret}" needs "secrets.show" => secret::show;
-    GET "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value"
+    GET "/accounts/{account}/secrets" needs ListStoresRequest => stores::open;
+    GET "/accounts/{account}/stores" needs ListStoresRequest => stores::list;
+    POST "/accounts/{account}/stores" needs CreateStoreRequest => stores::create;
+    GET "/accounts/{account}/compare" needs CompareStoresRequest => compare::show;
+    GET "/accounts/{account}/stores/{store}/scopes" needs EditStoreRequest => stores::show_scopes;
+    POST "/accounts/{account}/stores/{store}/scopes" needs EditStoreRequest => stores::set_scopes;
+    GET "/accounts/{account}/search" needs BrowseSecretsRequest => search::show;
+    POST "/accounts/{account}/copy" needs CopySecretsRequest => selection::copy;
+    GET "/accounts/{account}/stores/{store}/copy-selected" needs BindRequest => selection::show_copy;
+    GET "/accounts/{account}/stores/{store}/delete-selected" needs DeleteSecretsRequest => selection::show_delete;
+    POST "/accounts/{account}/stores/{store}/delete-selected" needs DeleteSecretsRequest => selection::delete;
+    GET "/accounts/{account}/stores/{store}" needs BrowseSecretsRequest => secrets::list;
+    POST "/accounts/{account}/stores/{store}/delete" needs DeleteStoreRequest => stores::delete;
+    GET "/accounts/{account}/stores/{store}/new" needs CreateSecretsRequest => secret_forms::show_create;
+    POST "/accounts/{account}/stores/{store}/new" needs CreateSecretsRequest => secret_forms::create;
+    GET "/accounts/{account}/stores/{store}/import" needs SetValuesRequest => import::show;
+    POST "/accounts/{account}/stores/{store}/import" needs SetValuesRequest takes IMPORT_BYTES_MAX => import::send;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}" needs ShowSecretRequest => secret::show;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs SetValueRequest
         => secret_forms::show_value;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value"
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs SetValueRequest
         => secret_forms::set_value;
-    GET "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs "secrets.change" => secret_forms::show_edit;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs "secrets.change" => secret_forms::edit;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/duplicate" needs "secrets.duplicate" => secret::duplicate;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollback" needs "secrets.move_pointer"
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs ChangeSecretRequest => secret_forms::show_edit;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs ChangeSecretRequest => secret_forms::edit;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/duplicate" needs DuplicateSecretRequest
+        => secret::duplicate;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollback" needs MovePointerRequest
         => secret::roll_back;
-    GET "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs "secrets.delete" => deletion::show;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs "secrets.delete" => deletion::delete;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/undelete" needs "secrets.undelete" => deletion::undelete;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/destroy" needs "secrets.destroy" => deletion::destroy;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs DeleteSecretsRequest => deletion::show;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs DeleteSecretsRequest => deletion::delete;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/undelete" needs UndeleteSecretRequest
+        => deletion::undelete;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/destroy" needs DestroySecretRequest => deletion::destroy;
 
-    GET "/accounts/{account}/rollouts" needs "rollouts.list" => rollouts::list;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollout" needs "rollouts.steer" => rollouts::steer;
+    GET "/accounts/{account}/rollouts" needs ListRolloutsRequest => rollouts::list;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollout" needs SteerRolloutRequest => rollouts::steer;
 
-    GET "/accounts/{account}/services" needs "consumers.list" => services::list;
-    POST "/accounts/{account}/services" needs "consumers.create" => services::create;
-    GET "/accounts/{account}/choices" needs "secrets.browse" => binding::show_choices;
-    GET "/accounts/{account}/consumers/{kind}/{name}" needs "consumers.list_tokens" => consumers::show;
-    GET "/accounts/{account}/consumers/{kind}/{name}/bind" needs "bindings.bind" => binding::show;
-    POST "/accounts/{account}/consumers/{kind}/{name}/bind" needs "bindings.bind" => binding::add;
-    POST "/accounts/{account}/consumers/{kind}/{name}/unbind" needs "bindings.unbind" => consumers::unbind;
-    POST "/accounts/{account}/consumers/{kind}/{name}/tokens" needs "consumers.create_token" => consumers::create_token;
-    POST "/accounts/{account}/consumers/{kind}/{name}/revoke" needs "consumers.revoke_token" => consumers::revoke_token;
-    POST "/accounts/{account}/consumers/{kind}/{name}/delete" needs "consumers.delete" => consumers::delete;
-    GET "/accounts/{account}/workers/{worker}" needs "workers.show" => workers::show_deployments;
-    GET "/accounts/{account}/workers/{worker}/settings" needs "workers.show" => workers::show_settings;
-    GET "/accounts/{account}/workers/{worker}/bind" needs "workers.upload" => binding::show;
-    POST "/accounts/{account}/workers/{worker}/bind" needs "workers.upload" => binding::add;
-    POST "/accounts/{account}/workers/{worker}/unbind" needs "workers.upload" => workers::unbind;
-    POST "/accounts/{account}/workers/{worker}/deploy" needs "workers.deploy" => workers::deploy;
+    GET "/accounts/{account}/services" needs ListConsumersRequest => services::list;
+    POST "/accounts/{account}/services" needs CreateConsumerRequest => services::create;
+    GET "/accounts/{account}/choices" needs BrowseSecretsRequest => binding::show_choices;
+    GET "/accounts/{account}/consumers/{kind}/{name}" needs ListConsumerTokensRequest => consumers::show;
+    GET "/accounts/{account}/consumers/{kind}/{name}/bind" needs BindRequest => binding::show;
+    POST "/accounts/{account}/consumers/{kind}/{name}/bind" needs BindRequest => binding::add;
+    POST "/accounts/{account}/consumers/{kind}/{name}/unbind" needs UnbindRequest => consumers::unbind;
+    POST "/accounts/{account}/consumers/{kind}/{name}/tokens" needs CreateConsumerTokenRequest
+        => consumers::create_token;
+    POST "/accounts/{account}/consumers/{kind}/{name}/revoke" needs RevokeConsumerTokenRequest
+        => consumers::revoke_token;
+    POST "/accounts/{account}/consumers/{kind}/{name}/delete" needs DeleteConsumerRequest => consumers::delete;
+    GET "/accounts/{account}/workers/{worker}" needs ShowWorkerRequest => workers::show_deployments;
+    GET "/accounts/{account}/workers/{worker}/settings" needs ShowWorkerRequest => workers::show_settings;
+    GET "/accounts/{account}/workers/{worker}/bind" needs UploadWorkerRequest => binding::show;
+    POST "/accounts/{account}/workers/{worker}/bind" needs UploadWorkerRequest => binding::add;
+    POST "/accounts/{account}/workers/{worker}/unbind" needs UploadWorkerRequest => workers::unbind;
+    POST "/accounts/{account}/workers/{worker}/deploy" needs DeployWorkerRequest => workers::deploy;
 
-    GET "/fleet" needs "fleet.list" => fleet::show;
-    GET "/fleet/keys" needs "keys.status" => fleet::show_keys;
-    GET "/audit" needs "audit.list" => audit::list;
-    GET "/audit/export" needs "audit.export" => audit::export;
+    GET "/fleet" needs ListFleetRequest => fleet::show;
+    GET "/fleet/keys" needs KeyStatusRequest => fleet::show_keys;
+    GET "/audit" needs ListAuditRequest => audit::list;
+    GET "/audit/export" needs ExportAuditRequest => audit::export;
 
-    GET "/members" needs "members.list" => members::list;
-    POST "/members/grant" needs "members.grant" => members::grant;
-    POST "/members/revoke" needs "members.revoke" => members::revoke;
-    POST "/members/delete" needs "members.delete" => members::delete;
-    GET "/people" needs "members.list" => access::review_person;
-    POST "/people/offboard" needs "access.offboard" => access::offboard;
-    GET "/accounts/{account}/stores/{store}/access" needs "access.list" => access::review_store;
-    GET "/accounts/{account}/consumers/{kind}/{name}/access" needs "access.list" => access::review_consumer;
-    GET "/tokens" needs "tokens.list" => tokens::list;
-    POST "/tokens" needs "tokens.create" => tokens::create;
-    POST "/tokens/roll" needs "tokens.roll" => tokens::roll;
-    POST "/tokens/revoke" needs "tokens.revoke" => tokens::revoke;
-    GET "/issuers" needs "issuers.list" => issuers::list;
-    POST "/issuers" needs "issuers.create" => issuers::create;
-    POST "/issuers/edit" needs "issuers.edit" => issuers::edit;
-    POST "/issuers/delete" needs "issuers.delete" => issuers::delete;
-    POST "/issuers/rules" needs "issuers.create_rule" => issuers::create_rule;
-    POST "/issuers/rules/delete" needs "issuers.delete_rule" => issuers::delete_rule;
-    POST "/issuers/test" needs "issuers.test" => issuers::test;
-    GET "/accounts/{account}/quota" needs "accounts.show_quota" => quota::show;
-    POST "/accounts/{account}/quota" needs "accounts.set_quota" => quota::change;
+    GET "/members" needs ListMembersRequest => members::list;
+    POST "/members/grant" needs GrantRoleRequest => members::grant;
+    POST "/members/revoke" needs RevokeRoleRequest => members::revoke;
+    POST "/members/delete" needs DeleteMemberRequest => members::delete;
+    GET "/people" needs ListMembersRequest => access::review_person;
+    POST "/people/offboard" needs OffboardRequest => access::offboard;
+    GET "/accounts/{account}/stores/{store}/access" needs ListAccessRequest => access::review_store;
+    GET "/accounts/{account}/consumers/{kind}/{name}/access" needs ListAccessRequest => access::review_consumer;
+    GET "/tokens" needs ListTokensRequest => tokens::list;
+    POST "/tokens" needs CreateTokenRequest => tokens::create;
+    POST "/tokens/roll" needs RollTokenRequest => tokens::roll;
+    POST "/tokens/revoke" needs RevokeTokenRequest => tokens::revoke;
+    GET "/issuers" needs ListIssuersRequest => issuers::list;
+    POST "/issuers" needs CreateIssuerRequest => issuers::create;
+    POST "/issuers/edit" needs EditIssuerRequest => issuers::edit;
+    POST "/issuers/delete" needs DeleteIssuerRequest => issuers::delete;
+    POST "/issuers/rules" needs CreateRuleRequest => issuers::create_rule;
+    POST "/issuers/rules/delete" needs DeleteRuleRequest => issuers::delete_rule;
+    POST "/issuers/test" needs TestTokenRequest => issuers::test;
+    GET "/accounts/{account}/quota" needs ShowQuotaRequest => quota::show;
+    POST "/accounts/{account}/quota" needs SetQuotaRequest => quota::change;
 };

@@ -53,7 +53,7 @@ pub(crate) async fn review_person(request: &PageRequest) -> PageResult {
     }
 
     let review = fetch_review(request, Target::Person(name.clone())).await?;
-    let may_offboard = request.may("access.offboard") && !review.entries.is_empty();
+    let may_offboard = request.may::<v1::OffboardRequest>() && !review.entries.is_empty();
     let actions = html! { @if may_offboard { (render_offboard_dialog(request, &name)) } };
     page.actions(actions).command(format!("cinnabar access list --person {}", quote(&name))).show(html! {
         (search)

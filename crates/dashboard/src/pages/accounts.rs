@@ -41,7 +41,7 @@ pub(crate) async fn open_quota(request: &PageRequest) -> PageResult {
 async fn redirect_to_account(request: &PageRequest, rest: &str) -> PageResult {
     let accounts = match fetch_all(request).await {
         // Redirect to the fleet page, which is the only page that works without a quorum and explains the outage.
-        Err(problem) if problem.kind.retryable() && rest.is_empty() && request.may("fleet.list") => {
+        Err(problem) if problem.kind.retryable() && rest.is_empty() && request.may::<v1::ListFleetRequest>() => {
             return Ok(Redirect::to(&request.url("/fleet")).into_response());
         }
         accounts => accounts?,
@@ -49,7 +49,7 @@ async fn redirect_to_account(request: &PageRequest, rest: &str) -> PageResult {
 
     let chosen = accounts.iter().find(|account| account.id == request.last_account).or(accounts.first());
     let path = match chosen {
-        Some(account) if request.may("stores.list") => format!("/accounts/{}{rest}", account.id),
+        Some(account) if request.may::<v1::ListStoresRequest>() => format!("/accounts/{}{rest}", account.id),
         _ => "/accounts".to_owned(),
     };
     Ok(Redirect::to(&request.url(&path)).into_response())
@@ -57,7 +57,7 @@ async fn redirect_to_account(request: &PageRequest, rest: &str) -> PageResult {
 
 /// Returns the accounts to offer in a picker, sorted by name.
 pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Account>, Problem> {
-    if !request.may_anywhere("stores.list") {
+    if !request.may_anywhere::<v1::ListStoresRequest>() {
         return Ok(Vec::new());
     }
 
@@ -67,14 +67,14 @@ pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Account>,
 }
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let reply = if request.may("stores.list") {
+    let reply = if request.may::<v1::ListStoresRequest>() {
         request.call(v1::ListAccountsRequest { page: request.select_page() }).await?
     } else {
         Default::default()
     };
 
     let create = html! {
-        @if request.may("accounts.create") {
+        @if request.may::<v1::CreateAccountRequest>() {
             @let name = html! { (input("Name", "name").required().autofocus()) };
             @let form = Form::from_template(request.url("/accounts"), "cinnabar account create {name}");
             (form.dialog("Create account", "primary", "Create account", name, submit("Create")))
@@ -93,7 +93,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         }
     };
 
-    let advice = if request.may("accounts.create") {
+    let advice = if request.may::<v1::CreateAccountRequest>() {
         "An account owns stores and services. Create one first."
     } else {
         "Your token has no role in an account. Ask a Super Administrator for one."

@@ -108,7 +108,7 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
 }
 
 fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Markup {
-    let create = if request.may_within("secrets.create") {
+    let create = if request.may_within::<v1::CreateSecretsRequest>() {
         Some(request.account_url(&format!("/stores/{}/new?name={name}", encode(store))))
     } else {
         None

@@ -34,20 +34,20 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     };
     let bindings = request.call(message).await?;
     // Skip the tokens for users who may see only the bindings, such as those with a store-level role.
-    let tokens = if request.may("consumers.list_tokens") {
+    let tokens = if request.may::<v1::ListConsumerTokensRequest>() {
         Some(request.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens)
     } else {
         None
     };
 
-    let add = super::binding::render_add_button(request, request.may_within("bindings.bind"));
+    let add = super::binding::render_add_button(request, request.may_within::<v1::BindRequest>());
     let is_this_consumer =
         |app: &v1::App| app.consumer.as_ref().is_some_and(|own| display::format_consumer(own.kind, &own.name) == name);
     let open_app = super::apps::link_matching(request, is_this_consumer).await;
     let actions = html! {
         (open_app)
-        @if request.may("access.list") { a.button href=(make_url(request, "/access")) { "Who has access" } }
-        @if request.may("consumers.delete") {
+        @if request.may::<v1::ListAccessRequest>() { a.button href=(make_url(request, "/access")) { "Who has access" } }
+        @if request.may::<v1::DeleteConsumerRequest>() {
             @let form = Form::new(make_url(request, "/delete"), request.command(format!("consumer delete {name}")));
             @let text = html! {
                 p {
@@ -111,7 +111,7 @@ fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Mark
                 }
                 td.wide { (ui::when(binding.created_ms)) }
                 td.buttons {
-                    @if request.may_within("bindings.unbind") {
+                    @if request.may_within::<v1::UnbindRequest>() {
                         @let command =
                             request.command(format!("consumer unbind {} {}", name(request), quote(&binding.name)));
                         @let form = Form::new(make_url(request, "/unbind"), command).with("variable", &binding.name);
@@ -143,7 +143,7 @@ fn render_new_token(request: &PageRequest) -> Markup {
     };
 
     html! {
-        @if request.may("consumers.create_token") {
+        @if request.may::<v1::CreateConsumerTokenRequest>() {
             (form.dialog("Create token", "small", "Create token", fields, submit("Create")))
         }
     }
@@ -173,7 +173,7 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
                 td.wide { (describe_last_use(token.ownership.as_ref())) }
                 td { (ui::when(token.expires_ms)) }
                 td.buttons {
-                    @if request.may("consumers.revoke_token") {
+                    @if request.may::<v1::RevokeConsumerTokenRequest>() {
                         @let command = request.command(format!("consumer token revoke {} {token_id}", name(request)));
                         @let form = Form::new(make_url(request, "/revoke"), command).with("token", token_id);
                         (form.confirm("Revoke", "Revoke this token?", "All edges will reject it."))

@@ -33,7 +33,7 @@ const SILENCE_TIMEOUT_MS: u64 = 10_000;
 
 fn tabbed_page(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {
     let views = [("Nodes", request.url("/fleet"), !is_keys), ("Keys", request.url("/fleet/keys"), is_keys)];
-    let tabs = if request.may("keys.status") { ui::tabs("Fleet", &views) } else { Markup::default() };
+    let tabs = if request.may::<v1::KeyStatusRequest>() { ui::tabs("Fleet", &views) } else { Markup::default() };
     (Page::new(request, Section::Fleet, "Fleet"), tabs)
 }
 
@@ -65,7 +65,11 @@ fn node_status(node: &v1::FleetNode) -> (Tone, &'static str) {
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let diagnosis = async {
-        if request.may("doctor.diagnose") { request.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) }
+        if request.may::<v1::DiagnoseRequest>() {
+            request.call(v1::DiagnoseRequest {}).await.map(Some)
+        } else {
+            Ok(None)
+        }
     };
     let ((mut nodes, newest), diagnosis) = futures::try_join!(fetch_nodes(request), diagnosis)?;
 

@@ -67,8 +67,10 @@ fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Markup {
                 td.wide { (issuer.preset) @if !issuer.client_id.is_empty() { ", SSO" } }
                 td.wide { (describe_keys(issuer)) }
                 td.buttons {
-                    @if request.may("issuers.edit") && !issuer.client_id.is_empty() { (render_edit(request, issuer)) }
-                    @if request.may("issuers.delete") {
+                    @if request.may::<v1::EditIssuerRequest>() && !issuer.client_id.is_empty() {
+                        (render_edit(request, issuer))
+                    }
+                    @if request.may::<v1::DeleteIssuerRequest>() {
                         @let command = format!("cinnabar issuer delete {}", issuer.name);
                         @let form = Form::new(request.url("/issuers/delete"), command).with("issuer", &issuer.name);
                         @let rules = ui::count(issuer.rules.into(), "rule");
@@ -98,7 +100,7 @@ fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Markup {
                 td.top { (ui::user_text(&describe_result(rule))) }
                 td.wide { @if matches!(rule.gives, Some(Gives::Login(_))) { (ui::number(rule.logins.into())) } }
                 td.buttons {
-                    @if request.may("issuers.delete_rule") {
+                    @if request.may::<v1::DeleteRuleRequest>() {
                         @let command = format!("cinnabar issuer rule delete {name}");
                         @let form = Form::new(request.url("/issuers/rules/delete"), command);
                         @let form = form.with("issuer", &rule.issuer).with("name", &rule.name);
@@ -139,7 +141,7 @@ fn render_new_issuer(request: &PageRequest) -> Markup {
         [ --redirect-uri {redirect_uri}][ --ca {ca_pem:file}][{keys=given} --keys FILE][{replace=yes} --replace]";
     let form = Form::from_template(request.url("/issuers"), command);
     html! {
-        @if request.may("issuers.create") {
+        @if request.may::<v1::CreateIssuerRequest>() {
             (form.dialog("Add issuer", "small primary", "Add issuer", fields, submit("Add")))
         }
     }
@@ -234,7 +236,7 @@ fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1
         [ --consumer {consumer|KIND/NAME} --account {account}][{gives=admission} --edge][ --domain {domains:words}]";
     let form = Form::from_template(request.url("/issuers/rules"), command);
     html! {
-        @if request.may("issuers.create_rule") {
+        @if request.may::<v1::CreateRuleRequest>() {
             (form.dialog("Add rule", "small primary", "Add rule", fields, submit("Add")))
         }
     }
@@ -251,7 +253,7 @@ fn render_test(request: &PageRequest) -> Markup {
     let form = Form::new(request.url("/issuers/test"), "cinnabar issuer test FILE");
 
     html! {
-        @if request.may("issuers.test") {
+        @if request.may::<v1::TestTokenRequest>() {
             (form.dialog("Test a token", "small", "Test a token", token, submit("Test")))
         }
     }

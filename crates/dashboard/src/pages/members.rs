@@ -29,15 +29,15 @@ const ROLES: [(&str, &str); 7] = [
 pub(crate) fn tabbed_page<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, Markup) {
     let quota = if request.account.is_some() { request.account_url("/quota") } else { request.url("/quota") };
     let views = [
-        ("Members", request.url("/members"), "members.list"),
-        ("People", request.url("/people"), "members.list"),
-        ("Tokens", request.url("/tokens"), "tokens.list"),
-        ("Issuers", request.url("/issuers"), "issuers.list"),
-        ("Quota", quota, "accounts.show_quota"),
+        ("Members", request.url("/members"), request.may_anywhere::<v1::ListMembersRequest>()),
+        ("People", request.url("/people"), request.may_anywhere::<v1::ListMembersRequest>()),
+        ("Tokens", request.url("/tokens"), request.may_anywhere::<v1::ListTokensRequest>()),
+        ("Issuers", request.url("/issuers"), request.may_anywhere::<v1::ListIssuersRequest>()),
+        ("Quota", quota, request.may_anywhere::<v1::ShowQuotaRequest>()),
     ];
     let views: Vec<_> = views
         .into_iter()
-        .filter(|(label, _, needs)| request.may_anywhere(needs) && (*label != "Quota" || request.sees_whole_account()))
+        .filter(|(label, _, is_allowed)| *is_allowed && (*label != "Quota" || request.sees_whole_account()))
         .map(|(label, url, _)| (label, url, label == current))
         .collect();
 
@@ -154,7 +154,7 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
                             @let role = describe_grant(grant);
                             div.chip {
                                 (role)
-                                @if request.may("members.revoke") {
+                                @if request.may::<v1::RevokeRoleRequest>() {
                                     @let form = form(member, "/members/revoke", &format!(" {}", quote(&role)));
                                     @let form = form
                                         .with("role", &grant.role)
@@ -174,7 +174,7 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
                 }
                 td.wide { (member.token_ids.len()) }
                 td.buttons {
-                    @if request.may("members.delete") {
+                    @if request.may::<v1::DeleteMemberRequest>() {
                         @let tokens = ui::count(member.token_ids.len() as u64, "token");
                         @let consequence = format!("This also revokes {tokens} and deletes the member's issuer rules.");
                         @let title = format!("Delete {}?", types::escape_invisible(&member.name));
@@ -188,7 +188,7 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
 
 fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Markup {
     html! {
-        @if request.may("members.grant") && request.sees_whole_account() {
+        @if request.may::<v1::GrantRoleRequest>() && request.sees_whole_account() {
             @let fields = html! {
                 (input("Member", "member")
                     .placeholder("ana@example.com")

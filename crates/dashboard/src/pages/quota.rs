@@ -35,7 +35,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let command = "account quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}]\
         [ --value-bytes {value_bytes_max}][ --bytes {bytes_max}]";
     let change = html! {
-        @if request.may("accounts.set_quota") {
+        @if request.may::<v1::SetQuotaRequest>() {
             // The fields start empty, so that only the limits that the user fills in are written.
             @let fields = html! {
                 div.pair {

@@ -74,7 +74,7 @@ pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Resul
     let hidden_action =
         if rollout.state() == RolloutState::Paused { RolloutAction::Pause } else { RolloutAction::Resume };
     let actions = html! {
-        @if is_running && request.may("rollouts.steer") {
+        @if is_running && request.may::<v1::SteerRolloutRequest>() {
             @for (_, word, effect) in ACTIONS.iter().filter(|(action, ..)| *action != hidden_action) {
                 @let label = ui::capitalise(word);
                 @let command = format!("rollout {word} {}[ --reason={{reason}}]", request.secret_path());

@@ -33,13 +33,17 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let value = variables::fetch_one(request, &secret).await?;
     let rotation = super::rotators::render_card(request).await?;
 
-    let may_write = |operation| rotation.is_none() && request.may(operation);
+    let is_writable = rotation.is_none();
     let has_candidate = secret.candidate_version != 0;
     let actions = html! {
-        @if may_write("secrets.delete") { a.button href=(request.secret_url("/delete")) { "Delete" } }
-        @if may_write("secrets.duplicate") { (render_duplicate(request, &secret, &store)) }
-        @if request.may("secrets.change") { a.button href=(request.secret_url("/edit")) { "Edit" } }
-        @if may_write("secrets.set_value") { a.button.primary href=(request.secret_url("/value")) { "New value" } }
+        @if is_writable && request.may::<v1::DeleteSecretsRequest>() {
+            a.button href=(request.secret_url("/delete")) { "Delete" }
+        }
+        @if is_writable && request.may::<v1::DuplicateSecretRequest>() { (render_duplicate(request, &secret, &store)) }
+        @if request.may::<v1::ChangeSecretRequest>() { a.button href=(request.secret_url("/edit")) { "Edit" } }
+        @if is_writable && request.may::<v1::SetValueRequest>() {
+            a.button.primary href=(request.secret_url("/value")) { "New value" }
+        }
     };
 
     let mut facts = vec![
@@ -66,7 +70,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
     let lead = html! { @if !secret.comment.is_empty() { (ui::user_text(&secret.comment)) } };
     let history = html! {
-        @if request.may("audit.list") {
+        @if request.may::<v1::ListAuditRequest>() {
             @let url = request.url(&format!("/audit?account={}&secret={}", store.account_id, secret.id));
             a.button.small.quiet href=(url) { "Audit log" }
         }
@@ -165,10 +169,10 @@ fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersio
                 td.wide { (ui::principal(&entry.author)) }
                 td.wide { (ui::when(entry.created_ms)) }
                 td.buttons {
-                    @if !current && !candidate && *dropped_until_ms == 0 && request.may("secrets.move_pointer") {
+                    @if !current && !candidate && *dropped_until_ms == 0 && request.may::<v1::MovePointerRequest>() {
                         (render_rollback(request, id, *version))
                     }
-                    @if !current && request.may("secrets.destroy") {
+                    @if !current && request.may::<v1::DestroySecretRequest>() {
                         (render_destroy(request, id, *version))
                     }
                 }

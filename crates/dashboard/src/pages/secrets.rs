@@ -114,9 +114,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let actions = html! {
         (open_app)
         a.button href=(request.store_url("/access")) { "Who has access" }
-        @if request.may("stores.edit") { a.button href=(request.store_url("/scopes")) { "Scopes" } }
-        @if request.may("secrets.set_values") { a.button href=(request.store_url("/import")) { "Import" } }
-        @if request.may("secrets.create") { a.button.primary href=(request.store_url("/new")) { "Create secret" } }
+        @if request.may::<v1::EditStoreRequest>() { a.button href=(request.store_url("/scopes")) { "Scopes" } }
+        @if request.may::<v1::SetValuesRequest>() { a.button href=(request.store_url("/import")) { "Import" } }
+        @if request.may::<v1::CreateSecretsRequest>() {
+            a.button.primary href=(request.store_url("/new")) { "Create secret" }
+        }
     };
 
     let page = Page::new(request, Section::Secrets, &store.name)
@@ -219,13 +221,13 @@ fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Markup {
                 td.wide { (ui::when(secret.deleted_ms)) }
                 td.wide { (ui::when(secret.undelete_until_ms)) }
                 td.buttons {
-                    @if request.may("secrets.undelete") {
+                    @if request.may::<v1::UndeleteSecretRequest>() {
                         @let text = html! { p { "This restores its versions and bindings." } };
                         @let title = format!("Restore {}?", secret.name);
                         @let button = ui::form::submit("Restore");
                         (form(secret, "undelete").dialog("Restore", "small", &title, text, button))
                     }
-                    @if request.may("secrets.destroy") {
+                    @if request.may::<v1::DestroySecretRequest>() {
                         @let title = format!("Destroy {}?", secret.name);
                         (form(secret, "destroy").confirm("Destroy", &title, "This cannot be undone."))
                     }
@@ -247,7 +249,7 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
         View::Deleted => {
             ("No deleted secrets", "Deleted secrets can be restored from here during the retention period.")
         }
-        View::All if request.may("secrets.create") => {
+        View::All if request.may::<v1::CreateSecretsRequest>() => {
             ("No secrets yet", "Type a value, upload a file, or import a whole .env file.")
         }
         View::All => ("No secrets yet", "Ask an Admin of this store to create one."),
@@ -255,10 +257,10 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
 
     let store = request.store().store;
     let action = html! {
-        @if view == View::All && search.is_empty() && request.may("secrets.create") {
+        @if view == View::All && search.is_empty() && request.may::<v1::CreateSecretsRequest>() {
             a.button href=(request.store_url("/new")) { "Create the first secret" }
         }
-        @if view == View::All && search.is_empty() && request.may("stores.delete") {
+        @if view == View::All && search.is_empty() && request.may::<v1::DeleteStoreRequest>() {
             @let form = Form::new(request.store_url("/delete"), request.command(format!("store delete {store}")));
             @let consequence =
                 "Its roles and bindings stop working, and its deleted secrets are removed with it. `cinnabar store \

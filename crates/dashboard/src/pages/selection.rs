@@ -16,11 +16,11 @@ use crate::{
 };
 
 pub(super) fn may_copy(request: &PageRequest) -> bool {
-    request.may_within("bindings.bind") && request.may_anywhere("secrets.copy_across")
+    request.may_within::<v1::BindRequest>() && request.may_anywhere::<v1::CopySecretsRequest>()
 }
 
 pub(super) fn is_offered(request: &PageRequest) -> bool {
-    may_copy(request) || request.may("secrets.delete")
+    may_copy(request) || request.may::<v1::DeleteSecretsRequest>()
 }
 
 pub(super) fn render_checkbox(name: &str) -> Markup {
@@ -41,7 +41,7 @@ pub(super) fn add_actions(request: &PageRequest, table: Markup) -> Markup {
                         @if may_copy(request) {
                             button.small formaction=(request.store_url("/copy-selected")) { "Copy selected" }
                         }
-                        @if request.may("secrets.delete") {
+                        @if request.may::<v1::DeleteSecretsRequest>() {
                             button.small formaction=(request.store_url("/delete-selected")) { "Delete selected" }
                         }
                     }
@@ -85,7 +85,7 @@ fn show_form(request: &PageRequest, verb: &str, form: Form, selected: SelectedSe
 }
 
 pub(crate) async fn show_copy(request: &PageRequest) -> PageResult {
-    require("secrets.copy_across", may_copy(request))?;
+    require::<v1::CopySecretsRequest>(may_copy(request))?;
     let source = request.store().store;
     let stores = stores::fetch_all(request).await?;
 

@@ -16,7 +16,7 @@ use crate::{
 };
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    if !request.may("consumers.list") {
+    if !request.may::<v1::ListConsumersRequest>() {
         return list_bound(request).await;
     }
 
@@ -49,10 +49,10 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     };
 
     let create = html! {
-        @if request.may("bindings.create_app") && request.may("secrets.set_values") {
+        @if request.may::<v1::CreateAppRequest>() && request.may::<v1::SetValuesRequest>() {
             a.button href=(request.account_url("/new-app")) { "Create app" }
         }
-        @if request.may("consumers.create") {
+        @if request.may::<v1::CreateConsumerRequest>() {
             @let fields = html! {
                 (select("Kind", "kind", ConsumerKind::all().map(|kind| (kind.name(), kind.name())), "worker"))
                 (input("Name", "name")

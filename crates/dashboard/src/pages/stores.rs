@@ -66,14 +66,14 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             (super::search::render_form(request))
             a.button href=(request.account_url("/compare")) { "Compare stores" }
         }
-        @if request.may("stores.create") {
+        @if request.may::<v1::CreateStoreRequest>() {
             @let name = html! { (input("Name", "name").placeholder("production").required().autofocus()) };
             @let form = Form::in_account(request, request.account_url("/stores"), "store create {name}");
             (form.dialog("Create store", "primary", "Create store", name, submit("Create")))
         }
     };
 
-    let advice = if request.may("stores.create") {
+    let advice = if request.may::<v1::CreateStoreRequest>() {
         "Create one first, such as production."
     } else {
         "Ask an Admin to create one."

@@ -22,7 +22,7 @@ use crate::{
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let reply = request.call(v1::ListTokensRequest { page: request.select_page() }).await?;
-    let create = if request.may("tokens.create") {
+    let create = if request.may::<v1::CreateTokenRequest>() {
         render_create(request).await?
     } else {
         html! {}
@@ -91,11 +91,11 @@ fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Markup {
     let own = if token.name == request.who.name { " If you signed in with it, you will be signed out." } else { "" };
 
     html! {
-        @if request.may("tokens.roll") && !is_expired(token) {
+        @if request.may::<v1::RollTokenRequest>() && !is_expired(token) {
             @let title = format!("Replace the token of {name}");
             (form("roll").dialog("Roll", "small quiet", &title, html! { (grace) }, submit("Roll")))
         }
-        @if request.may("tokens.revoke") {
+        @if request.may::<v1::RevokeTokenRequest>() {
             @let title = format!("Revoke the token of {name}?");
             (form("revoke").confirm("Revoke", &title, format!("It stops working immediately.{own}")))
         }

@@ -128,7 +128,7 @@ pub(crate) async fn show_deployments(request: &PageRequest) -> PageResult {
 
 fn render_split(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
     let [newest, older, ..] = &versions.versions[..] else { return html! {} };
-    if !request.may("workers.deploy") {
+    if !request.may::<v1::DeployWorkerRequest>() {
         return html! {};
     }
 
@@ -180,7 +180,7 @@ fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versio
                 td.wide { (ui::user_text(&version.author)) }
                 td.wide { (ui::when(version.created_ms)) }
                 td.buttons {
-                    @if share < ALL_REQUESTS && request.may("workers.deploy") {
+                    @if share < ALL_REQUESTS && request.may::<v1::DeployWorkerRequest>() {
                         (render_deploy(request, worker, version, version.number < deployed))
                     }
                 }
@@ -273,7 +273,7 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
             _ => ("Version metadata", html! {}),
         };
 
-        let is_removable = matches!(target, Some(Target::Secret(_))) && request.may("workers.upload");
+        let is_removable = matches!(target, Some(Target::Secret(_))) && request.may::<v1::UploadWorkerRequest>();
         rows.push(html! {
             tr {
                 td.top { span.name.mono { (name) } }
@@ -284,7 +284,7 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
         });
     }
 
-    let add = super::binding::render_add_button(request, request.may("workers.upload"));
+    let add = super::binding::render_add_button(request, request.may::<v1::UploadWorkerRequest>());
     let list = if rows.is_empty() {
         ui::empty(
             "No bindings yet",

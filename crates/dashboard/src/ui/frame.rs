@@ -2,6 +2,7 @@
 
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
+use wire::v1;
 
 use super::{Tone, callout, form::Form, icon, user_text};
 use crate::{
@@ -149,19 +150,19 @@ impl<'a> Page<'a> {
 
     fn render_sidebar(&self) -> Markup {
         let request = self.request;
-        let access = if request.may_anywhere("members.list") { "/members" } else { "/quota" };
+        let access = if request.may_anywhere::<v1::ListMembersRequest>() { "/members" } else { "/quota" };
         let links = [
-            (Section::Apps, "Apps", "/apps", "apps.list"),
-            (Section::Secrets, "Secrets", "/secrets", "stores.list"),
-            (Section::Services, "Services", "/services", "consumers.list"),
-            (Section::Rollouts, "Rollouts", "/rollouts", "rollouts.list"),
-            (Section::Fleet, "Fleet", "/fleet", "fleet.list"),
-            (Section::Audit, "Audit", "/audit", "audit.list"),
-            (Section::Access, "Access", access, "accounts.show_quota"),
+            (Section::Apps, "Apps", "/apps", request.may_anywhere::<v1::ListAppsRequest>()),
+            (Section::Secrets, "Secrets", "/secrets", request.may_anywhere::<v1::ListStoresRequest>()),
+            (Section::Services, "Services", "/services", request.may_anywhere::<v1::ListConsumersRequest>()),
+            (Section::Rollouts, "Rollouts", "/rollouts", request.may_anywhere::<v1::ListRolloutsRequest>()),
+            (Section::Fleet, "Fleet", "/fleet", request.may_anywhere::<v1::ListFleetRequest>()),
+            (Section::Audit, "Audit", "/audit", request.may_anywhere::<v1::ListAuditRequest>()),
+            (Section::Access, "Access", access, request.may_anywhere::<v1::ShowQuotaRequest>()),
         ];
 
         let is_offered =
-            |path: &str, needs: &str| request.may_anywhere(needs) && (path != "/quota" || request.sees_whole_account());
+            |path: &str, is_allowed: bool| is_allowed && (path != "/quota" || request.sees_whole_account());
         // Link to the account in this page's URL. The account cookie is less reliable, because another tab may have
         // changed it.
         let find_url = |path: &str| match path {
@@ -182,7 +183,9 @@ impl<'a> Page<'a> {
                     (icon("switch"))
                 }
                 nav aria-label="Sections" {
-                    @for (section, label, path, _) in links.iter().filter(|(.., path, needs)| is_offered(path, needs)) {
+                    @for (section, label, path, _) in
+                        links.iter().filter(|(.., path, is_allowed)| is_offered(path, *is_allowed))
+                    {
                         a href=(find_url(path)) aria-current=[(*section == self.section).then_some("page")] {
                             (icon(label))
                             (label)
@@ -211,7 +214,7 @@ fn render_notice(request: &PageRequest) -> Markup {
             @if let Ok(position) = request.query.text("at").parse::<types::Position>() {
                 div.live data-poll=(request.live_url(position, Some(request.store()))) {}
             }
-            @if request.query.has("undo") && request.may("secrets.undelete") {
+            @if request.query.has("undo") && request.may::<v1::UndeleteSecretRequest>() {
                 @let action = request.store_url(&format!("/secrets/{}/undelete", encode(&request.query.text("undo"))));
                 (Form::new(action, "").bare(html! { button.small { "Undo" } }))
             }

@@ -47,7 +47,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
-    require("secrets.set_values", request.may_within("secrets.set_values"))?;
+    require::<v1::SetValuesRequest>(request.may_within::<v1::SetValuesRequest>())?;
 
     let form = &request.form;
     let entries = import::parse(request)?;

@@ -24,8 +24,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
     let actions = html! {
         a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
-        @if request.may_within("apps.change") { (render_edit_dialog(request, &app)) }
-        @if request.may("apps.delete") { (render_delete_dialog(request, &name, reply.store_is_shared)) }
+        @if request.may_within::<v1::ChangeAppRequest>() { (render_edit_dialog(request, &app)) }
+        @if request.may::<v1::DeleteAppRequest>() { (render_delete_dialog(request, &name, reply.store_is_shared)) }
     };
 
     let page = begin_page(request, &name).lead(render_lead(request, &app)).actions(actions);
@@ -112,9 +112,9 @@ fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
 
 /// A user with roles only in the app's store may review only that store.
 async fn render_readers(request: &PageRequest, app: &v1::App) -> Result<Markup, Problem> {
-    let target = if request.may("access.list") {
+    let target = if request.may::<v1::ListAccessRequest>() {
         Target::Consumer(app.consumer.clone().unwrap_or_default())
-    } else if request.may_within("access.list") && !app.store_name.is_empty() {
+    } else if request.may_within::<v1::ListAccessRequest>() && !app.store_name.is_empty() {
         Target::Store(request.store_named(&app.store_id))
     } else {
         return Ok(html! { div.fields { p.faint { "Your role may not list those who have access." } } });

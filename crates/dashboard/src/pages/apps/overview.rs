@@ -52,7 +52,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     }
     let others: Vec<_> = others.take(ROWS as usize - cards.len()).collect();
 
-    let may_create = request.may("bindings.create_app") && request.may("secrets.set_values");
+    let may_create = request.may::<v1::CreateAppRequest>() && request.may::<v1::SetValuesRequest>();
     let create = html! { @if may_create { a.button.primary href=(request.account_url("/new-app")) { "Create app" } } };
     let advice = if may_create { "Create one from its .env file." } else { "Ask an Admin to create one." };
 
@@ -235,7 +235,7 @@ impl Column {
         }
 
         let badge = ui::badge(Tone::Warn, "Missing");
-        if self.app.store_name.is_empty() || !request.may_within("secrets.create") {
+        if self.app.store_name.is_empty() || !request.may_within::<v1::CreateSecretsRequest>() {
             return badge;
         }
         let create = request.account_url(&format!("/stores/{}/new", encode(&self.app.store_name)));

@@ -10,7 +10,10 @@ use std::collections::BTreeMap;
 
 use display::apps::{can_be_allowed, explain_status};
 use maud::{Markup, html};
-use wire::v1::{self, VariableOrigin, VariableStatus};
+use wire::{
+    rpc::Rpc,
+    v1::{self, VariableOrigin, VariableStatus},
+};
 
 use super::{make_url, name_of, render_status};
 use crate::{
@@ -74,7 +77,7 @@ async fn may_write(request: &PageRequest, app: &v1::App) -> Result<bool, Problem
     }
 
     let allowed = request.call(v1::ListAllowedRequest { account: request.account_id(), store: app.store_id.clone() });
-    Ok(allowed.await?.operations.iter().any(|operation| operation == "secrets.set_values"))
+    Ok(allowed.await?.operations.iter().any(|operation| operation == v1::SetValuesRequest::OPERATION))
 }
 
 async fn fetch_plain(request: &PageRequest, shown: &[&v1::AppVariable]) -> Result<PlainValues, Problem> {
@@ -107,7 +110,7 @@ fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariab
     let body = html! {
         div.notice {
             p { (ui::with_code(&explanation)) "." }
-            @if can_be_allowed(variable) && request.may_within("apps.change") {
+            @if can_be_allowed(variable) && request.may_within::<v1::ChangeAppRequest>() {
                 (allow.bare(html! { button.small aria-label={ "Allow " (variable.name) } { "Allow" } }))
             }
         }
