@@ -185,6 +185,8 @@ impl GatewayConfig {
     }
 }
 
+runtime::toml_file!(GatewayConfig);
+
 impl Checks for GatewayConfig {
     const REQUIRED_KEY: Option<(&'static str, &'static str)> =
         Some(("account", "is missing: set it at the top of the file to an id from `cinnabar account list`"));

@@ -87,6 +87,8 @@ impl Default for RotatorConfig {
     }
 }
 
+runtime::toml_file!(RotatorConfig);
+
 impl Checks for RotatorConfig {
     const REQUIRED_KEY: Option<(&'static str, &'static str)> =
         Some(("rotate", "is missing; add a [[rotate]] section for each group of secrets"));

@@ -33,8 +33,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::{Serialize, de::DeserializeOwned};
-
 pub use access_log::AccessLogConfig;
 pub use audit::AuditConfig;
 pub use control::{
@@ -53,6 +51,8 @@ pub use sections::{
     UnixListen,
 };
 pub use snapshots::SnapshotsConfig;
+#[doc(hidden)]
+pub use toml;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError, duration};
 pub use workers::{AccountHosts, WorkerRoute, Workerd, WorkersConfig, WorkersEdge, WorkersLimits, WorkersListen};
 
@@ -97,8 +97,31 @@ pub enum ConfigError {
 /// A validation error: the full dotted key, and the message.
 pub type InvalidSetting = (&'static str, String);
 
+/// Converts a configuration from and to TOML. Implement it with [`toml_file`](crate::toml_file). The methods are not
+/// generic, so each parser is compiled once, and not in every crate that loads the file.
+pub trait TomlFile: Sized {
+    fn from_toml(text: &str) -> Result<Self, toml::de::Error>;
+
+    fn to_toml(&self) -> Result<String, toml::ser::Error>;
+}
+
+#[macro_export]
+macro_rules! toml_file {
+    ($config:ty) => {
+        impl $crate::config::TomlFile for $config {
+            fn from_toml(text: &str) -> Result<Self, $crate::config::toml::de::Error> {
+                $crate::config::toml::from_str(text)
+            }
+
+            fn to_toml(&self) -> Result<String, $crate::config::toml::ser::Error> {
+                $crate::config::toml::to_string_pretty(self)
+            }
+        }
+    };
+}
+
 /// Validation hooks for the top-level type of a configuration file.
-pub trait Checks: Serialize + DeserializeOwned + Default {
+pub trait Checks: TomlFile + Default {
     /// A required section or top-level key, and the error message for a file that lacks it.
     const REQUIRED_KEY: Option<(&'static str, &'static str)> = None;
 
@@ -136,7 +159,7 @@ pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
 
     let config = parse(path, &text)?;
     match C::REQUIRED_KEY {
-        Some((key, message)) if toml::from_str::<toml::Table>(&text).is_ok_and(|file| !file.contains_key(key)) => {
+        Some((key, message)) if text.parse::<toml::Table>().is_ok_and(|file| !file.contains_key(key)) => {
             Err(ConfigError::Check { path: path.to_owned(), line: None, key, message: message.to_owned() })
         }
         _ => Ok(config),
@@ -163,9 +186,9 @@ fn deserialize_collecting_errors<C: Checks>(path: &Path, text: &str) -> Result<C
     let mut rest = text.to_owned();
 
     let config = loop {
-        let error = match toml::from_str::<C>(&rest) {
+        let error = match C::from_toml(&rest) {
             Ok(mut config) => {
-                config.drop_defaults(&toml::from_str::<toml::Table>(&rest).unwrap_or_default());
+                config.drop_defaults(&rest.parse::<toml::Table>().unwrap_or_default());
                 break Some(config);
             }
             Err(error) => error,
@@ -236,7 +259,7 @@ fn describe_error(path: &Path, text: &str, error: &toml::de::Error) -> ConfigErr
 
 /// Whether the text is syntactically valid TOML.
 fn is_toml(text: &str) -> bool {
-    toml::from_str::<toml::Table>(text).is_ok()
+    text.parse::<toml::Table>().is_ok()
 }
 
 /// Maximum number of lines that [`blank_out`] removes for one invalid value.
@@ -311,7 +334,11 @@ fn reword_message(message: &str) -> String {
 /// The effective configuration as TOML, including defaults. It contains no secret, because secrets are in separate
 /// files.
 pub fn render<C: Checks>(config: &C) -> Result<String, toml::ser::Error> {
-    toml::to_string_pretty(config)
+    config.to_toml()
+}
+
+fn to_table(config: &impl TomlFile) -> toml::Table {
+    config.to_toml().unwrap_or_default().parse().unwrap_or_default()
 }
 
 /// The line and column of a byte offset, both counted from 1.

@@ -139,7 +139,7 @@ impl Types {
             );
         }
 
-        let defaults = Value::try_from(toml::from_str::<C>(&text).unwrap()).unwrap();
+        let defaults = Value::Table(C::from_toml(&text).unwrap().to_toml().unwrap().parse().unwrap());
         for section in &mut sections {
             let table = section
                 .path

@@ -279,7 +279,7 @@ fn check_sample<C: config::Checks>(release: &Release, file: &str, set_optional_k
     let text = if set_optional_keys { uncomment(&sample) } else { sample };
     if set_optional_keys && text.contains("[[keeper]]") {
         // The settings of different keeper kinds are mutually exclusive, so check only their names and types.
-        return toml::from_str::<C>(&text).err().map(|error| format!("{file}: {error}"));
+        return C::from_toml(&text).err().map(|error| format!("{file}: {error}"));
     }
     config::parse::<C>(Path::new(file), &text).err().map(|error| error.to_string())
 }

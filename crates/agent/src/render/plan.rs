@@ -139,6 +139,8 @@ impl Plan {
     }
 }
 
+runtime::toml_file!(Plan);
+
 impl Checks for Plan {
     fn check(&self) -> Result<(), InvalidSetting> {
         if self.consumer.is_empty() {

@@ -16,6 +16,7 @@ use super::{
     UnixListen, check_range, check_range_ms,
     keepers::check_keepers,
     sections::{check_names, identity_path, resolve_paths},
+    to_table,
     units::duration,
 };
 
@@ -356,7 +357,6 @@ impl ControlConfig {
             drop(dashboard.url.take_if(names_this_host));
         }
 
-        let to_table = |config: &Self| toml::Table::try_from(config).unwrap_or_default();
         let mut shared = to_table(&own);
         let defaults = to_table(&Self::default());
         shared.retain(|section, keys| {
@@ -461,6 +461,8 @@ pub(super) const LOG_SEGMENT_BYTES_MAX: ByteSize = ByteSize::from_mib(2048);
 
 /// The maximum size of a change set. `window_bytes` must be at least twice this size.
 pub(super) const CHANGE_SET_BYTES_MAX: u64 = 8 << 20;
+
+crate::toml_file!(ControlConfig);
 
 impl Checks for ControlConfig {
     const REQUIRED_KEY: Option<(&'static str, &'static str)> = Some((

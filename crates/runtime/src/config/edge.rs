@@ -301,6 +301,8 @@ impl Default for EdgeLimits {
     }
 }
 
+crate::toml_file!(EdgeConfig);
+
 impl Checks for EdgeConfig {
     const REQUIRED_KEY: Option<(&'static str, &'static str)> = Some((
         "node",

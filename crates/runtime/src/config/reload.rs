@@ -9,7 +9,7 @@ use std::{
 
 use toml::{Table, Value};
 
-use super::{Checks, ConfigError, load};
+use super::{Checks, ConfigError, load, to_table};
 use crate::process::notify_status;
 
 /// These sections take effect without a restart.
@@ -60,8 +60,7 @@ fn load_again<C: Checks>(path: &Path) -> Result<C, ConfigError> {
 
 /// Lists the keys that differ and need a restart.
 fn list_changed_keys<C: Checks>(old: &C, new: &C) -> Vec<String> {
-    let mut changed =
-        compare_tables(&Table::try_from(old).unwrap_or_default(), &Table::try_from(new).unwrap_or_default());
+    let mut changed = compare_tables(&to_table(old), &to_table(new));
     changed.retain(|key| !RELOADABLE_SECTIONS.contains(&key.as_str()));
     changed
 }

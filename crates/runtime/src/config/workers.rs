@@ -180,6 +180,8 @@ impl WorkersConfig {
     }
 }
 
+crate::toml_file!(WorkersConfig);
+
 impl Checks for WorkersConfig {
     fn resolved(mut self) -> Self {
         // Make the socket path absolute, because workerd may run in another working directory.
