@@ -18,6 +18,7 @@ mod up;
 use std::{convert::Infallible, time::Duration};
 
 use seams::{Link, RecvHalf, SendHalf};
+use tracing::Instrument;
 use types::NodeId;
 use wire::internal::{self as proto, RefusedKind, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
@@ -47,7 +48,8 @@ pub async fn serve_subscriber<M: From<Frame> + 'static>(
 ) -> ServeEnd {
     let Link { sender, receiver, peer } = link;
     let sender: Box<dyn SendHalf<Frame>> = Box::new(sender::Converting(sender));
-    Box::pin(serve_link(Link { sender, receiver, peer }, source.into(), session)).await
+    let span = tracing::error_span!("stream", subscriber = %session.node, peer);
+    Box::pin(serve_link(Link { sender, receiver, peer }, source.into(), session)).instrument(span).await
 }
 
 async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Session) -> ServeEnd {

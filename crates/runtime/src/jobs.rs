@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use seams::{BoxFuture, Clock, Entropy, Spawn};
+use tracing::Instrument;
 use types::{Backoff, jitter_between, roughly, to_millis};
 
 use crate::{TokioSpawn, health::Readiness};
@@ -163,7 +164,8 @@ impl Jobs {
     }
 
     fn spawn_task(&self, job: Job, work: Box<dyn Repeated>) {
-        let task = self.clone().repeat(job, work);
+        let span = tracing::error_span!(parent: None, "job", job = job.name, node = self.node);
+        let task = self.clone().repeat(job, work).instrument(span);
         let current = CurrentJob { jobs: self.clone(), job };
         self.tasks.spawn(job.name, Box::pin(CURRENT_JOB.scope(current, task)));
     }

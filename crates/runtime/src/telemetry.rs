@@ -1,4 +1,7 @@
 //! Sets up the logs and metrics of a process.
+//!
+//! Each operation, background job and replication stream runs in a span. Spans have the level `ERROR`, so that a
+//! filter such as `warn` keeps them. Lookups have none, because a span costs more than a lookup.
 
 #[cfg(target_os = "linux")]
 mod prometheus;
@@ -52,7 +55,7 @@ pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     let throttle = RaftThrottle { clock: Arc::new(crate::RealClock::new()), quiet_until: Mutex::default() };
 
     match config.format {
-        LogFormat::Json => builder.json().flatten_event(true).finish().with(throttle).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).with_span_list(false).finish().with(throttle).try_init(),
         LogFormat::Pretty => {
             let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());
             builder.with_ansi(colours).compact().finish().with(throttle).try_init()

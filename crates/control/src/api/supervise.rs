@@ -1,9 +1,10 @@
-//! What happens around every operation: limits, the deadline, metrics and audit notes.
+//! What happens around every operation: limits, the deadline, a span, metrics and audit notes.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use seams::{Spawn, timeout};
+use tracing::Instrument;
 use wire::ErrorKind;
 
 use crate::{
@@ -29,6 +30,7 @@ pub(super) fn supervise<R: Send + 'static>(
     call: Call,
     work: Work<R>,
 ) -> Pending<R> {
+    let span = tracing::error_span!("operation", operation = name, request = call.origin.request);
     let supervised = async move {
         let started = core.clock.monotonic();
         let result = match work {
@@ -46,7 +48,7 @@ pub(super) fn supervise<R: Send + 'static>(
         record_outcome(&core, name, &call, started, result.as_ref().err());
         result.map_err(|error| report_error(&core, name, &call, error))
     };
-    Box::pin(supervised)
+    Box::pin(supervised.instrument(span))
 }
 
 fn timed_out(limit: Duration) -> ApiError {
@@ -76,7 +78,7 @@ pub(crate) async fn run_detached<R: Send + 'static>(
     work: BoxFuture<'static, Result<R, ApiError>>,
 ) -> Result<R, ApiError> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    core.tasks.spawn(name, Box::pin(async move { drop(sender.send(work.await)) }));
+    core.tasks.spawn(name, Box::pin(async move { drop(sender.send(work.await)) }.in_current_span()));
     receiver
         .await
         .unwrap_or_else(|_| Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))

@@ -77,7 +77,9 @@ async fn scan_newest_state<T: Send + 'static>(
     let (caller, state) = core.identify_on_newest(call).await?;
     let now = keys::now(core, &state);
 
+    let span = tracing::Span::current();
     let work = tokio::task::spawn_blocking(move || {
+        let _entered = span.enter();
         let _permit = permit;
         scan(&state, &caller, now)
     });

@@ -53,7 +53,9 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
 
     let request_id = call.origin.request.clone();
     let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
+    let span = tracing::Span::current();
     tokio::task::spawn_blocking(move || {
+        let _entered = span.enter();
         let _permit = permit;
         let stream_closed = || BackupError::Io { operation: "send", source: std::io::ErrorKind::BrokenPipe.into() };
         let reauthorize = || {

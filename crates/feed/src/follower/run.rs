@@ -13,6 +13,7 @@ use std::{sync::Arc, time::Duration};
 use seams::{Clock, Dial, DialError, Entropy, timeout};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 use types::{Backoff, ClusterId, FeatureLevel, NodeId, Position, jitter_between, to_millis};
 use wire::internal::{self as proto, SubscribeDown, SubscribeUp};
 
@@ -251,7 +252,10 @@ impl Follower {
         let dialled = timeout(&*self.parts.clock, self.options.silence_max, self.parts.dial.dial(peer)).await;
         let timed_out = || Err(DialError { peer: format!("upstream {}", peer + 1), source: "no response".into() });
         match dialled.unwrap_or_else(timed_out) {
-            Ok(link) => self.follow_link(link, peer).await,
+            Ok(link) => {
+                let span = tracing::error_span!("stream", upstream = link.peer);
+                self.follow_link(link, peer).instrument(span).await
+            }
             Err(error) => (FeedError::Dial(error).into(), StreamRecord::default()),
         }
     }

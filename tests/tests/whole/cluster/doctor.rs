@@ -144,7 +144,7 @@ async fn doctor_reports_failing_job_until_it_recovers() {
     })
     .await;
     let log = log(&fleet, "control-1");
-    assert_eq!(log.matches("save_level").count(), 2, "{log}");
+    assert_eq!(log.lines().filter(|line| line.contains("save_level")).count(), 2, "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -72,7 +72,9 @@ async fn preview(
     }
     let after = run.rehearsal.finish();
 
+    let span = tracing::Span::current();
     let compare = tokio::task::spawn_blocking(move || {
+        let _entered = span.enter();
         let _permit = permit;
         let mut reply = v1::PreviewAccessReply { steps: previews, ..Default::default() };
         outcome::add_access_changes(&mut reply, &before, &after, &caller, account, now)?;

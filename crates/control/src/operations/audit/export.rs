@@ -82,7 +82,9 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
     }
 
     let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
+    let span = tracing::Span::current();
     tokio::task::spawn_blocking(move || {
+        let _entered = span.enter();
         let _permits = permits;
         let request_id = call.origin.request.clone();
         let emit = |part: Result<v1::export_audit_reply::Part, Status>| {
