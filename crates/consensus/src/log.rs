@@ -23,6 +23,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader, storage::RaftLogStorage};
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use storage::{LogError, LogReader, LogWriter, Slot, completion};
+use types::debug_invariant;
 
 use crate::{
     Runtime, format,
@@ -81,6 +82,7 @@ impl SnapshotCoverage {
     fn purgeable(&self, upto: LogId, next: u64) -> io::Result<Option<LogId>> {
         let Some(coverage) = &self.0 else { return Ok(Some(upto)) };
         let coverage = coverage.lock();
+        debug_invariant!(coverage.previous <= coverage.newest, "the snapshot files are out of order");
         if coverage.newest < Some(upto) {
             let detail = format!("cannot purge the log up to entry {}: no durable snapshot file covers it", upto.index);
             return Err(io::Error::other(detail));

@@ -35,7 +35,7 @@ use seams::{
 };
 use state::{AuditEntry, ChangeSet, Command, CommandBody, State};
 use tokio::sync::{Notify, SetOnce};
-use types::{FeatureLevel, LogIndex, UnixMillis};
+use types::{FeatureLevel, LogIndex, UnixMillis, debug_invariant};
 
 use crate::{
     Runtime,
@@ -238,6 +238,10 @@ impl<R: Runtime> Machine<R> {
             .map_err(|error| StopReason(format!("could not write to the audit log: {}", types::with_causes(&error))))?;
 
         // Expose the state before replying, so that callers can read their own writes.
+        debug_invariant!(
+            self.core.visible.lock().applied_index() <= self.state.applied_index(),
+            "the visible state went backwards"
+        );
         *self.core.visible.lock() = self.state.clone();
         self.core.vitals.record_applied();
         for (responder, response) in batch.responses {

@@ -23,7 +23,7 @@ use std::{
 
 use bytes::Bytes;
 use state::ChangeSet;
-use types::{Hash, Position, Revision, UnixMillis};
+use types::{Hash, Position, Revision, UnixMillis, debug_invariant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowLimits {
@@ -181,6 +181,10 @@ impl Window {
             self.clear_entries();
         }
 
+        debug_invariant!(
+            self.entries.back().is_none_or(|last| last.hash == previous && last.position < position),
+            "the window has a gap"
+        );
         self.bytes += set.encoded().len();
         self.add_chain_point_if_due(position, set.hash);
         self.tip.position = position;

@@ -42,7 +42,7 @@ mod workers;
 
 use std::sync::Arc;
 
-use types::{FeatureLevel, LogIndex, UnixMillis, mutation, mutation::Mutation};
+use types::{FeatureLevel, LogIndex, UnixMillis, debug_invariant, mutation, mutation::Mutation};
 
 use access::{
     consumers, issuer_options, issuers, logins, logouts, members, operators, ownership, read_grants, sessions,
@@ -97,6 +97,10 @@ impl State {
             _ => time,
         };
         view.time = time;
+        debug_invariant!(
+            (result.is_ok() && !is_retry) || view.list_propagated_writes().next().is_none(),
+            "a rejection or a retry has left writes behind"
+        );
         let changes = effects::list_changes(&view)?;
 
         // Remove some of the expired records. The number is bounded, so that no command takes long.
@@ -113,6 +117,7 @@ impl State {
         } else {
             entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result, changes)?
         };
+        debug_invariant!(time >= self.time || reset_to.is_some(), "log time went backwards");
 
         // Commit. The state changes only from here on, where nothing can fail.
         for (key, value) in view.into_control_writes() {

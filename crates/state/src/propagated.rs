@@ -22,7 +22,7 @@ mod readers;
 
 use std::sync::Arc;
 
-use types::{ChainId, Generation, Hash, Position, UnixMillis};
+use types::{ChainId, Generation, Hash, Position, UnixMillis, debug_invariant};
 
 pub use accept::ChainError;
 pub use buckets::{BUCKETS, bucket_hash, state_root_of_buckets};
@@ -192,6 +192,8 @@ impl Propagated {
 
     /// Applies a change set that has been verified, or that `apply` has just produced.
     pub(crate) fn advance(&mut self, set: &ChangeSet) {
+        debug_invariant!(set.header.previous == self.head.hash, "a change set does not continue the hash chain");
+        debug_invariant!(set.header.position > self.head.position, "a position was used again");
         for change in &set.changes {
             let content = change.value.clone().map(|value| Content::new(&change.key, value, self.backend.as_ref()));
             self.change(&change.key, content);

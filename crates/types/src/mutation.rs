@@ -197,6 +197,26 @@ pub const fn is_on(_mutation: Mutation) -> bool {
     false
 }
 
+/// Whether [`debug_invariant`](crate::debug_invariant) checks anything. It does not while a deliberate bug is enabled,
+/// because that tests whether the simulation's own checks catch it.
+#[doc(hidden)]
+#[inline]
+pub fn checks_invariants() -> bool {
+    ARE_COMPILED && ON.get().is_none()
+}
+
+/// Like `debug_assert!`, but follows this crate's `debug-assertions`. Most crates are built without that setting,
+/// because it also enables the standard library's slow checks.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! debug_invariant {
+    ($($assertion:tt)+) => {
+        if $crate::mutation::checks_invariants() {
+            assert!($($assertion)+);
+        }
+    };
+}
+
 /// Runs `run` with a deliberate bug enabled in this thread, if they [`ARE_COMPILED`]. Work that `run` hands to other
 /// threads is not affected.
 pub fn with<T>(mutation: Mutation, run: impl FnOnce() -> T) -> T {

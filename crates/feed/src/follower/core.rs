@@ -28,7 +28,7 @@ use seams::{
 };
 use state::{ChangeSet, CheckpointStatement, Propagated, ServedState, Signed};
 use storage::{Done, LogError, LogReader, LogWriter, SnapshotDir};
-use types::{Hash, Position, UnixMillis};
+use types::{Hash, Position, UnixMillis, debug_invariant};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::Message};
 
 use super::{
@@ -518,6 +518,7 @@ impl FollowerCore {
 
     /// Sets the held state to `next`. The change sets that led to it must be verified and durable.
     pub(super) fn advance_held(&mut self, next: VerifiedState, sets: &[Arc<ChangeSet>]) {
+        debug_invariant!(next.state.position() >= self.held.state.position(), "the replica went backwards");
         self.held = next;
         self.follow_time_base();
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use seams::debug_invariant;
 
 use super::{
     LogError,
@@ -87,6 +88,8 @@ impl View {
 
     /// Makes an operation visible. It must have passed [`View::check`].
     pub(super) fn make_visible(&mut self, id: u64, operation: &Operation) {
+        debug_invariant!(self.check(operation).is_ok(), "an operation leaves a gap in the log");
+        debug_invariant!(self.pending.back().is_none_or(|(last, _)| *last < id), "operations are out of order");
         match operation {
             Operation::Append { entries, .. } => self.pending.extend(entries.iter().map(|entry| (id, entry.clone()))),
             Operation::Truncate { from } => {
@@ -123,6 +126,10 @@ impl View {
 
     /// Records the locations of a durable append's entries, skipping any that are no longer visible.
     pub(super) fn mark_durable(&mut self, id: u64, first: u64, located: &[EntryLocation]) {
+        debug_invariant!(
+            self.pending.front().is_none_or(|(oldest, _)| *oldest >= id),
+            "an append overtook an earlier one"
+        );
         for (index, location) in (first..).zip(located) {
             if index == self.durable()
                 && let Some((_, entry)) = self.pending.pop_front_if(|(owner, _)| *owner == id)
