@@ -146,6 +146,16 @@ groups:
           description: >-
             The edge serves stale values and cannot acknowledge changes. Free up space or replace the disk.
           first_command: 'on the edge: df -h /var/lib/cinnabar'
+      - alert: CinnabarFrequentElections
+        # A rolling restart of five voters can cause five elections, and increase() extrapolates a little.
+        expr: max without (instance) (increase(cinnabar_consensus_leader_changes_total[1h])) > 6
+        labels: {severity: warning}
+        annotations:
+          summary: 'Leader changes often.'
+          description: >-
+            There were more than six elections in the last hour, and each pauses writes. Look for slow disks, packet loss or restarts on
+            the control nodes. See docs/operations/stalls.md.
+          first_command: 'cinnabar doctor'
       - alert: CinnabarControlLogGrows
         expr: |-
           increase(cinnabar_consensus_snapshots_failed_total[1h]) > 0

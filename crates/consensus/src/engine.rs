@@ -12,7 +12,7 @@ use state::{Command, Reply, State};
 use types::{LogIndex, NodeId, UnixMillis};
 
 use crate::{
-    Runtime,
+    Leadership, Runtime,
     clock::{ClockStatus, Clocks},
     error::{ProposeError, ReadError, StopReason},
     format::FormatError,
@@ -116,6 +116,9 @@ pub trait Engine: Send + Sync + 'static {
     /// follower by an RPC from it, and on the leader by responses from a quorum. Returns `None` without a quorum, and
     /// briefly during an election.
     fn confirmed_leader(&self) -> BoxFuture<'_, Option<NodeId>>;
+
+    /// Waits until the term or its leader differs from `known`. Returns `None` once the voter has stopped.
+    fn next_leadership(&self, known: Option<Leadership>) -> BoxFuture<'_, Option<Leadership>>;
 
     /// Waits until the voter has stopped, and returns the reason. If it stopped by itself, the process should exit: a
     /// voter must not continue after failing to write or decode an entry.
@@ -305,6 +308,10 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
     fn confirmed_leader(&self) -> BoxFuture<'_, Option<NodeId>> {
         Box::pin(self.confirm_leader())
+    }
+
+    fn next_leadership(&self, known: Option<Leadership>) -> BoxFuture<'_, Option<Leadership>> {
+        Box::pin(self.wait_for_other_leadership(known))
     }
 
     fn stopped(&self) -> BoxFuture<'_, StopReason> {

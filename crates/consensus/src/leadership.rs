@@ -8,7 +8,28 @@ use types::NodeId;
 
 use crate::{Runtime, voter::Voter};
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leadership {
+    pub term: u64,
+    /// `None` until this voter knows who has won the term.
+    pub leader: Option<NodeId>,
+}
+
 impl<R: Runtime> Voter<R> {
+    pub(crate) async fn wait_for_other_leadership(&self, known: Option<Leadership>) -> Option<Leadership> {
+        let mut server = self.raft.server_metrics();
+        loop {
+            let current = {
+                let server = server.borrow_watched();
+                Leadership { term: server.vote.leader_id.term, leader: server.current_leader.map(NodeId::new) }
+            };
+            if Some(current) != known {
+                return Some(current);
+            }
+            server.changed().await.ok()?;
+        }
+    }
+
     /// Returns the leader if its last contact was within `election_max`, the longest that a follower waits before
     /// campaigning. On the leader, a contact is a response from a quorum. On a follower, it is an RPC from the leader.
     pub(crate) async fn confirm_leader(&self) -> Option<NodeId> {

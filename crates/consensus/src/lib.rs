@@ -83,6 +83,7 @@ pub use engine::Engine;
 pub use error::{ProposeError, ReadError, StartError, StopReason};
 pub use health::Health;
 pub use integrity::DataFault;
+pub use leadership::Leadership;
 pub use members::{ChangeError, Membership, Overview, Progress, Status};
 pub use network::Change;
 pub use network::{Form, forms};

@@ -3,6 +3,7 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod doctor;
+pub(crate) mod elections;
 pub(crate) mod enrol;
 pub(crate) mod former;
 pub(crate) mod hand_over;

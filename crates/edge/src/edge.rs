@@ -236,7 +236,7 @@ impl Edge {
         let services = startup.build_services(&rules, RunnerReports::start(&jobs, reporter), script_files);
 
         // Start the health endpoint and the periodic tasks.
-        let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
+        let probes = health::serve(health_listener, readiness.clone(), metrics, tasks.token().child_token());
         tasks.spawn(
             "health",
             Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))),
@@ -252,6 +252,7 @@ impl Edge {
             status::wait_until_serving(&source).await;
         }
         listeners.open(services, &config.connections, identity.server_tls, &tasks, &clock);
+        readiness.log_when_ready(config.node.name.clone(), &tasks);
 
         let edge = Self { addresses, lookup, checks, source, rules, revoked, access_log, tasks, _lock: lock };
         let status = edge.status();

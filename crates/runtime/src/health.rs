@@ -25,6 +25,7 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
+use seams::Spawn;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -32,8 +33,9 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
+use types::NodeName;
 
-use crate::telemetry::Metrics;
+use crate::{TokioSpawn, telemetry::Metrics};
 
 /// The state of each check, by name.
 type Checks = watch::Sender<BTreeMap<&'static str, CheckState>>;
@@ -94,6 +96,18 @@ impl Readiness {
     pub async fn wait_until(&self, is_ready: bool) {
         let mut changes = self.0.subscribe();
         while self.is_ready() != is_ready && changes.changed().await.is_ok() {}
+    }
+
+    /// Logs one line when the node first becomes ready.
+    pub fn log_when_ready(&self, node: NodeName, tasks: &TokioSpawn) {
+        let readiness = self.clone();
+        let stop = tasks.token().clone();
+        let log = async move {
+            if stop.run_until_cancelled(readiness.wait_until(true)).await.is_some() {
+                tracing::info!(%node, "the node is ready");
+            }
+        };
+        tasks.spawn("log readiness", Box::pin(log));
     }
 
     /// Returns one line for each check, ordered by name: `[+] disk ready`, `[!] feed ready, but reason`, or

@@ -77,6 +77,11 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
         if *source.level() > tracing::Level::WARN || !source.target().starts_with("openraft") {
             return true;
         }
+        // This module logs an error only when one side of a call has gone, as after a timeout during an election. The
+        // caller reports what matters.
+        if source.target() == "openraft::raft" && *source.level() == tracing::Level::ERROR {
+            return false;
+        }
 
         let now = self.clock.monotonic();
         let mut quiet_until = self.quiet_until.lock();

@@ -47,6 +47,7 @@ const EVENTS: &[(&str, &str, Event, u32)] = &[
     ("OldControlPlaneRuns", "cinnabar_feed_generations_refused_total", Once, 0),
     ("EdgeHearsNothing", "cinnabar_edge_age_seconds", Gauge("1", "60"), 1),
     ("EdgeKeepsNothing", "cinnabar_edge_keeping", FALLS, 0),
+    ("FrequentElections", "cinnabar_consensus_leader_changes_total", Rate(1), 7),
     ("ControlLogGrows", "cinnabar_consensus_snapshots_failed_total", Once, 0),
     ("EdgeHasProblem", "cinnabar_edge_problems", RISES, 5),
     ("EdgeIsStuck", "cinnabar_control_revision", Gauge("7", "8"), 1),

@@ -24,7 +24,7 @@ use types::NodeId;
 use crate::{
     cluster::{
         bootstrap::{self, BootstrapOptions},
-        former, integrity, issuers, membership, progress, quorum, rollouts,
+        elections, former, integrity, issuers, membership, progress, quorum, rollouts,
     },
     core::Core,
     keys::{self, epochs},
@@ -107,6 +107,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             .await?;
         }
     }
+    elections::watch(core);
     add_recovery_slot(core).await;
 
     unlock_keys(core, root.as_ref(), &unlocked);

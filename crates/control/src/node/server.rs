@@ -294,6 +294,7 @@ impl Control {
             core.spawn("bring up", bring_up_in_background(core.clone(), parts, failure));
         }
 
+        readiness.log_when_ready(core.name.clone(), &core.tasks);
         cancel_on_failure.disarm();
         Ok(Self { core, address, health, readiness, failed, rules, _lock: lock })
     }
