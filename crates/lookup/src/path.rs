@@ -32,7 +32,7 @@ use wire::{
 use crate::{
     Age, Caller, LookupError, OpenedValue, Origin, Reader, Serving, Tag, UnreportedReads,
     access::table::Row,
-    counters::Counters,
+    counters::{Counters, is_sample_due},
     prepare::{
         Chosen, DiskRead, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error,
         prepare, require_view,
@@ -91,6 +91,7 @@ impl Lookup {
         }
 
         // The value must be read from disk, so repeat the authorization on a thread that can block.
+        let sampled_at = self.begin_sample();
         let caller = query.caller.clone();
         let wanted = query.wanted.clone();
         let freshness = query.freshness;
@@ -98,7 +99,8 @@ impl Lookup {
             let query = Query { caller: &caller, wanted: &wanted, freshness };
             lookup.authorize_blocking(lookup.serving.view().as_deref(), &query, |_| ())
         };
-        self.run_blocking(1, authorize).await?
+        // A sample includes the wait for that thread.
+        Ok(Authorized { sampled_at, ..self.run_blocking(1, authorize).await?? })
     }
 
     /// Authorizes a lookup without waiting. Returns `None` if the lookup needs a later position or a disk read, and
@@ -114,6 +116,7 @@ impl Lookup {
     /// Authorizes a lookup from the cache alone. Returns `None` on a cache miss, and for a lookup that must be
     /// rejected. [`Lookup::authorize`] then gives the reason.
     pub fn authorize_cached(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Authorized> {
+        let sampled_at = self.begin_sample();
         let serving = &*self.serving;
         let view = serving.view();
         let view = view.as_deref()?;
@@ -123,7 +126,7 @@ impl Lookup {
 
         let prepared = serving.prepared().find(serving, view, caller, target)?;
         let age = check_freshness(serving, view, FreshnessTarget::default()).ok()?;
-        Some(Authorized { prepared, position: view.position(), age })
+        Some(Authorized { prepared, position: view.position(), age, sampled_at })
     }
 
     /// Authorizes a lookup in `view`. Returns `None` if the value is on disk, and then records no read or denial.
@@ -159,6 +162,7 @@ impl Lookup {
         disk: DiskRead,
         mut end_stage: impl FnMut(LookupStage),
     ) -> Result<Option<Authorized>, LookupError> {
+        let sampled_at = self.begin_sample();
         let serving = &*self.serving;
         let view = require_view(serving, view, query)?;
 
@@ -180,13 +184,13 @@ impl Lookup {
         let age = check_freshness(serving, view, query.freshness)?;
         end_stage(LookupStage::Fresh);
 
-        Ok(Some(Authorized { prepared, position: view.position(), age }))
+        Ok(Some(Authorized { prepared, position: view.position(), age, sampled_at }))
     }
 
     /// Decrypts the value of an authorized lookup, and counts the read.
     pub fn decrypt(&self, authorized: &Authorized) -> Result<OpenedValue, LookupError> {
-        let Authorized { prepared, position, age } = authorized;
-        let value = self.count_decryption(prepared, prepared.value.open())?;
+        let Authorized { prepared, position, age, .. } = authorized;
+        let value = self.count_decryption(authorized, prepared.value.open())?;
 
         Ok(OpenedValue {
             value,
@@ -203,7 +207,7 @@ impl Lookup {
     /// Like [`Lookup::decrypt`], but writes into `target`, whose length must be [`Authorized::value_bytes`].
     #[inline]
     pub fn decrypt_into(&self, authorized: &Authorized, target: &mut [u8]) -> Result<(), LookupError> {
-        self.count_decryption(&authorized.prepared, authorized.prepared.value.open_into(target))
+        self.count_decryption(authorized, authorized.prepared.value.open_into(target))
     }
 
     /// Finds which value a lookup would return now, without decrypting it, caching it or recording a read or denial.
@@ -231,14 +235,23 @@ impl Lookup {
     }
 
     /// Counts a read in the metrics and the access log, or a denial if decryption failed.
-    fn count_decryption<T>(&self, prepared: &Prepared, value: Result<T, SealError>) -> Result<T, LookupError> {
+    fn count_decryption<T>(&self, authorized: &Authorized, value: Result<T, SealError>) -> Result<T, LookupError> {
+        let Authorized { prepared, sampled_at, .. } = authorized;
         let value = value.map_err(|error| {
             self.deny(&prepared.client.caller, Some(&prepared.wanted), convert_seal_error(prepared.secret, error))
         })?;
 
         self.counters.found.increment(1);
         self.serving.table.count_read(prepared.row.as_deref());
+        if let Some(began) = sampled_at {
+            self.counters.latency.record(self.serving.clock().monotonic().saturating_sub(*began));
+        }
         Ok(value)
+    }
+
+    #[inline]
+    fn begin_sample(&self) -> Option<Duration> {
+        is_sample_due().then(|| self.serving.clock().monotonic())
     }
 
     /// Counts a denial in the metrics and the access log, and returns the error.
@@ -310,6 +323,8 @@ pub struct Authorized {
     prepared: Arc<Prepared>,
     position: Position,
     age: Age,
+    /// When the lookup began, if its latency is measured.
+    sampled_at: Option<Duration>,
 }
 
 impl Authorized {

@@ -117,11 +117,12 @@ impl Service {
         options: ServiceOptions,
         stop: CancellationToken,
     ) -> Self {
+        let open_watches = metrics::gauge!("cinnabar_watches_open", "node" => node.to_string());
         Self {
             lookup,
             authenticator,
             node,
-            watches: Permits::new("watches", options.watches_max),
+            watches: Permits::with_gauge("watches", options.watches_max, open_watches),
             streams: Permits::new("lookup streams", options.streams_max),
             reply_bytes: Permits::new("pending response bytes", options.reply_bytes_max),
             options,

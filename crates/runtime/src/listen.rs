@@ -123,6 +123,10 @@ pub fn accept_browsers(
     })
 }
 
+fn name_listener(listener: &TcpListener) -> String {
+    listener.local_addr().map(|address| address.to_string()).unwrap_or_default()
+}
+
 /// Spawns the accept loop, which runs `establish` for each connection in a separate task.
 fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'static>(
     listener: TcpListener,
@@ -131,7 +135,7 @@ fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'sta
     establish: impl Fn(TcpStream, SocketAddr, Slot) -> F + Send + 'static,
 ) -> ReceiverStream<io::Result<C>> {
     let (ready, receiver) = mpsc::channel(READY_MAX);
-    let slots = Slots::new(&limits);
+    let slots = Slots::new(name_listener(&listener), &limits);
     let cancel = tasks.token().child_token();
     let handshakes = tasks.clone();
 

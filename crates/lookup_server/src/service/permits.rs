@@ -10,6 +10,7 @@ use std::{
 
 use http_body_util::BodyExt;
 use lookup::LookupError;
+use metrics::Gauge;
 use parking_lot::{Mutex, MutexGuard};
 use tonic::body::Body;
 use types::ConsumerRef;
@@ -37,6 +38,8 @@ pub(super) struct Permits {
     /// Up to this total, permits are not tracked per owner.
     untracked_max: usize,
     taken: AtomicUsize,
+    /// Mirrors `taken`.
+    gauge: Gauge,
     /// The number of permits per owner. Owners without permits are removed.
     owners: Mutex<HashMap<PermitOwner, usize>>,
 }
@@ -52,9 +55,21 @@ pub(super) struct Permit {
 impl Permits {
     /// Creates `max` permits. `what` names the resource in errors.
     pub(super) fn new(what: &'static str, max: usize) -> Arc<Self> {
+        Self::with_gauge(what, max, Gauge::noop())
+    }
+
+    pub(super) fn with_gauge(what: &'static str, max: usize, gauge: Gauge) -> Arc<Self> {
         let each_max = max.div_ceil(SHARE);
         let untracked_max = each_max / UNTRACKED_SHARE;
-        Arc::new(Self { what, max, each_max, untracked_max, taken: AtomicUsize::new(0), owners: Mutex::default() })
+        Arc::new(Self {
+            what,
+            max,
+            each_max,
+            untracked_max,
+            taken: AtomicUsize::new(0),
+            gauge,
+            owners: Mutex::default(),
+        })
     }
 
     /// Acquires `weight` permits. Calls `owner` only if they must be tracked.
@@ -71,7 +86,7 @@ impl Permits {
             .map_err(|_| busy("on this edge", self.max))?;
 
         if before + weight <= self.untracked_max {
-            return Ok(Permit { permits: Arc::clone(self), owner: None, weight });
+            return Ok(self.issue_permit(None, weight));
         }
 
         let owner = owner();
@@ -84,7 +99,12 @@ impl Permits {
 
         owners.insert(owner.clone(), held);
         drop(owners);
-        Ok(Permit { permits: Arc::clone(self), owner: Some(owner), weight })
+        Ok(self.issue_permit(Some(owner), weight))
+    }
+
+    fn issue_permit(self: &Arc<Self>, owner: Option<PermitOwner>, weight: usize) -> Permit {
+        self.gauge.increment(weight as f64);
+        Permit { permits: Arc::clone(self), owner, weight }
     }
 
     fn lock_owners(&self) -> MutexGuard<'_, HashMap<PermitOwner, usize>> {
@@ -105,6 +125,7 @@ pub(super) fn hold_until_sent(body: Body, permit: Arc<Permit>) -> Body {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.permits.taken.fetch_sub(self.weight, Ordering::Relaxed);
+        self.permits.gauge.decrement(self.weight as f64);
 
         let Some(owner) = &self.owner else { return };
         let mut owners = self.permits.lock_owners();

@@ -42,7 +42,7 @@ use tokio_stream::{Stream, StreamExt};
 use types::Hash;
 
 use super::{
-    AcceptLimits, ListenerHealth, TlsConnection, accept_tcp, identify_connection,
+    AcceptLimits, ListenerHealth, TlsConnection, accept_tcp, identify_connection, name_listener,
     slots::{Slot, SlotOwner, Slots},
 };
 use crate::{
@@ -84,11 +84,10 @@ pub fn accept_at_relay(
     tunnels: Tunnels,
     tasks: &TokioSpawn,
 ) -> impl Stream<Item = TlsConnection> + Send + Unpin + use<> {
-    let slots = Slots::new(&AcceptLimits {
-        connections_max: tunnels.max,
-        listener_health: ListenerHealth::default(),
-        ..limits.clone()
-    });
+    let slots = Slots::new(
+        name_listener(&listener),
+        &AcceptLimits { connections_max: tunnels.max, listener_health: ListenerHealth::default(), ..limits.clone() },
+    );
     let port = Arc::new(RelayPort {
         tls,
         tunnels,

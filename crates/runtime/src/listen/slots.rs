@@ -126,6 +126,7 @@ struct Shared {
     handshakes_max: usize,
     table: Mutex<Table>,
     freed: Notify,
+    open: metrics::Gauge,
     listener_health: ListenerHealth,
 }
 
@@ -186,7 +187,8 @@ struct Table {
 }
 
 impl Slots {
-    pub(super) fn new(limits: &AcceptLimits) -> Self {
+    /// `listener` is the address or path that labels the metric.
+    pub(super) fn new(listener: String, limits: &AcceptLimits) -> Self {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let connections_max = limit_to_descriptors(limits.connections_max, files);
         if connections_max < limits.connections_max {
@@ -203,6 +205,7 @@ impl Slots {
             handshakes_max: limits.handshakes_max.max(1),
             table: Mutex::default(),
             freed: Notify::new(),
+            open: metrics::gauge!("cinnabar_connections_open", "listener" => listener),
             listener_health: limits.listener_health.clone(),
         }))
     }
@@ -251,6 +254,7 @@ impl Slots {
         let evicted = CancellationToken::new();
         table.entries.insert(id, SlotEntry { since, evicted: evicted.clone(), from, caller: None });
         table.unauthenticated.insert(id);
+        self.0.open.increment(1);
 
         Ok(Some(Slot(Arc::new(SlotState { shared: self.0.clone(), id, since, evicted, kept: AtomicBool::new(false) }))))
     }
@@ -408,6 +412,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         self.0.shared.lock().remove(self.0.id);
+        self.0.shared.open.decrement(1);
         self.0.shared.freed.notify_waiters();
     }
 }
@@ -448,11 +453,14 @@ mod tests {
     const TICK: Duration = Duration::from_millis(50);
 
     fn slots(connections_max: usize, handshakes_max: usize) -> Slots {
-        Slots::new(&AcceptLimits {
-            connections_max,
-            handshakes_max,
-            ..AcceptLimits::from(&crate::config::ConnectionLimits::default())
-        })
+        Slots::new(
+            String::new(),
+            &AcceptLimits {
+                connections_max,
+                handshakes_max,
+                ..AcceptLimits::from(&crate::config::ConnectionLimits::default())
+            },
+        )
     }
 
     /// Admits a connection from a new address.

@@ -233,7 +233,7 @@ pub fn accept_unix(
     tasks: &TokioSpawn,
 ) -> ReceiverStream<io::Result<UnixConnection>> {
     let (ready, receiver) = mpsc::channel(READY_MAX);
-    let slots = Slots::new(limits);
+    let slots = Slots::new(socket.listen.path.display().to_string(), limits);
     let listener_health = limits.listener_health.clone();
     let cancel = tasks.token().child_token();
 
