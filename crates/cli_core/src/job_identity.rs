@@ -2,9 +2,9 @@
 
 use std::{error::Error, time::Duration};
 
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Request, body::Bytes, header};
-use runtime::{http::pooled_client, text_variable};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{Request, header};
+use runtime::{http::HttpClient, text_variable};
 use serde::Deserialize;
 use tokio::time::Instant;
 use wire::ErrorKind;
@@ -105,9 +105,9 @@ async fn request_token(url: &str, credential: &str, audience: &str) -> Result<St
         .header(header::AUTHORIZATION, bearer)
         .header(header::ACCEPT, "application/json")
         .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
-        .body(Empty::<Bytes>::new())?;
+        .body(Full::default())?;
 
-    let client = pooled_client::<Empty<Bytes>>(None)?;
+    let client = HttpClient::new(None)?;
     let response = client.request(request).await?;
     if !response.status().is_success() {
         return Err(format!("the server returned {}", response.status()).into());

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use http_body_util::BodyExt;
-use hyper_util::client::legacy::{Client, connect::Connect};
+use runtime::http::HttpClient;
 
 use crate::{Failure, failed};
 
@@ -24,10 +24,7 @@ pub fn run_tool(program: &str, arguments: &[&str]) -> Result<(), Failure> {
 }
 
 /// Sends a GET request to a local node. Returns whether it succeeded, and the body.
-pub async fn query_node(
-    client: Client<impl Connect + Clone + Send + Sync + 'static, String>,
-    url: &str,
-) -> Result<(bool, String), Failure> {
+pub async fn query_node(client: HttpClient, url: &str) -> Result<(bool, String), Failure> {
     let response = client.get(url.parse().map_err(failed)?).await.map_err(failed)?;
     let is_success = response.status().is_success();
     let body = response.collect().await.map_err(failed)?.to_bytes();

@@ -4,7 +4,7 @@
 //! 1. A client follows no redirect, and uses a proxy only to tunnel TLS. So a credential goes only to the host in the
 //!    request's URI.
 //! 2. A request that may have reached the server is never sent again.
-//! 3. Only a [`PooledClient`] supports TLS 1.2, which third-party servers may need. Cinnabar processes connect to each
+//! 3. Only these clients support TLS 1.2, which third-party servers may need. Cinnabar processes connect to each
 //!    other through [`crate::tls`].
 
 use std::{
@@ -17,13 +17,17 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use hyper::{Uri, body::Body};
+use http_body_util::Full;
+use hyper::{
+    Request, Uri,
+    body::{Body, Bytes},
+};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::{
         legacy::{
-            Builder, Client,
-            connect::{Connected, Connection, HttpConnector, proxy::Tunnel},
+            Builder, Client, ResponseFuture,
+            connect::{Connect, Connected, Connection, HttpConnector, proxy::Tunnel},
         },
         proxy::matcher::{Intercept, Matcher},
     },
@@ -63,6 +67,51 @@ pub enum TrustError {
     Tls(#[from] rustls::Error),
 }
 
+/// A client for requests whose body is in memory. hyper's client is compiled again for each body type and each crate
+/// that sends with it, so only proxies, which stream their bodies, use it directly.
+#[derive(Clone)]
+pub struct HttpClient(Arc<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send + Sync>);
+
+impl HttpClient {
+    /// See [`pooled_client`].
+    pub fn new(ca_file: Option<&Path>) -> Result<Self, TrustError> {
+        pooled_client(ca_file).map(Self::wrap)
+    }
+
+    /// Trusts CA certificates in memory. Cheap enough to call per request, because the system roots are read only once.
+    pub fn from_pem(ca_pem: Option<&str>) -> Result<Self, TrustError> {
+        static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| read_system_roots().into());
+
+        let roots = match ca_pem {
+            Some(text) => {
+                let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
+                Arc::new(collect_roots(certificates).map_err(|reason| TrustError::Pem { reason })?)
+            }
+            None => Arc::clone(&SYSTEM_ROOTS),
+        };
+        build_pooled_client(roots).map(Self::wrap)
+    }
+
+    /// Opens a new connection to a UNIX socket for each request.
+    pub fn for_socket(path: &Path) -> Self {
+        Self::wrap(socket_client(path, None))
+    }
+
+    fn wrap(client: Client<impl Connect + Clone + Send + Sync + 'static, Full<Bytes>>) -> Self {
+        Self(Arc::new(move |request| client.request(request)))
+    }
+
+    pub fn request(&self, request: Request<Full<Bytes>>) -> ResponseFuture {
+        self.0(request)
+    }
+
+    pub fn get(&self, uri: Uri) -> ResponseFuture {
+        let mut request = Request::default();
+        *request.uri_mut() = uri;
+        self.request(request)
+    }
+}
+
 /// Creates a client that trusts the certificate authorities in `ca_file`, or those of the system if there is no file.
 pub fn pooled_client<B: Body<Data: Send> + Send>(ca_file: Option<&Path>) -> Result<PooledClient<B>, TrustError> {
     let roots = match ca_file {
@@ -70,21 +119,6 @@ pub fn pooled_client<B: Body<Data: Send> + Send>(ca_file: Option<&Path>) -> Resu
         None => read_system_roots(),
     };
     build_pooled_client(roots.into())
-}
-
-/// Like [`pooled_client`], for CA certificates in memory. Cheap enough to call per request, because the system roots
-/// are read only once.
-pub fn pooled_client_from_pem<B: Body<Data: Send> + Send>(ca_pem: Option<&str>) -> Result<PooledClient<B>, TrustError> {
-    static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| read_system_roots().into());
-
-    let roots = match ca_pem {
-        Some(text) => {
-            let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
-            Arc::new(collect_roots(certificates).map_err(|reason| TrustError::Pem { reason })?)
-        }
-        None => Arc::clone(&SYSTEM_ROOTS),
-    };
-    build_pooled_client(roots)
 }
 
 fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) -> Result<PooledClient<B>, TrustError> {

@@ -12,7 +12,7 @@ use hyper::{Method, Request, StatusCode, header};
 use serde::{Deserialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
-use crate::http::{PooledClient, TrustError, describe_error, pooled_client};
+use crate::http::{HttpClient, TrustError, describe_error};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -24,7 +24,7 @@ pub struct KubernetesApi {
     url: String,
     /// Read for each request, because the kubelet renews it.
     token_file: PathBuf,
-    client: PooledClient<Full<Bytes>>,
+    client: HttpClient,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +73,7 @@ impl KubernetesError {
 
 impl KubernetesApi {
     pub fn new(url: &str, ca_file: Option<&Path>, token_file: &Path) -> Result<Self, TrustError> {
-        Ok(Self { url: url.to_owned(), token_file: token_file.to_owned(), client: pooled_client(ca_file)? })
+        Ok(Self { url: url.to_owned(), token_file: token_file.to_owned(), client: HttpClient::new(ca_file)? })
     }
 
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, KubernetesError> {

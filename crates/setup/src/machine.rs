@@ -118,7 +118,7 @@ impl<'a> Machine<'a> {
         // Allow three times `--timeout`, because waiting for the keeper and for the initial replication can each take
         // that long.
         let deadline = clock.monotonic().saturating_add(self.timeout.saturating_mul(3));
-        let client = runtime::http::pooled_client(None).map_err(failed)?;
+        let client = runtime::http::HttpClient::new(None).map_err(failed)?;
         let url = format!("http://{health}/readyz");
         loop {
             let reason = match seams::timeout(&clock, self.timeout, query_node(client.clone(), &url)).await {

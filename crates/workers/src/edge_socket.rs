@@ -13,10 +13,7 @@ use hyper::{
     header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH},
     http::request::Builder,
 };
-use runtime::{
-    follow::Cause,
-    http::{SocketClient, socket_client},
-};
+use runtime::{follow::Cause, http::HttpClient};
 use seams::{Clock, timeout};
 use tower::BoxError;
 
@@ -81,14 +78,14 @@ pub struct EdgeResponse {
 #[derive(Clone)]
 pub struct EdgeSocket {
     path: Arc<Path>,
-    client: SocketClient<Full<Bytes>>,
+    client: HttpClient,
     clock: Arc<dyn Clock>,
 }
 
 impl EdgeSocket {
     pub fn new(path: &Path, clock: Arc<dyn Clock>) -> Self {
         // No connection pool: calls are rare, and a pooled connection would not survive a restart of the edge.
-        Self { path: path.into(), client: socket_client(path, None), clock }
+        Self { path: path.into(), client: HttpClient::for_socket(path), clock }
     }
 
     pub async fn get(&self, path: &str) -> Result<Bytes, SocketError> {

@@ -209,11 +209,9 @@ fn check_workers_files(files: &mut Preflight, config: &WorkersConfig) {
 
 fn check_gateway_files(files: &mut Preflight, config: &gateway::GatewayConfig) {
     files.check("edge", config.edge_urls().is_none().then_some(&config.edge), require_socket);
-    files.check("edge_ca_file", config.edge_ca_file.as_ref(), |path| {
-        Ok(runtime::http::pooled_client::<String>(Some(path))?)
-    });
+    files.check("edge_ca_file", config.edge_ca_file.as_ref(), |path| Ok(runtime::http::HttpClient::new(Some(path))?));
     files.check("token_file", config.token_file.as_ref(), |path| Ok(std::fs::read_to_string(path)?));
-    files.check("ca_file", config.ca_file.as_ref(), |path| Ok(runtime::http::pooled_client::<String>(Some(path))?));
+    files.check("ca_file", config.ca_file.as_ref(), |path| Ok(runtime::http::HttpClient::new(Some(path))?));
     for upstream in &config.upstream {
         files.check_socket("upstream.socket", upstream.socket.as_deref());
     }

@@ -11,9 +11,9 @@
 use std::{error::Error, path::Path, time::Duration};
 
 use cli_core::Failure;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, StatusCode, Uri, body::Bytes, header};
-use runtime::http::{PooledClient, pooled_client};
+use runtime::http::HttpClient;
 use serde::Deserialize;
 use wire::ErrorKind;
 use zeroize::Zeroizing;
@@ -77,7 +77,7 @@ pub(crate) struct Api {
     /// The URL up to `/accounts`, without a trailing slash.
     base: String,
     token: Zeroizing<String>,
-    client: PooledClient<Empty<Bytes>>,
+    client: HttpClient,
 }
 
 impl Api {
@@ -104,7 +104,7 @@ impl Api {
             host: authority.to_string(),
             base: format!("https://{authority}{}", uri.path().trim_end_matches('/')),
             token,
-            client: pooled_client(ca).map_err(|error| Failure::usage(types::with_causes(&error)))?,
+            client: HttpClient::new(ca).map_err(|error| Failure::usage(types::with_causes(&error)))?,
         })
     }
 
@@ -200,7 +200,7 @@ impl Api {
             .header(header::AUTHORIZATION, bearer)
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
-            .body(Empty::<Bytes>::new())
+            .body(Full::default())
             .map_err(|error| Failure::usage(format!("not a valid API path: {error}")))?;
 
         let response = self.client.request(request).await.map_err(|error| {

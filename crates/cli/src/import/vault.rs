@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use cli_core::Failure;
 use futures::{StreamExt, TryStreamExt, stream};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{HeaderMap, Request, StatusCode, Uri, body::Bytes, header::HeaderValue};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{HeaderMap, Request, StatusCode, Uri, header::HeaderValue};
 use import_file::{vault, vault::Mount};
 use indicatif::ProgressBar;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use runtime::{
-    http::{PooledClient, describe_error, pooled_client},
+    http::{HttpClient, describe_error},
     text_variable,
 };
 use types::{UnixMillis, prefixes, vault_path, with_causes};
@@ -33,7 +33,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'
 pub(crate) struct Vault {
     address: String,
     headers: HeaderMap,
-    client: PooledClient<Empty<Bytes>>,
+    client: HttpClient,
     timeout: Duration,
 }
 
@@ -100,7 +100,7 @@ impl Vault {
             headers.insert(name, value);
         }
 
-        let client = pooled_client(text_variable("VAULT_CACERT").as_deref().map(Path::new))
+        let client = HttpClient::new(text_variable("VAULT_CACERT").as_deref().map(Path::new))
             .map_err(|error| Failure::usage(format!("VAULT_CACERT: {}", with_causes(&error))))?;
         Ok(Self { address: address.trim_end_matches('/').to_owned(), headers, client, timeout })
     }
@@ -291,7 +291,7 @@ impl Vault {
     }
 
     async fn send(&self, url: &str) -> Result<(StatusCode, String), String> {
-        let mut request = Request::get(url).body(Empty::new()).map_err(|error| error.to_string())?;
+        let mut request = Request::get(url).body(Full::default()).map_err(|error| error.to_string())?;
         request.headers_mut().clone_from(&self.headers);
 
         let (head, body) = self.client.request(request).await.map_err(|error| describe_error(&error))?.into_parts();

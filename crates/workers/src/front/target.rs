@@ -9,15 +9,13 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use http_body_util::Empty;
 use hyper::{
     Request, Response, Uri,
     body::{Body, Incoming},
     header::HeaderValue,
 };
 use hyper_util::client::legacy::Error;
-use runtime::http::{SocketClient, socket_client};
+use runtime::http::{HttpClient, SocketClient, socket_client};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::bodies::Upload;
@@ -46,7 +44,7 @@ struct Clients {
 pub(crate) struct Traffic {
     users: TaskTracker,
     counts: Arc<Counts>,
-    probes: SocketClient<Empty<Bytes>>,
+    probes: HttpClient,
 }
 
 #[derive(Default)]
@@ -59,7 +57,7 @@ impl Target {
     /// Creates the clients for a process whose sockets are in `dir`.
     pub(crate) fn connect(version: &str, dir: &Path) -> (Self, Traffic) {
         let socket = dir.join(WORKER_SOCKET);
-        let probes = socket_client(&dir.join(PROBE_SOCKET), None);
+        let probes = HttpClient::for_socket(&dir.join(PROBE_SOCKET));
         let traffic = Traffic { users: TaskTracker::new(), counts: Arc::default(), probes };
 
         let clients = Clients {

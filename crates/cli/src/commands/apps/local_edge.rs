@@ -266,7 +266,7 @@ impl<'a> LocalEdge<'a> {
         loop {
             let response = timeout_at(
                 Instant::now() + timeout,
-                query_node(runtime::http::socket_client(&self.socket, None), &url),
+                query_node(runtime::http::HttpClient::for_socket(&self.socket), &url),
             )
             .await;
             let problem = match response.map_err(failed).flatten() {

@@ -7,10 +7,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use oidc::{Discovery, DocumentError};
-use runtime::{
-    config::KeySource,
-    http::{PooledClient, pooled_client, pooled_client_from_pem},
-};
+use runtime::{config::KeySource, http::HttpClient};
 use seams::timeout;
 use state::record::{IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord, IssuerSettings};
 use types::{IssuerName, with_causes};
@@ -69,7 +66,7 @@ async fn fetch_from_source(
     KeySource { url, token_file, ca_file, .. }: &KeySource,
 ) -> Result<IssuerKeys, FetchError> {
     oidc::check_url("key_source.url", url).map_err(|error| request_error(url, error))?;
-    let client = pooled_client(ca_file.as_deref()).map_err(|error| request_error(url, with_causes(&error)))?;
+    let client = HttpClient::new(ca_file.as_deref()).map_err(|error| request_error(url, with_causes(&error)))?;
     let token = std::fs::read_to_string(token_file)
         .map_err(|error| request_error(url, format_args!("{}: {error}", token_file.display())))?;
 
@@ -142,13 +139,13 @@ fn request_error(url: &str, reason: impl std::fmt::Display) -> ApiError {
 
 struct Provider<'a> {
     core: &'a Core,
-    client: PooledClient<Full<Bytes>>,
+    client: HttpClient,
 }
 
 impl<'a> Provider<'a> {
     fn new(core: &'a Core, settings: &IssuerSettings) -> Result<Self, ApiError> {
-        let client = pooled_client_from_pem(settings.ca_pem.as_deref())
-            .map_err(|error| FieldError::malformed("ca_pem", error))?;
+        let client =
+            HttpClient::from_pem(settings.ca_pem.as_deref()).map_err(|error| FieldError::malformed("ca_pem", error))?;
         Ok(Self { core, client })
     }
 
