@@ -4,6 +4,7 @@ use std::path::Path;
 
 use cli_core::{ApplyArgs, Failure, Session, value};
 use client::{Client, ClientError};
+use futures::future::LocalBoxFuture;
 use types::escape_invisible;
 use wire::{ErrorKind, PublicError, reason, v1};
 
@@ -21,37 +22,39 @@ use crate::{
 /// The exit code of `--exit-code`. Terraform's 2 is taken by usage errors.
 const DIFFERS_EXIT_CODE: u8 = 8;
 
-pub async fn run(session: &Session, arguments: ApplyArgs) -> Result<(), Failure> {
-    let Some(path) = &arguments.file else { return export(session, arguments.export.unwrap_or_default()).await };
-    let file = read_file(session, path)?;
-    let client = session.control()?;
-    let removals = if arguments.prune { Removals::Prune } else { Removals::ListOnly };
+pub fn run(session: &Session, arguments: ApplyArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Box::pin(async move {
+        let Some(path) = &arguments.file else { return export(session, arguments.export.unwrap_or_default()).await };
+        let file = read_file(session, path)?;
+        let client = session.control()?;
+        let removals = if arguments.prune { Removals::Prune } else { Removals::ListOnly };
 
-    let plan = if arguments.dry_run {
-        Plan::compute_for_display(&client, &file, removals).await?
-    } else {
-        Plan::compute(&client, &file, removals).await?
-    };
-    check_account_option(session, &file, &plan.cluster.account)?;
-    Report::new(&file, &plan).print(session.out)?;
+        let plan = if arguments.dry_run {
+            Plan::compute_for_display(&client, &file, removals).await?
+        } else {
+            Plan::compute(&client, &file, removals).await?
+        };
+        check_account_option(session, &file, &plan.cluster.account)?;
+        Report::new(&file, &plan).print(session.out)?;
 
-    let denials = list_denials(&plan);
-    if arguments.dry_run {
-        if !denials.is_empty() {
-            session.out.say("the credential that you are using could not apply this plan:");
-            denials.iter().for_each(|denial| session.out.say(&denial.locate(&file.name)));
+        let denials = list_denials(&plan);
+        if arguments.dry_run {
+            if !denials.is_empty() {
+                session.out.say("the credential that you are using could not apply this plan:");
+                denials.iter().for_each(|denial| session.out.say(&denial.locate(&file.name)));
+            }
+            return if arguments.exit_code { check_no_drift(&plan) } else { Ok(()) };
         }
-        return if arguments.exit_code { check_no_drift(&plan) } else { Ok(()) };
-    }
-    if !denials.is_empty() {
-        return Err(report_problems(&file.name, ErrorKind::Denied.exit_code(), denials));
-    }
+        if !denials.is_empty() {
+            return Err(report_problems(&file.name, ErrorKind::Denied.exit_code(), denials));
+        }
 
-    run_steps(session, &client, &plan).await?;
-    if arguments.wait {
-        wait_for_edges(session, &client, &plan.cluster.account).await?;
-    }
-    check_nothing_waits(&file, &plan)
+        run_steps(session, &client, &plan).await?;
+        if arguments.wait {
+            wait_for_edges(session, &client, &plan.cluster.account).await?;
+        }
+        check_nothing_waits(&file, &plan)
+    })
 }
 
 fn read_file(session: &Session, path: &Path) -> Result<AccessFile, Failure> {

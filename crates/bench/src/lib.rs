@@ -29,6 +29,7 @@ mod voters;
 mod write;
 
 use cli_core::{BenchCommand, Failure, Global, Output};
+use futures::future::LocalBoxFuture;
 use runtime::{
     config::{LogConfig, LogFormat},
     process, telemetry,
@@ -44,50 +45,52 @@ pub use usage::{coarse_cpu_time, memory};
 
 use environment::Environment;
 
-pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> {
-    let failed = |error: &dyn std::error::Error| Failure::failed(types::with_causes(error));
-    process::harden().map_err(|error| Failure::failed(format!("cannot harden the process: {error}")))?;
-    let filter = runtime::text_variable("CINNABAR_LOG").unwrap_or_else(|| "error".to_owned());
-    telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter }).map_err(|error| failed(&error))?;
-    let metrics = telemetry::init_metrics().map_err(|error| failed(&error))?;
-    let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(|error| failed(&error))?;
+pub fn run(global: &Global, command: BenchCommand) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    Box::pin(async move {
+        let failed = |error: &dyn std::error::Error| Failure::failed(types::with_causes(error));
+        process::harden().map_err(|error| Failure::failed(format!("cannot harden the process: {error}")))?;
+        let filter = runtime::text_variable("CINNABAR_LOG").unwrap_or_else(|| "error".to_owned());
+        telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter }).map_err(|error| failed(&error))?;
+        let metrics = telemetry::init_metrics().map_err(|error| failed(&error))?;
+        let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(|error| failed(&error))?;
 
-    let common = match &command {
-        BenchCommand::Lookup(arguments) => &arguments.common,
-        BenchCommand::Write(arguments) => &arguments.common,
-        BenchCommand::Propagate(arguments) => &arguments.common,
-        BenchCommand::Scale(arguments) => &arguments.common,
-    };
-    let environment = Environment::new(global, common, metrics).map_err(to_failure)?;
+        let common = match &command {
+            BenchCommand::Lookup(arguments) => &arguments.common,
+            BenchCommand::Write(arguments) => &arguments.common,
+            BenchCommand::Propagate(arguments) => &arguments.common,
+            BenchCommand::Scale(arguments) => &arguments.common,
+        };
+        let environment = Environment::new(global, common, metrics).map_err(to_failure)?;
 
-    let measured = async {
-        match &command {
-            BenchCommand::Lookup(arguments) => lookup::run(&environment, arguments).await,
-            BenchCommand::Write(arguments) => match arguments.voters {
-                Some(voters) => voters::run(&environment, arguments, voters).await,
-                None => write::run(&environment, arguments).await,
-            },
-            BenchCommand::Propagate(arguments) if arguments.rows.is_empty() => {
-                propagate::run(&environment, arguments).await
+        let measured = async {
+            match &command {
+                BenchCommand::Lookup(arguments) => lookup::run(&environment, arguments).await,
+                BenchCommand::Write(arguments) => match arguments.voters {
+                    Some(voters) => voters::run(&environment, arguments, voters).await,
+                    None => write::run(&environment, arguments).await,
+                },
+                BenchCommand::Propagate(arguments) if arguments.rows.is_empty() => {
+                    propagate::run(&environment, arguments).await
+                }
+                BenchCommand::Propagate(arguments) => Box::pin(tree::run(&environment, arguments)).await,
+                BenchCommand::Scale(arguments) => scale::run(&environment, arguments).await,
             }
-            BenchCommand::Propagate(arguments) => Box::pin(tree::run(&environment, arguments)).await,
-            BenchCommand::Scale(arguments) => scale::run(&environment, arguments).await,
-        }
-    };
+        };
 
-    let measured = tokio::select! {
-        biased;
-        () = signals.cancelled() => None,
-        report = measured => Some(report),
-    };
-    match measured {
-        // This drops `environment`, which removes its directory.
-        Some(report) => report.map_err(to_failure)?.print(Output::new(global)),
-        None => {
-            environment.abandon().await;
-            Err(Failure::failed("interrupted: no measurement was completed"))
+        let measured = tokio::select! {
+            biased;
+            () = signals.cancelled() => None,
+            report = measured => Some(report),
+        };
+        match measured {
+            // This drops `environment`, which removes its directory.
+            Some(report) => report.map_err(to_failure)?.print(Output::new(global)),
+            None => {
+                environment.abandon().await;
+                Err(Failure::failed("interrupted: no measurement was completed"))
+            }
         }
-    }
+    })
 }
 
 fn to_failure(error: anyhow::Error) -> Failure {

@@ -70,6 +70,6 @@ async fn dispatch_server_command(
         ServerCommand::Keeper(command) => Box::pin(keepers::run(global, command)).await,
         ServerCommand::Config(command) => nodes::config(global, command),
         ServerCommand::Gateway(GatewayArgs { config, edge }) => gateway::run(global, &config, edge).await,
-        ServerCommand::Bench(command) => Box::pin(bench::run(global, command)).await,
+        ServerCommand::Bench(command) => bench::run(global, command).await,
     }
 }

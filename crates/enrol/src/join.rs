@@ -6,6 +6,7 @@
 
 use std::{io, time::Duration};
 
+use futures::future::BoxFuture;
 use runtime::{
     SecretFileError,
     config::HostPort,
@@ -99,71 +100,75 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
 /// # Errors
 /// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if no endpoint presents the
 /// pinned CA and cluster, and [`EnrolError::Reply`] if the response is invalid. File I/O can also fail.
-pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
-    let layout = options.layout;
-    layout.make_dirs(options.disk)?;
+pub fn join<'a>(options: &'a JoinOptions<'a>) -> BoxFuture<'a, Result<Joined, EnrolError>> {
+    Box::pin(async move {
+        let layout = options.layout;
+        layout.make_dirs(options.disk)?;
 
-    let request = JoinRequest {
-        certificate_request: options.key.request(options.names)?,
-        name: options.name.to_string(),
-        envelope_key: options.envelope_key.encode(),
-        feature_level: crate::feature_level().get(),
-        signing_key: options.signing_key.map(|key| key.to_vec()).unwrap_or_default(),
-        address: options.address.map(ToString::to_string).unwrap_or_default(),
-        software: env!("CARGO_PKG_VERSION").to_owned(),
-        role: encode_role(options.role).into(),
-        replace: options.replace,
-        ..Default::default()
-    };
+        let request = JoinRequest {
+            certificate_request: options.key.request(options.names)?,
+            name: options.name.to_string(),
+            envelope_key: options.envelope_key.encode(),
+            feature_level: crate::feature_level().get(),
+            signing_key: options.signing_key.map(|key| key.to_vec()).unwrap_or_default(),
+            address: options.address.map(ToString::to_string).unwrap_or_default(),
+            software: env!("CARGO_PKG_VERSION").to_owned(),
+            role: encode_role(options.role).into(),
+            replace: options.replace,
+            ..Default::default()
+        };
 
-    let pin = options.proof.pin();
-    let tls = ClientTls::joining(pin.cluster, pin.ca)?.for_node_calls();
-    let (endpoint, reply) = retry_until_admitted(options, &tls, &request).await?;
+        let pin = options.proof.pin();
+        let tls = ClientTls::joining(pin.cluster, pin.ca)?.for_node_calls();
+        let (endpoint, reply) = retry_until_admitted(options, &tls, &request).await?;
 
-    let checked = CheckedReply::check(options, endpoint, &reply)?;
-    checked.write_files(layout)?;
-    tracing::info!(
-        cluster = %checked.joined.cluster,
-        node = %checked.joined.node,
-        name = reply.name,
-        at = %endpoint,
-        "joined the cluster"
-    );
-    Ok(checked.joined)
+        let checked = CheckedReply::check(options, endpoint, &reply)?;
+        checked.write_files(layout)?;
+        tracing::info!(
+            cluster = %checked.joined.cluster,
+            node = %checked.joined.node,
+            name = reply.name,
+            at = %endpoint,
+            "joined the cluster"
+        );
+        Ok(checked.joined)
+    })
 }
 
 /// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `timeout`.
-pub async fn describe_token(
-    token: &JoinToken,
-    endpoints: &[HostPort],
-    clock: &dyn Clock,
+pub fn describe_token<'a>(
+    token: &'a JoinToken,
+    endpoints: &'a [HostPort],
+    clock: &'a dyn Clock,
     timeout: Duration,
-) -> Result<(HostPort, DescribeJoinReply), EnrolError> {
-    let tls = ClientTls::joining(token.cluster(), token.ca())?.for_node_calls();
-    let deadline = clock.monotonic().saturating_add(timeout);
+) -> BoxFuture<'a, Result<(HostPort, DescribeJoinReply), EnrolError>> {
+    Box::pin(async move {
+        let tls = ClientTls::joining(token.cluster(), token.ca())?.for_node_calls();
+        let deadline = clock.monotonic().saturating_add(timeout);
 
-    loop {
-        let mut attempts = Vec::new();
-        let mut is_retryable = false;
-        for endpoint in endpoints {
-            let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
-            match await_response(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
-                Ok(reply) => return Ok((endpoint.clone(), reply)),
-                Err(AttemptError::Rejected(_, message)) => {
-                    return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
-                }
-                Err(failed) => {
-                    is_retryable |= matches!(failed, AttemptError::Retryable(_));
-                    attempts.push(failed.describe(endpoint));
+        loop {
+            let mut attempts = Vec::new();
+            let mut is_retryable = false;
+            for endpoint in endpoints {
+                let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
+                match await_response(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
+                    Ok(reply) => return Ok((endpoint.clone(), reply)),
+                    Err(AttemptError::Rejected(_, message)) => {
+                        return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
+                    }
+                    Err(failed) => {
+                        is_retryable |= matches!(failed, AttemptError::Retryable(_));
+                        attempts.push(failed.describe(endpoint));
+                    }
                 }
             }
-        }
 
-        if !is_retryable || clock.monotonic() >= deadline {
-            return Err(EnrolError::Nowhere { what: "checking the join token", attempts: attempts.join("; ") });
+            if !is_retryable || clock.monotonic() >= deadline {
+                return Err(EnrolError::Nowhere { what: "checking the join token", attempts: attempts.join("; ") });
+            }
+            clock.sleep(RETRY_MIN).await;
         }
-        clock.sleep(RETRY_MIN).await;
-    }
+    })
 }
 
 /// Tries the endpoints in order, with backoff between rounds, until one admits the node.

@@ -242,18 +242,20 @@ struct LoopState {
 
 impl Renewal {
     /// Runs until it is cancelled.
-    pub async fn run(self, cancel: CancellationToken) {
-        let mut progress = LoopState::default();
-        let rounds = async {
-            loop {
-                let wait = self.renew_when_due(&mut progress).await;
-                let polls_trust = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
-                let pause =
-                    if polls_trust { sleep_aligned(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
-                pause.await;
-            }
-        };
-        cancel.run_until_cancelled(rounds).await;
+    pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut progress = LoopState::default();
+            let rounds = async {
+                loop {
+                    let wait = self.renew_when_due(&mut progress).await;
+                    let polls_trust = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
+                    let pause =
+                        if polls_trust { sleep_aligned(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
+                    pause.await;
+                }
+            };
+            cancel.run_until_cancelled(rounds).await;
+        })
     }
 
     fn now(&self) -> UnixMillis {

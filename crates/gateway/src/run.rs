@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, future::BoxFuture};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
@@ -69,65 +69,67 @@ pub struct Running {
 
 /// Starts the gateway without waiting for the edge. Until the edge responds, `/readyz` fails and requests get 503.
 /// `edge_proxy` applies only to remote edges.
-pub async fn run(
+pub fn run(
     config: GatewayConfig,
     edge_proxy: Option<client::Proxy>,
     metrics: Metrics,
-) -> Result<Running, RunError> {
-    let upstreams = Upstreams::new(&config).map_err(|(key, message)| RunError::Config { key, message })?;
+) -> BoxFuture<'static, Result<Running, RunError>> {
+    Box::pin(async move {
+        let upstreams = Upstreams::new(&config).map_err(|(key, message)| RunError::Config { key, message })?;
 
-    let (http, http_address) = bind_tcp("listen", config.listen).await?;
-    let (health, health_address) = bind_tcp("health", config.health).await?;
-    let sockets = upstreams.sockets().map(|socket| Ok((Arc::new(socket.clone()), bind_socket(socket)?)));
-    let sockets = sockets.collect::<Result<Vec<_>, RunError>>()?;
+        let (http, http_address) = bind_tcp("listen", config.listen).await?;
+        let (health, health_address) = bind_tcp("health", config.health).await?;
+        let sockets = upstreams.sockets().map(|socket| Ok((Arc::new(socket.clone()), bind_socket(socket)?)));
+        let sockets = sockets.collect::<Result<Vec<_>, RunError>>()?;
 
-    let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
-    let readiness = Readiness::new();
-    let upstreams = Arc::new(RwLock::new(upstreams));
-    let callers = Arc::new(Callers::new(&config.limits));
+        let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
+        let readiness = Readiness::new();
+        let upstreams = Arc::new(RwLock::new(upstreams));
+        let callers = Arc::new(Callers::new(&config.limits));
 
-    // Each serving thread gets its own `Gateway`.
-    let remote = RemoteLink::new(&config, edge_proxy, http_address.port())
-        .map_err(|message| RunError::Config { key: "edge", message })?;
-    let make_edge = || Edge::new(&config, remote.clone());
-    let make_gateway = || {
-        let edge = make_edge();
-        let client = pooled_client(config.ca_file.as_deref())?;
-        Ok(Gateway::new(&config, edge, upstreams.clone(), callers.clone(), client))
-    };
-    let threads = Arc::new(ServingThreads::start(&tasks, make_gateway)?);
+        // Each serving thread gets its own `Gateway`.
+        let remote = RemoteLink::new(&config, edge_proxy, http_address.port())
+            .map_err(|message| RunError::Config { key: "edge", message })?;
+        let make_edge = || Edge::new(&config, remote.clone());
+        let make_gateway = || {
+            let edge = make_edge();
+            let client = pooled_client(config.ca_file.as_deref())?;
+            Ok(Gateway::new(&config, edge, upstreams.clone(), callers.clone(), client))
+        };
+        let threads = Arc::new(ServingThreads::start(&tasks, make_gateway)?);
 
-    let limits = AcceptLimits::from(&ConnectionLimits {
-        connections_max: config.limits.connections_max as usize,
-        ..Default::default()
-    });
-    serve_listener(
-        &threads,
-        None,
-        accept_browsers(http, None, limits.clone(), &tasks),
-        BrowserConnection::move_to_current_runtime,
-        &tasks,
-    );
-    for (socket, bound) in sockets {
+        let limits = AcceptLimits::from(&ConnectionLimits {
+            connections_max: config.limits.connections_max as usize,
+            ..Default::default()
+        });
         serve_listener(
             &threads,
-            Some(socket),
-            accept_unix(bound, &limits, &tasks),
-            UnixConnection::move_to_current_runtime,
+            None,
+            accept_browsers(http, None, limits.clone(), &tasks),
+            BrowserConnection::move_to_current_runtime,
             &tasks,
         );
-    }
+        for (socket, bound) in sockets {
+            serve_listener(
+                &threads,
+                Some(socket),
+                accept_unix(bound, &limits, &tasks),
+                UnixConnection::move_to_current_runtime,
+                &tasks,
+            );
+        }
 
-    tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(make_edge(), readiness.check("edge"))));
-    tokio::spawn(health::serve(health, readiness, metrics, tasks.token().clone()));
+        tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(make_edge(), readiness.check("edge"))));
+        tokio::spawn(health::serve(health, readiness, metrics, tasks.token().clone()));
 
-    Ok(Running {
-        http: http_address,
-        health: health_address,
-        upstreams,
-        _threads: threads,
-        startup_config: config,
-        tasks,
+        Ok(Running {
+            http: http_address,
+            health: health_address,
+            upstreams,
+            _threads: threads,
+            startup_config: config,
+            tasks,
+        })
     })
 }
 

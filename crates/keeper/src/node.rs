@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::{
     config::{ConfigError, KeeperConfig, KeeperKind, TlsFiles},
@@ -147,41 +148,45 @@ impl NodeKeys {
     ///
     /// # Errors
     /// [`KeeperError::CannotLock`] if any keeper fails. The former file and the former keepers then stay in use.
-    pub async fn relock(&self, round: u64) -> Result<(), KeeperError> {
-        let mut current = self.0.current.lock().await;
-        let mut keepers = current.keepers.clone();
-        if let Some(ConfigFile { path, load_keepers }) = &self.0.config_file {
-            keepers.configs = load_keepers(path).map_err(|error| KeeperError::Config(Box::new(error)))?;
-        }
+    pub fn relock(&self, round: u64) -> BoxFuture<'_, Result<(), KeeperError>> {
+        Box::pin(async move {
+            let mut current = self.0.current.lock().await;
+            let mut keepers = current.keepers.clone();
+            if let Some(ConfigFile { path, load_keepers }) = &self.0.config_file {
+                keepers.configs = load_keepers(path).map_err(|error| KeeperError::Config(Box::new(error)))?;
+            }
 
-        match current.held {
-            _ if !keepers.configs.is_empty() => self.lock_with(&mut current, keepers, round).await,
-            Held::Clear { .. } => Ok(()),
-            Held::Locked(_) => Err(KeeperError::NoKeeper { path: self.0.files.locked.clone() }),
-        }
+            match current.held {
+                _ if !keepers.configs.is_empty() => self.lock_with(&mut current, keepers, round).await,
+                Held::Clear { .. } => Ok(()),
+                Held::Locked(_) => Err(KeeperError::NoKeeper { path: self.0.files.locked.clone() }),
+            }
+        })
     }
 
     /// Checks that the node could restart, by having each keeper open its slot. The results go into the
     /// [report](NodeKeys::report), and changes are logged. Also repairs a file that is missing, is corrupt or lacks a
     /// keeper's slot.
-    pub async fn test_slots(&self) {
-        let mut current = self.0.current.lock().await;
-        if matches!(&current.held, Held::Locked(open) if !current.keepers.match_slots(&open.file)) {
-            self.renew_slots_under_lock(&mut current).await;
-        }
+    pub fn test_slots(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut current = self.0.current.lock().await;
+            if matches!(&current.held, Held::Locked(open) if !current.keepers.match_slots(&open.file)) {
+                self.renew_slots_under_lock(&mut current).await;
+            }
 
-        let Current { keepers, held: Held::Locked(open) } = &*current else { return };
-        let write_error = self.repair_file(&open.file).err().map(|error| types::with_causes(&error));
+            let Current { keepers, held: Held::Locked(open) } = &*current else { return };
+            let write_error = self.repair_file(&open.file).err().map(|error| types::with_causes(&error));
 
-        for config in &keepers.configs {
-            let problem = match open.file.slot(&config.name) {
-                Some(slot) => {
-                    keepers.open_slot(config, &open.file, slot).await.err().map(|problem| problem.to_string())
-                }
-                None => Some(self.last_problem(&config.name).unwrap_or_else(|| NO_SLOT.to_owned())),
-            };
-            self.record_test(&config.name, problem.or_else(|| write_error.clone()));
-        }
+            for config in &keepers.configs {
+                let problem = match open.file.slot(&config.name) {
+                    Some(slot) => {
+                        keepers.open_slot(config, &open.file, slot).await.err().map(|problem| problem.to_string())
+                    }
+                    None => Some(self.last_problem(&config.name).unwrap_or_else(|| NO_SLOT.to_owned())),
+                };
+                self.record_test(&config.name, problem.or_else(|| write_error.clone()));
+            }
+        })
     }
 
     /// Adds a slot that lets the recovery key decrypt the key file, unless one exists. The slot cannot be tested here,
@@ -203,41 +208,43 @@ impl NodeKeys {
 
     /// Durably prepends each new key to the previous ones. No key is ever dropped: older envelopes and backups still
     /// need them.
-    pub async fn add_keys(&self, new: &PrivateKeys) -> Result<(), KeeperError> {
-        let current = &mut *self.0.current.lock().await;
-        let files = &self.0.files;
+    pub fn add_keys<'a>(&'a self, new: &'a PrivateKeys) -> BoxFuture<'a, Result<(), KeeperError>> {
+        Box::pin(async move {
+            let current = &mut *self.0.current.lock().await;
+            let files = &self.0.files;
 
-        let mut all = current.held.keys().clone();
-        for (name, key) in &new.0 {
-            all.0.insert(*name, Arc::new(Plaintext::from_vec([key.expose(), self.get(*name)?.expose()].concat())));
-        }
+            let mut all = current.held.keys().clone();
+            for (name, key) in &new.0 {
+                all.0.insert(*name, Arc::new(Plaintext::from_vec([key.expose(), self.get(*name)?.expose()].concat())));
+            }
 
-        match &mut current.held {
-            Held::Clear { keys, .. } => {
-                // Write the identity key last. After a crash, a node that finds a new identity key assumes that all of
-                // its new keys were written.
-                for (name, key) in all.0.iter().rev() {
-                    files.write_clear(&PrivateKeys::default().with(*name, key.expose()))?;
+            match &mut current.held {
+                Held::Clear { keys, .. } => {
+                    // Write the identity key last. After a crash, a node that finds a new identity key assumes that
+                    // all of its new keys were written.
+                    for (name, key) in all.0.iter().rev() {
+                        files.write_clear(&PrivateKeys::default().with(*name, key.expose()))?;
+                    }
+                    *keys = all;
                 }
-                *keys = all;
+                Held::Locked(open) => {
+                    let content = Content { keys: all, is_protected: true, ..open.content.clone() };
+                    let file = LockedFile::seal(
+                        &*current.keepers.entropy,
+                        open.file.id,
+                        &open.key,
+                        open.file.slots.clone(),
+                        &content,
+                    )?;
+                    files.write_locked(&file)?;
+                    open.file = file;
+                    open.content = content;
+                }
             }
-            Held::Locked(open) => {
-                let content = Content { keys: all, is_protected: true, ..open.content.clone() };
-                let file = LockedFile::seal(
-                    &*current.keepers.entropy,
-                    open.file.id,
-                    &open.key,
-                    open.file.slots.clone(),
-                    &content,
-                )?;
-                files.write_locked(&file)?;
-                open.file = file;
-                open.content = content;
-            }
-        }
 
-        self.publish(&current.held);
-        Ok(())
+            self.publish(&current.held);
+            Ok(())
+        })
     }
 
     /// Removes the bootstrap data, if any, from disk and from memory.

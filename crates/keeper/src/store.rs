@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use futures::future::BoxFuture;
 use runtime::config::{self, ConfigError, ControlConfig, EdgeConfig, KeeperConfig, KeeperKind};
 use seal::{LockKey, NodePublicKey, RecoveryKey};
 use seams::Disk;
@@ -110,20 +111,24 @@ impl KeyStore {
 
     /// Makes one attempt to open the keys, and updates the files to match the configuration. Call it again if the error
     /// is [retryable](KeeperError::is_retryable).
-    pub async fn open(&self) -> Result<NodeKeys, KeeperError> {
-        match self.files.read_locked()? {
-            Some(file) => self.open_locked(&file).await,
-            None if self.has_keepers() => self.lock_clear().await,
-            None => self.open_clear(),
-        }
+    pub fn open(&self) -> BoxFuture<'_, Result<NodeKeys, KeeperError>> {
+        Box::pin(async move {
+            match self.files.read_locked()? {
+                Some(file) => self.open_locked(&file).await,
+                None if self.has_keepers() => self.lock_clear().await,
+                None => self.open_clear(),
+            }
+        })
     }
 
     /// Returns the existing keys without writing anything. The node may be running.
-    pub async fn read(&self) -> Result<PrivateKeys, KeeperError> {
-        match self.files.read_locked()? {
-            Some(file) => Ok(self.open_any_slot(&file).await?.0.content.keys),
-            None => self.files.read_clear(),
-        }
+    pub fn read(&self) -> BoxFuture<'_, Result<PrivateKeys, KeeperError>> {
+        Box::pin(async move {
+            match self.files.read_locked()? {
+                Some(file) => Ok(self.open_any_slot(&file).await?.0.content.keys),
+                None => self.files.read_clear(),
+            }
+        })
     }
 
     /// Writes the keys unencrypted, then removes the locked file. Returns false if there is no locked file.
@@ -139,32 +144,40 @@ impl KeyStore {
 
     /// Tests that each keeper can open the locked file, if there is one, and can wrap and unwrap a throwaway key.
     /// Writes nothing.
-    pub async fn try_keepers(&self) -> Result<Vec<KeeperTestResult>, KeeperError> {
-        let file = self.files.read_locked()?;
-        let entropy = &*self.keepers.entropy;
+    pub fn try_keepers(&self) -> BoxFuture<'_, Result<Vec<KeeperTestResult>, KeeperError>> {
+        Box::pin(async move {
+            let file = self.files.read_locked()?;
+            let entropy = &*self.keepers.entropy;
 
-        let mut results = Vec::new();
-        for config in &self.keepers.configs {
-            let opened = match &file {
-                Some(file) => Some(self.keepers.open(config, file).await.map(drop)),
-                None => None,
-            };
-            // A newly added keeper has no slot yet, which is not an error.
-            let has_slot = file.as_ref().is_some_and(|file| file.slot(&config.name).is_some());
-            let open_error = match &opened {
-                Some(Err(error)) if has_slot => Some(error.to_string()),
-                _ => None,
-            };
+            let mut results = Vec::new();
+            for config in &self.keepers.configs {
+                let opened = match &file {
+                    Some(file) => Some(self.keepers.open(config, file).await.map(drop)),
+                    None => None,
+                };
+                // A newly added keeper has no slot yet, which is not an error.
+                let has_slot = file.as_ref().is_some_and(|file| file.slot(&config.name).is_some());
+                let open_error = match &opened {
+                    Some(Err(error)) if has_slot => Some(error.to_string()),
+                    _ => None,
+                };
 
-            let wrap_error =
-                self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
+                let wrap_error =
+                    self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
 
-            let works = wrap_error.is_none();
-            let opens_file = opened.map(|opened| opened.is_ok());
-            let problem = wrap_error.map(|problem| problem.to_string()).or(open_error);
-            results.push(KeeperTestResult { name: config.name.clone(), kind: config.kind, works, opens_file, problem });
-        }
-        Ok(results)
+                let works = wrap_error.is_none();
+                let opens_file = opened.map(|opened| opened.is_ok());
+                let problem = wrap_error.map(|problem| problem.to_string()).or(open_error);
+                results.push(KeeperTestResult {
+                    name: config.name.clone(),
+                    kind: config.kind,
+                    works,
+                    opens_file,
+                    problem,
+                });
+            }
+            Ok(results)
+        })
     }
 
     fn open_clear(&self) -> Result<NodeKeys, KeeperError> {

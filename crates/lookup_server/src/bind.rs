@@ -3,7 +3,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use runtime::{
     TokioSpawn,
     config::{ConnectionLimits, UnixListen, VaultMounts},
@@ -72,68 +72,72 @@ enum CredentialSocket {
 
 impl Listeners {
     /// Binds the addresses for which no socket was passed.
-    pub async fn bind(
+    pub fn bind(
         addresses: ListenAddresses<'_>,
         mut passed: PassedSockets,
         rules: Rules,
-    ) -> Result<Self, BindError> {
-        // Adopt the sockets that systemd has passed.
-        let unix = addresses.unix.map_or(Ok(None), |unix| take_unix(&mut passed, unix.key, unix.address))?;
-        let credentials =
-            addresses.credentials.map_or(Ok(None), |unix| take_unix(&mut passed, unix.key, unix.address))?;
-        let tls = addresses.tls.map_or(Ok(None), |tls| take_tcp(&mut passed, tls.key, tls.address))?;
-        let vault = addresses.vault.map_or(Ok(None), |vault| take_tcp(&mut passed, vault.key, vault.address))?;
+    ) -> BoxFuture<'_, Result<Self, BindError>> {
+        Box::pin(async move {
+            // Adopt the sockets that systemd has passed.
+            let unix = addresses.unix.map_or(Ok(None), |unix| take_unix(&mut passed, unix.key, unix.address))?;
+            let credentials =
+                addresses.credentials.map_or(Ok(None), |unix| take_unix(&mut passed, unix.key, unix.address))?;
+            let tls = addresses.tls.map_or(Ok(None), |tls| take_tcp(&mut passed, tls.key, tls.address))?;
+            let vault = addresses.vault.map_or(Ok(None), |vault| take_tcp(&mut passed, vault.key, vault.address))?;
 
-        // Warn about sockets from systemd that are not in the configuration. Do so before binding, because such a
-        // socket may occupy a configured port and make the bind fail.
-        for address in passed.list_addresses() {
-            tracing::warn!(
-                address,
-                "systemd passed a socket that is not in the configuration; rejecting its connections. Use the \
+            // Warn about sockets from systemd that are not in the configuration. Do so before binding, because such a
+            // socket may occupy a configured port and make the bind fail.
+            for address in passed.list_addresses() {
+                tracing::warn!(
+                    address,
+                    "systemd passed a socket that is not in the configuration; rejecting its connections. Use the \
                  same address in the socket unit and under [listen]"
-            );
-        }
+                );
+            }
 
-        // Bind the remaining addresses.
-        let unix = match (unix, addresses.unix) {
-            (None, Some(Configured { key, address })) => Some(bind_unix(address).map_err(fail_at_path(key, address))?),
-            (adopted, _) => adopted,
-        };
-        let credentials = match (credentials, addresses.credentials) {
-            (None, Some(Configured { address, .. })) if rules.watch_units().borrow().is_empty() => {
-                Some(CredentialSocket::Unneeded(address.clone()))
-            }
-            (None, Some(Configured { key, address })) => {
-                Some(CredentialSocket::Bound(bind_unix(address).map_err(fail_at_path(key, address))?))
-            }
-            (adopted, _) => adopted.map(CredentialSocket::Bound),
-        };
-        let tls = match (tls, addresses.tls) {
-            (None, Some(Configured { key, address })) => {
-                let (listener, address) = bind_tcp(key, address).await?;
-                Some(TlsSocket { listener, address })
-            }
-            (adopted, _) => adopted,
-        };
-        let vault = match (vault, addresses.vault) {
-            (Some(adopted), Some(vault)) => {
-                Some(VaultSocket { listener: adopted.listener, mounts: vault.mounts.clone() })
-            }
-            (None, Some(vault)) => {
-                let (listener, _) = bind_tcp(vault.key, vault.address).await?;
-                Some(VaultSocket { listener, mounts: vault.mounts.clone() })
-            }
-            (_, None) => None,
-        };
+            // Bind the remaining addresses.
+            let unix = match (unix, addresses.unix) {
+                (None, Some(Configured { key, address })) => {
+                    Some(bind_unix(address).map_err(fail_at_path(key, address))?)
+                }
+                (adopted, _) => adopted,
+            };
+            let credentials = match (credentials, addresses.credentials) {
+                (None, Some(Configured { address, .. })) if rules.watch_units().borrow().is_empty() => {
+                    Some(CredentialSocket::Unneeded(address.clone()))
+                }
+                (None, Some(Configured { key, address })) => {
+                    Some(CredentialSocket::Bound(bind_unix(address).map_err(fail_at_path(key, address))?))
+                }
+                (adopted, _) => adopted.map(CredentialSocket::Bound),
+            };
+            let tls = match (tls, addresses.tls) {
+                (None, Some(Configured { key, address })) => {
+                    let (listener, address) = bind_tcp(key, address).await?;
+                    Some(TlsSocket { listener, address })
+                }
+                (adopted, _) => adopted,
+            };
+            let vault = match (vault, addresses.vault) {
+                (Some(adopted), Some(vault)) => {
+                    Some(VaultSocket { listener: adopted.listener, mounts: vault.mounts.clone() })
+                }
+                (None, Some(vault)) => {
+                    let (listener, _) = bind_tcp(vault.key, vault.address).await?;
+                    Some(VaultSocket { listener, mounts: vault.mounts.clone() })
+                }
+                (_, None) => None,
+            };
 
-        Ok(Self {
-            unix,
-            credentials,
-            tls,
-            vault,
-            unconfigured: passed,
-            rules,
-            listener_health: ListenerHealth::default(),
+            Ok(Self {
+                unix,
+                credentials,
+                tls,
+                vault,
+                unconfigured: passed,
+                rules,
+                listener_health: ListenerHealth::default(),
+            })
         })
     }
 

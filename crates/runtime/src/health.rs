@@ -25,6 +25,7 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
+use futures::future::BoxFuture;
 use seams::Spawn;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -160,25 +161,27 @@ const CONNECTION_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(200) 
 const FOLD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves until `cancel` is cancelled, and then closes open connections.
-pub async fn serve(
+pub fn serve(
     listener: TcpListener,
     readiness: Readiness,
     metrics: Metrics,
     cancel: CancellationToken,
-) -> io::Result<()> {
-    let listener = BoundedListener { listener, open: VecDeque::new() };
-    let router = Router::new()
-        .route("/livez", get(livez))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(render_metrics))
-        .with_state((readiness, metrics.clone()));
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(async move {
+        let listener = BoundedListener { listener, open: VecDeque::new() };
+        let router = Router::new()
+            .route("/livez", get(livez))
+            .route("/readyz", get(readyz))
+            .route("/metrics", get(render_metrics))
+            .with_state((readiness, metrics.clone()));
 
-    let serving = axum::serve(listener, router).with_graceful_shutdown(cancel.cancelled_owned());
-    tokio::select! {
-        biased;
-        result = serving.into_future() => result,
-        () = metrics.fold_regularly(FOLD_INTERVAL) => Ok(()),
-    }
+        let serving = axum::serve(listener, router).with_graceful_shutdown(cancel.cancelled_owned());
+        tokio::select! {
+            biased;
+            result = serving.into_future() => result,
+            () = metrics.fold_regularly(FOLD_INTERVAL) => Ok(()),
+        }
+    })
 }
 
 async fn livez(State((readiness, _)): State<(Readiness, Metrics)>) -> impl IntoResponse {

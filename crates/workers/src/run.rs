@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use hyper::StatusCode;
 use runtime::{
     config::WorkersConfig,
@@ -48,40 +48,46 @@ pub struct Running {
 }
 
 /// Starts running the workers in the edge's plan.
-pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics) -> Result<Running, RunError> {
-    // Prefer the in-memory directory that systemd provides for the unit.
-    let parent = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
-    let dir = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&parent);
-    let dir = dir.map_err(|source| RunError::Dir { dir: parent, source })?;
+pub fn run(
+    config: WorkersConfig,
+    clock: Arc<dyn Clock>,
+    metrics: Metrics,
+) -> BoxFuture<'static, Result<Running, RunError>> {
+    Box::pin(async move {
+        // Prefer the in-memory directory that systemd provides for the unit.
+        let parent = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
+        let dir = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&parent);
+        let dir = dir.map_err(|source| RunError::Dir { dir: parent, source })?;
 
-    let (http, http_address) = bind_tcp("listen.http", config.listen.http).await?;
-    let (health, health_address) = bind_tcp("listen.health", config.listen.health).await?;
+        let (http, http_address) = bind_tcp("listen.http", config.listen.http).await?;
+        let (health, health_address) = bind_tcp("listen.health", config.listen.health).await?;
 
-    let tasks = TaskTracker::new();
-    let cancel = CancellationToken::new();
-    let readiness = Readiness::new();
-    tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
+        let tasks = TaskTracker::new();
+        let cancel = CancellationToken::new();
+        let readiness = Readiness::new();
+        tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
 
-    // The supervisor receives plans from the edge, and sends tables to the front and reports to the edge.
-    let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
-    let (plan, plans) = watch::channel(None);
-    let (table, tables) = watch::channel(None);
-    let (report, reports) = watch::channel(None);
+        // The supervisor receives plans from the edge, and sends tables to the front and reports to the edge.
+        let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
+        let (plan, plans) = watch::channel(None);
+        let (table, tables) = watch::channel(None);
+        let (report, reports) = watch::channel(None);
 
-    // The processes must keep running until the front has finished its last request.
-    let drained = CancellationToken::new();
-    let serving = Arc::new(Front::new(tables, config.limits.clone(), clock.clone())).serve(http, cancel.clone());
-    let guard = drained.clone().drop_guard();
-    tasks.spawn(serving.map(|()| drop(guard)));
+        // The processes must keep running until the front has finished its last request.
+        let drained = CancellationToken::new();
+        let serving = Arc::new(Front::new(tables, config.limits.clone(), clock.clone())).serve(http, cancel.clone());
+        let guard = drained.clone().drop_guard();
+        tasks.spawn(serving.map(|()| drop(guard)));
 
-    let following = follow_plans(edge.clone(), clock.clone(), plan, readiness.check("edge"));
-    tasks.spawn(drained.clone().run_until_cancelled_owned(following));
-    tasks.spawn(drained.clone().run_until_cancelled_owned(send_reports(edge.clone(), clock.clone(), reports)));
+        let following = follow_plans(edge.clone(), clock.clone(), plan, readiness.check("edge"));
+        tasks.spawn(drained.clone().run_until_cancelled_owned(following));
+        tasks.spawn(drained.clone().run_until_cancelled_owned(send_reports(edge.clone(), clock.clone(), reports)));
 
-    let starter = Starter::new(Arc::new(config), edge, clock, dir.path().to_owned());
-    tasks.spawn(supervise(starter, plans, Outputs { table, report, check: readiness.check("workers") }, drained));
+        let starter = Starter::new(Arc::new(config), edge, clock, dir.path().to_owned());
+        tasks.spawn(supervise(starter, plans, Outputs { table, report, check: readiness.check("workers") }, drained));
 
-    Ok(Running { http: http_address, health: health_address, tasks, cancel, _dir: dir })
+        Ok(Running { http: http_address, health: health_address, tasks, cancel, _dir: dir })
+    })
 }
 
 impl Running {

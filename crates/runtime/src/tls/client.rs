@@ -3,6 +3,7 @@
 use std::{fmt, io, path::Path, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
@@ -180,23 +181,29 @@ impl ClientTls {
     }
 
     /// Opens a connection, within 5 s.
-    pub async fn connect(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
-        if self.is_nodes_only {
-            let unknown = Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
-            match self.connect_with_timeout(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
-                // The control node runs an older release, so fall back to unrestricted gRPC.
-                Err(ConnectError::Handshake { source, .. })
-                    if source.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&unknown) => {}
-                result => return result,
+    pub fn connect<'a>(&'a self, to: &'a HostPort) -> BoxFuture<'a, Result<ClientTlsStream, ConnectError>> {
+        Box::pin(async move {
+            if self.is_nodes_only {
+                let unknown = Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
+                match self.connect_with_timeout(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
+                    // The control node runs an older release, so fall back to unrestricted gRPC.
+                    Err(ConnectError::Handshake { source, .. })
+                        if source.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&unknown) => {}
+                    result => return result,
+                }
             }
-        }
 
-        self.connect_with_timeout(to, &[ALPN_H2], CONNECT_TIMEOUT).await
+            self.connect_with_timeout(to, &[ALPN_H2], CONNECT_TIMEOUT).await
+        })
     }
 
     /// Opens a connection for the feed. The server chooses [`ALPN_FEED`], or gRPC if it is an older control node.
-    pub async fn connect_for_feed(&self, to: &HostPort, limit: Duration) -> Result<ClientTlsStream, ConnectError> {
-        self.connect_with_timeout(to, &[ALPN_FEED, ALPN_H2], limit).await
+    pub fn connect_for_feed<'a>(
+        &'a self,
+        to: &'a HostPort,
+        limit: Duration,
+    ) -> BoxFuture<'a, Result<ClientTlsStream, ConnectError>> {
+        Box::pin(async move { self.connect_with_timeout(to, &[ALPN_FEED, ALPN_H2], limit).await })
     }
 
     async fn connect_with_timeout(
