@@ -211,6 +211,20 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn internal_error_logs_its_cause_and_location_but_returns_neither() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
+        let _default = tracing::subscriber::set_default(subscriber);
+
+        let error = internal("cannot read a key", &std::io::Error::other("bad sector"));
+        let location = format!("{}:{}:", file!(), line!() - 1);
+
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        assert!(log.contains("bad sector") && log.contains(&location), "{log}");
+        assert_eq!(error.message, "cannot read a key; see this node's log");
+    }
+
     /// Compares the manual's list of error reasons with the code. Any change to a released reason therefore shows up in
     /// the manual's diff.
     #[test]

@@ -4,6 +4,7 @@ mod access;
 mod access_review;
 mod apply;
 mod audit;
+mod audit_search;
 mod connecting;
 mod dashboard;
 mod empty_values;

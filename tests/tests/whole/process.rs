@@ -24,4 +24,5 @@ mod setup;
 mod sign_in;
 mod supervisor;
 mod tables;
+mod telemetry;
 mod times;

@@ -1,0 +1,74 @@
+//! What an audit search finds, and what never enters the log.
+
+use tests::support::apps::AppCluster;
+
+/// Runs a command, and returns those of `actions` whose search has gained an entry.
+async fn list_matches<'a>(cluster: &AppCluster, stdin: &str, line: &str, actions: &[&'a str]) -> Vec<&'a str> {
+    let client = tests::support::fleet::client_without_retries(&cluster.fleet, "control-1", None);
+    let before = client.list_audit(Default::default()).await.unwrap().head.unwrap().sequence;
+    cluster.expect(0, stdin, line).await;
+
+    let mut matches = Vec::new();
+    for action in actions {
+        let filter = Some(wire::v1::AuditFilter { actions: vec![(*action).to_owned()], ..Default::default() });
+        let found = client.list_audit(wire::v1::ListAuditRequest { filter, ..Default::default() }).await.unwrap();
+        if found.entries.iter().any(|entry| entry.sequence > before) {
+            matches.push(*action);
+        }
+    }
+    matches
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn search_finds_an_event_whichever_command_encoded_it() {
+    let cluster = AppCluster::start().await;
+    let actions = [
+        "create-token",
+        "create-secrets",
+        "set-value",
+        "edit-secret",
+        "delete-secrets",
+        "edit-store",
+        "bind",
+        "unbind",
+    ];
+    let cases: [(&str, &str, &[&str]); _] = [
+        ("", "token create writer --grant admin", &["create-token"]),
+        ("", "token create reader --grant admin --permission read", &["create-token"]),
+        ("", "store create web", &[]),
+        ("b", "secret create web/B --expires 90d --comment first", &["create-secrets"]),
+        ("B=2\nC=1\n", "secret import web - --update", &["create-secrets", "set-value"]),
+        ("B=3\nC=2\n", "secret import web - --update", &["set-value"]),
+        ("", "secret edit web/B --comment second", &["edit-secret"]),
+        ("", "store edit web --scope workers --scope containers", &["edit-store"]),
+        ("", "consumer bind worker/web B=web/B", &["bind"]),
+        ("", "consumer delete worker/web --yes", &["unbind"]),
+        ("", "store delete web --force --yes", &["delete-secrets"]),
+    ];
+
+    for (stdin, line, expected) in cases {
+        assert_eq!(list_matches(&cluster, stdin, line, &actions).await, expected, "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_name_reaches_no_file() {
+    let cluster = AppCluster::start().await;
+    let canary = "pasted-by-mistake";
+    for line in ["issuer edit NAME --match all", "store create web --domain NAME", "consumer delete worker/NAME --yes"]
+    {
+        let run = cluster.pipe("", &line.replace("NAME", canary)).await;
+        assert_eq!(run.code, i32::from(wire::ErrorKind::NotFound.exit_code()), "{run:?}");
+    }
+    cluster.ok("store create stored-on-purpose").await;
+
+    let is_stored = |text| {
+        std::process::Command::new("grep")
+            .args(["-rq", text])
+            .arg(cluster.fleet.data("control-1"))
+            .status()
+            .unwrap()
+            .success()
+    };
+    assert!(is_stored("stored-on-purpose") && !is_stored(canary));
+}
