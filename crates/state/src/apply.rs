@@ -36,6 +36,7 @@ mod rollouts;
 mod rotators;
 mod secrets;
 mod time;
+mod unknown_names;
 mod verdict;
 mod view;
 mod workers;

@@ -83,10 +83,8 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
     plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
     let mut freshness = Freshness::LocalFirst;
-    for round in 0..PLANS_MAX {
-        // Only the first round checks for a recorded response. Later rounds leave deduplication to `apply`.
-        let retry_of = if round == 0 { call.retried_request_id() } else { None };
-
+    let mut retry_of = call.retried_request_id();
+    for _ in 0..PLANS_MAX {
         // Steps 1 and 2: replay the first response, or find the target.
         let found = find_target(core, call, retry_of, freshness, &find, needs_newest).await?;
         let Some(FoundTarget { target, principal, state }) = found else {
@@ -99,9 +97,18 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
 
         // Step 3: plan. Then drop the state, which would otherwise keep overwritten records in memory.
         let planned: PlannedCommand = plan(&state, principal, &target)?.into();
+        match check_names(core, call, &state, principal, &planned) {
+            Ok(()) => {}
+            Err(error) if freshness == Freshness::Newest => return Err(error),
+            Err(_) => {
+                freshness = Freshness::Newest;
+                continue;
+            }
+        }
         drop(state);
 
-        // Step 4: propose.
+        // Step 4: propose. From now on, deduplication is left to `apply`.
+        retry_of = None;
         match core.propose(call, principal, planned).await {
             Ok(reply) => return Ok((Some(target), reply)),
             // The plan is outdated (invariant 3).
@@ -168,7 +175,7 @@ async fn replay_if_retried<T: Send>(
     Ok(Some((target, reply)))
 }
 
-/// Commits a write that seals no value, so `find` and `plan` are one step. The command is checked with the rules of
+/// Commits a write that seals no value, so `find` and `plan` are one step. The command is authorized with the rules of
 /// `apply` before it is proposed.
 pub(crate) fn commit_command<'a>(
     core: &'a Core,
@@ -198,7 +205,6 @@ fn commit_checked<'a>(core: &'a Core, call: &'a Call, plan: Box<Plan<'a>>) -> Co
     let find = move |state: &State, caller: &Caller| {
         let planned = plan(state, caller)?;
         authorize_command(core, state, caller, &planned.body)?;
-        check_names_exist(core, state, caller, &planned)?;
         Ok(planned)
     };
 
@@ -208,18 +214,21 @@ fn commit_checked<'a>(core: &'a Core, call: &'a Call, plan: Box<Plan<'a>>) -> Co
     })
 }
 
-/// Establishes invariant 6 with a dry run. Any other rejection is left to `apply`, which audits it.
-fn check_names_exist(core: &Core, state: &State, caller: &Caller, planned: &PlannedCommand) -> Result<(), ApiError> {
-    let PlannedCommand { body, modifiers } = planned;
+/// Establishes invariant 6.
+fn check_names(
+    core: &Core,
+    call: &Call,
+    state: &State,
+    principal: Principal,
+    planned: &PlannedCommand,
+) -> Result<(), ApiError> {
     // `propose` rejects a command above the cluster's level, with better advice.
-    if body.level() > state.feature_level()? {
+    if planned.body.level() > state.feature_level()? {
         return Ok(());
     }
 
-    match convert_check_result(state.dry_run_with_modifiers(caller.principal(), body, modifiers, core.now())) {
-        Err(error) if error.kind == ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    let modifiers = [&call.modifiers[..], &planned.modifiers].concat();
+    convert_check_result(state.check_names(principal, &planned.body, &modifiers, core.now()))
 }
 
 /// Denies a command that `apply` would deny, so that an unauthorized caller adds nothing to the log.

@@ -222,7 +222,7 @@ fn modifies_value(target: &AuditTarget, reply: &Reply) -> bool {
 
 /// Builds the audit entry's extra fields, such as a member or a role. Only commands added in feature level 3 or later
 /// have them.
-fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
+pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     let none = AuditDetail::default();
     match body {
         CommandBody::CreateMember { member, grants } => {

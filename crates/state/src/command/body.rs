@@ -445,6 +445,16 @@ pub enum CommandBody {
     ChangeStore { account: AccountId, store: StoreId, edits: Vec<StoreEdit> },
 }
 
+impl CommandBody {
+    pub(crate) const fn rollout_plan(&self) -> Option<&RolloutPlan> {
+        match self {
+            Self::SetValuesByPlan { plan, .. } | Self::SetDefaultPlan { plan, .. } => Some(plan),
+            Self::RetryRollout { plan, .. } => plan.as_ref(),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Debug for CommandBody {
     /// Shows only the kind, because a body holds sealed values and hashes of tokens.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

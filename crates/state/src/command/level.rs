@@ -28,9 +28,7 @@ impl CommandBody {
             Self::ChangeRotator { change, .. } => Some(change.level()),
             Self::StepRotator { step, .. } => Some(step.level()),
             Self::DecideRollout { decision, .. } => Some(decision.level()),
-            Self::SetValuesByPlan { plan, .. }
-            | Self::SetDefaultPlan { plan, .. }
-            | Self::RetryRollout { plan: Some(plan), .. } => plan.is_strict.then_some(Feature::UntriedFiles.level()),
+            _ if self.rollout_plan().is_some_and(|plan| plan.is_strict) => Some(Feature::UntriedFiles.level()),
             _ => None,
         };
         let optional = self.optional().and_then(|fields| fields.level());

@@ -55,10 +55,17 @@ async fn search_finds_an_event_whichever_command_encoded_it() {
 async fn unknown_name_reaches_no_file() {
     let cluster = AppCluster::start().await;
     let canary = "pasted-by-mistake";
-    for line in ["issuer edit NAME --match all", "store create web --domain NAME", "consumer delete worker/NAME --yes"]
-    {
-        let run = cluster.pipe("", &line.replace("NAME", canary)).await;
-        assert_eq!(run.code, i32::from(wire::ErrorKind::NotFound.exit_code()), "{run:?}");
+    cluster.expect(0, "value", "secret create default/A").await;
+    for (line, code) in [
+        ("issuer edit NAME --match all", 3),
+        ("store create web --domain NAME", 3),
+        ("consumer delete worker/NAME --yes", 3),
+        ("store create default --domain NAME", wire::ErrorKind::AlreadyExists.exit_code().into()),
+        ("secret set default/A --generate 20 --stages NAME=1", 5),
+        ("rollout default default --stages NAME=1", 5),
+        ("node label edge-1 --remove NAME", 0),
+    ] {
+        cluster.expect(code, "", &line.replace("NAME", canary)).await;
     }
     cluster.ok("store create stored-on-purpose").await;
 

@@ -43,7 +43,10 @@ async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Re
 
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
-        Ok(CommandBody::LabelNode { node: find_node(state, &target)?.0, set: set.clone(), remove: remove.clone() })
+        let (node, record) = find_node(state, &target)?;
+        // A label that the node does not have may be a pasted secret, so keep it out of the log.
+        let remove = remove.iter().filter(|key| record.labels.contains_key(*key)).cloned().collect();
+        Ok(CommandBody::LabelNode { node, set: set.clone(), remove })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
 
