@@ -9,9 +9,13 @@ use super::AuditChange;
 pub(crate) enum ObjectKind {
     App,
     Binding,
+    ConsumerToken,
     Member,
+    ReadGrant,
+    Rule,
     Secret,
     Store,
+    Token,
 }
 
 impl ObjectKind {
@@ -20,9 +24,13 @@ impl ObjectKind {
         match self {
             Self::App => "app ",
             Self::Binding => "binding ",
+            Self::ConsumerToken => "consumer-token ",
             Self::Member => "member ",
+            Self::ReadGrant => "read-grant ",
+            Self::Rule => "rule ",
             Self::Secret => "secret ",
             Self::Store => "store ",
+            Self::Token => "token ",
         }
     }
 
@@ -34,6 +42,8 @@ impl ObjectKind {
 pub(crate) fn name_binding(consumer: &ConsumerRef, name: &BindingName) -> String {
     ObjectKind::Binding.name_object(format_args!("{consumer} {name}"))
 }
+
+pub(crate) const EXPIRES: &str = "expires";
 
 /// A property of one kind of object.
 #[derive(Clone, Copy)]
@@ -50,6 +60,11 @@ impl AuditField {
     pub(crate) const CANDIDATE: Self = Self { object: ObjectKind::Secret, name: "candidate" };
     pub(crate) const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
     pub(crate) const COMMENT: Self = Self { object: ObjectKind::Secret, name: "comment" };
+
+    /// Every credential has this property for as long as it exists.
+    pub(crate) const fn expiry(object: ObjectKind) -> Self {
+        Self { object, name: EXPIRES }
+    }
 }
 
 impl AuditChange {

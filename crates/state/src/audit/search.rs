@@ -3,7 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{AuditChange, AuditEntry, fields::AuditField};
+use super::{
+    AuditChange, AuditEntry, AuditValue,
+    fields::{AuditField, ObjectKind},
+};
 use crate::{CommandKind, properties::AuditType};
 
 impl AuditEntry {
@@ -24,11 +27,12 @@ impl AuditEntry {
             CommandKind::SetValue if self.lacks_effects() => {
                 self.target.value_modified && self.action.properties().audit != AuditType::Create
             }
-            CommandKind::CreateSecrets => {
-                self.target.value_modified && self.changes_of(AuditField::VERSION).any(|change| change.before.is_none())
-            }
+            CommandKind::CreateSecrets => self.changes_of(AuditField::VERSION).any(|change| change.before.is_none()),
             CommandKind::SetValue => {
-                self.target.value_modified && (has_removed(AuditField::VERSION) || has_added(AuditField::CANDIDATE))
+                has_added(AuditField::CANDIDATE)
+                    || self
+                        .changes_of(AuditField::VERSION)
+                        .any(|change| change.before.is_some() && change.after.is_some())
             }
             CommandKind::EditSecret | CommandKind::ChangeSecret => self.has_edited_secret(),
             CommandKind::DeleteSecrets => self.changes_of(AuditField::VERSION).any(|change| change.after.is_none()),
@@ -36,12 +40,25 @@ impl AuditEntry {
             CommandKind::Unbind => has_removed(AuditField::BINDING_TARGET),
             CommandKind::GrantRole => has_added(AuditField::ROLE),
             CommandKind::RevokeRole => has_removed(AuditField::ROLE),
+            CommandKind::RevokeOperatorToken => self.has_revoked(ObjectKind::Token),
+            CommandKind::RevokeConsumerToken => self.has_revoked(ObjectKind::ConsumerToken),
+            CommandKind::RevokeReadGrant => self.has_revoked(ObjectKind::ReadGrant),
+            CommandKind::DeleteRule => self
+                .changes()
+                .iter()
+                .any(|change| change.object.starts_with(ObjectKind::Rule.prefix()) && change.after.is_none()),
             _ => false,
         }
     }
 
     fn changes_of(&self, field: AuditField) -> impl Iterator<Item = &AuditChange> {
         self.changes().iter().filter(move |change| change.is_of(field))
+    }
+
+    /// Whether a credential of this kind was removed before its expiry.
+    fn has_revoked(&self, kind: ObjectKind) -> bool {
+        let had_expired = |change: &AuditChange| matches!(change.before, Some(AuditValue::Time(at)) if at <= self.time);
+        self.changes_of(AuditField::expiry(kind)).any(|change| change.after.is_none() && !had_expired(change))
     }
 
     /// Whether the entry predates feature level 10, or had no room for all changes.

@@ -77,7 +77,7 @@ macro_rules! kinds {
 
 kinds! {
     InitCluster = 1, "init-cluster", level 1, needs Housekeep on Nothing,
-        audit Create [], retry Reply, issues Derived, backup Valid, restore Ignore;
+        audit Create [CreateToken, CreateOperatorToken], retry Reply, issues Derived, backup Valid, restore Ignore;
     CreateAccount = 2, "create-account", level 1, needs ManageAccounts on Cluster,
         audit Create [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     CreateStore = 3, "create-store", level 1, needs ManageStores on Account,
@@ -136,7 +136,7 @@ kinds! {
     Tick = 29, "tick", level 1, needs Housekeep on Cluster,
         audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     Step = 30, "step", level 1, needs Housekeep on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+        audit Delete [], retry Reply, issues Nothing, backup Valid, restore Ignore;
     CreateJoinToken = 31, "create-join-token", level 1, needs ManageJoinTokens on Cluster,
         audit Create [], retry Reply, issues Expiring, backup Valid, restore Ignore;
     RevokeJoinToken = 32, "revoke-join-token", level 1, needs ManageJoinTokens on Cluster,
@@ -148,7 +148,7 @@ kinds! {
     EditQuota = 35, "edit-quota", level 2, needs SetQuota on Cluster,
         audit Update [SetQuota, EditLimits], retry Reply, issues Nothing, backup Valid, restore Report(Settings);
     RotateAuthority = 36, "rotate-authority", level 1, needs ManageAuthority on Cluster,
-        audit Update [], retry Reply, issues Nothing, backup Outdated, restore Report(Authority);
+        audit Update [RevokeJoinToken], retry Reply, issues Nothing, backup Outdated, restore Report(Authority);
     FinishAuthority = 37, "finish-authority", level 1, needs ManageAuthority on Cluster,
         audit Update [], retry Reply, issues Nothing, backup Outdated, restore Ignore;
     NoteCertificate = 38, "note-certificate", level 1, needs ManageNodes on Cluster,

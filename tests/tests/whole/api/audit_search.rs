@@ -31,6 +31,9 @@ async fn search_finds_an_event_whichever_command_encoded_it() {
         "edit-store",
         "bind",
         "unbind",
+        "revoke-operator-token",
+        "revoke-consumer-token",
+        "revoke-read-grant",
     ];
     let cases: [(&str, &str, &[&str]); _] = [
         ("", "token create writer --grant admin", &["create-token"]),
@@ -42,7 +45,13 @@ async fn search_finds_an_event_whichever_command_encoded_it() {
         ("", "secret edit web/B --comment second", &["edit-secret"]),
         ("", "store edit web --scope workers --scope containers", &["edit-store"]),
         ("", "consumer bind worker/web B=web/B", &["bind"]),
-        ("", "consumer delete worker/web --yes", &["unbind"]),
+        ("", "secret rollback web/B 1", &["set-value"]),
+        ("", "role grant alice reporter", &[]),
+        ("", "consumer grant create worker/web alice", &[]),
+        ("", "token create --member alice", &["create-token"]),
+        ("", "role revoke alice --all --yes", &["revoke-operator-token", "revoke-read-grant"]),
+        ("", "consumer token create worker/web", &[]),
+        ("", "consumer delete worker/web --yes", &["unbind", "revoke-consumer-token"]),
         ("", "store delete web --force --yes", &["delete-secrets"]),
     ];
 

@@ -9,7 +9,7 @@ use super::find_store_name;
 use crate::{
     AccessItem, AuditChange, AuditValue, Grant, GrantScope, Keyspace, MemberRef, Rights, RuleRef, TypedKey,
     apply::{Halt, View, access::ownership},
-    audit::fields::{AuditField, ObjectKind, name_binding},
+    audit::fields::{AuditField, EXPIRES, ObjectKind, name_binding},
     key,
     limits::VERSIONS_MAX,
     record::{BindingTarget, NodeRole, RuleResult, SecretRecord, StoreOptions, StoreRecord, Urgency},
@@ -90,7 +90,7 @@ impl Object {
     }
 
     fn expiry(&self, expires: Option<UnixMillis>) -> Property {
-        self.property("expires", expires.map_or_else(|| AuditValue::Text("never".to_owned()), AuditValue::Time))
+        self.property(EXPIRES, expires.map_or_else(|| AuditValue::Text("never".to_owned()), AuditValue::Time))
     }
 
     /// Each role is visible to the auditors of the account or store that it applies to.
@@ -134,7 +134,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
         TypedKey::ReadGrant { consumer, member } => {
             let object = Object {
                 scope: GrantScope::Account(consumer.account),
-                name: format!("read-grant {consumer} {}", member.name),
+                name: ObjectKind::ReadGrant.name_object(format_args!("{consumer} {}", member.name)),
             };
             Ok(Vec::from_iter(
                 view.read(key::ReadGrant { consumer, member })?.map(|grant| object.expiry(grant.expires)),
@@ -281,7 +281,7 @@ fn describe_operator_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
     let member = terms.as_ref().and_then(|terms| terms.member.clone());
     let object = Object {
         scope: GrantScope::whole(own_account(&record.grants, member.as_ref())),
-        name: format!("token {} {token}", record.name),
+        name: ObjectKind::Token.name_object(format_args!("{} {token}", record.name)),
     };
 
     let joined = view.read(key::JoinedRules { token })?.unwrap_or_default();
@@ -307,7 +307,7 @@ fn describe_consumer_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
     let Some(record) = view.read(key::ConsumerToken { hash })? else { return Ok(Vec::new()) };
     let object = Object {
         scope: GrantScope::Account(record.consumer.account),
-        name: format!("consumer-token {} {}", record.consumer, record.token_id),
+        name: ObjectKind::ConsumerToken.name_object(format_args!("{} {}", record.consumer, record.token_id)),
     };
 
     let name = ownership::read_name(view, &AccessItem::ConsumerToken(record.consumer, record.token_id))?;
@@ -327,7 +327,7 @@ fn describe_join_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
 }
 
 fn describe_rule(view: &View<'_>, rule: RuleRef) -> Properties {
-    let object = Object { scope: GrantScope::Cluster, name: format!("rule {rule}") };
+    let object = Object { scope: GrantScope::Cluster, name: ObjectKind::Rule.name_object(&rule) };
     Ok(match view.read(key::Rule { rule })?.map(|record| record.result) {
         Some(RuleResult::Login(terms)) => {
             vec![object.text("member", terms.member.name), object.text("lifetime_ms", terms.lifetime_ms)]
