@@ -77,10 +77,12 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
         if *source.level() > tracing::Level::WARN || !source.target().starts_with("openraft") {
             return true;
         }
-        // This module logs an error only when one side of a call has gone, as after a timeout during an election. The
-        // caller reports what matters.
-        if source.target() == "openraft::raft" && *source.level() == tracing::Level::ERROR {
-            return false;
+        match (source.target(), *source.level()) {
+            // One side of a call has gone, as after a timeout during an election. The caller reports what matters.
+            ("openraft::raft", tracing::Level::ERROR) => return false,
+            // The Raft core logs the same error again when it handles it.
+            ("openraft::replication", tracing::Level::WARN) => return false,
+            _ => {}
         }
 
         let now = self.clock.monotonic();
@@ -194,6 +196,7 @@ mod tests {
             tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish().with(throttle),
             || {
                 for _ in 0..90 {
+                    tracing::warn!(target: "openraft::core", "unreachable");
                     tracing::warn!(target: "openraft::replication", "unreachable");
                     tracing::warn!("ours");
                     clock.advance(Duration::from_secs(1));

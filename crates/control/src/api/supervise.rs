@@ -99,7 +99,8 @@ fn record_outcome(core: &Core, operation: &'static str, call: &Call, started: Du
 fn report_error(core: &Core, operation: &'static str, call: &Call, error: ApiError) -> ApiError {
     // Log denials of authenticated callers. Unauthenticated requests are only counted, because they would flood the log.
     if error.kind == ErrorKind::Denied {
-        tracing::info!(operation, request = call.origin.request, "permission denied");
+        let token = call.lock_trace().token.map(tracing::field::display);
+        tracing::info!(operation, request = call.origin.request, token, "permission denied");
     }
 
     let error = error.with_request_id(call.origin.request.clone());

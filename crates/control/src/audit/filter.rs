@@ -362,7 +362,7 @@ impl Filter {
                 || scopes_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))
             && self.secret.as_ref().is_none_or(secret)
             && self.outcome.is_none_or(|outcome| outcome.matches(rejected))
-            && matches_if_set(self.request, entry.request)
+            && self.request.is_none_or(|id| entry.request == Some(id) || entry.origin.request == id.to_string())
             && self.matches_origin(&entry.origin.peer, &entry.origin.request)
     }
 
@@ -374,7 +374,7 @@ impl Filter {
             && matches_if_set(self.store, row.store)
             && self.secret.is_none()
             && self.outcome.is_none_or(|outcome| outcome == Outcome::Noted || outcome.matches(row.rejected))
-            && self.request.is_none()
+            && self.request.is_none_or(|request| row.request == request.to_string())
             && self.matches_origin(&row.peer, &row.request)
     }
 

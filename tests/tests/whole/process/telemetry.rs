@@ -85,4 +85,10 @@ async fn log_line_names_its_operation_and_request() {
     let line = until_logged(&fleet, "control-1", "permission denied", |_| true).await;
     assert_eq!(line["span"]["operation"], "accounts.create");
     assert_eq!(line["span"]["request"], request_id);
+
+    until("the denial's note", async || {
+        let listed = fleet.cli.ok(&["audit", "list", "--request", &request_id]).await.stdout;
+        if listed.contains("accounts.create") { Ok(()) } else { Err(listed) }
+    })
+    .await;
 }
