@@ -67,6 +67,28 @@ impl From<RecordError> for ApiError {
     }
 }
 
+impl From<SealError> for ApiError {
+    #[track_caller]
+    fn from(error: SealError) -> Self {
+        not_sealed(error)
+    }
+}
+
+/// Converts an error like `?` does. Passing a function to `map_err` would lose the calling line, which is logged.
+pub(crate) trait IntoApi<T> {
+    fn into_api(self) -> Result<T, ApiError>;
+}
+
+impl<T, E> IntoApi<T> for Result<T, E>
+where
+    ApiError: From<E>,
+{
+    #[track_caller]
+    fn into_api(self) -> Result<T, ApiError> {
+        Ok(self?)
+    }
+}
+
 impl From<FieldError> for ApiError {
     fn from(error: FieldError) -> Self {
         Self(error.into())

@@ -26,7 +26,7 @@ use wire::{ErrorKind, internal};
 use self::recipients::Addressee;
 use crate::{
     core::Core,
-    error::{ApiError, broken, not_sealed},
+    error::{ApiError, IntoApi, broken},
 };
 
 /// The secret that a ciphertext is bound to. A value opens only with the location that it was sealed for.
@@ -105,7 +105,7 @@ impl SealingKey {
         epoch: KekEpoch,
         replaces: Option<DekId>,
     ) -> Result<Self, ApiError> {
-        let minted = core.ring.mint_dek(&*core.entropy, domain, epoch, account).map_err(not_sealed)?;
+        let minted = core.ring.mint_dek(&*core.entropy, domain, epoch, account).into_api()?;
         let wrapped = minted.wrapped.as_bytes().to_vec();
         let wrap = WrappedDek { domain: domain.clone(), epoch, bytes: wrapped.clone() };
         let new = NewDek { id: minted.id, wraps: vec![wrap], replaces };
@@ -122,7 +122,7 @@ impl SealingKey {
     ) -> Result<SealedInput, ApiError> {
         let context = self.value_context(location, value_id);
         let wrap = DekWrap { epoch: self.epoch, bytes: &self.wrapped };
-        let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).map_err(not_sealed)?;
+        let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).into_api()?;
         Ok(SealedInput { value_id, dek: self.id, domain: self.domain.clone(), sealed })
     }
 
@@ -334,7 +334,7 @@ fn open_sealed(
         dek: value.dek,
         domain: &value.domain,
     };
-    core.ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).map_err(not_sealed)
+    core.ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).into_api()
 }
 
 /// A new key epoch: the plaintext KEK, and its envelopes for the root key, the nodes and the recovery key.
@@ -388,9 +388,9 @@ pub(crate) async fn make_next_epoch(
         let root = root.as_ref().map(|root| root as &dyn RootProvider);
         let NewKek { kek, commitment, envelopes } =
             NewKek::generate(&*entropy, root, &KekName { cluster, domain: &domain, epoch }, recipients)?;
-        Ok((NewEpoch { domain, epoch, commitment, envelopes }, kek))
+        Ok::<_, seal::SealError>((NewEpoch { domain, epoch, commitment, envelopes }, kek))
     };
-    run_blocking(generate).await?.map_err(not_sealed)
+    run_blocking(generate).await?.into_api()
 }
 
 /// Runs work on a blocking thread. For example, sealing an envelope takes a tenth of a millisecond, and there can be

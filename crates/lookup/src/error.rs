@@ -196,6 +196,15 @@ pub enum LookupError {
 }
 
 impl LookupError {
+    /// Logs what is wrong with the replica, and where that was found. The reader learns neither.
+    #[cold]
+    #[track_caller]
+    pub(crate) fn corrupt(cause: &'static str) -> Self {
+        let location = std::panic::Location::caller();
+        tracing::error!(%location, cause, "the replica is inconsistent");
+        Self::Corrupt
+    }
+
     /// Returns the kind of the error in the table of `wire`, which says what the caller should do.
     pub const fn kind(&self) -> ErrorKind {
         match self {

@@ -247,7 +247,8 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
     ) -> Result<bool, LookupError> {
         let Self { view, consumer, .. } = *self;
         let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
-        let entry = record.version(current).ok_or(LookupError::Corrupt)?;
+        let entry =
+            record.version(current).ok_or_else(|| LookupError::corrupt("a secret's current version is missing"))?;
         if record.account != consumer.account || !view.state.scopes_of(record)?.admits(consumer.kind) {
             return Ok(false);
         }

@@ -473,10 +473,12 @@ fn read_sealed(
     let record = match record {
         Some(record) => record,
         None if disk == DiskRead::Skip && state.value_is_large(permitted.id, value) => return Ok(None),
-        None => return Err(LookupError::Corrupt),
+        None => return Err(LookupError::corrupt("a version's value is missing")),
     };
 
-    let dek = state.dek(permitted.secret.account, record.dek)?.ok_or(LookupError::Corrupt)?;
+    let dek = state
+        .dek(permitted.secret.account, record.dek)?
+        .ok_or_else(|| LookupError::corrupt("a value's data key is missing"))?;
     Ok(Some((record, dek)))
 }
 
@@ -510,7 +512,9 @@ fn unlock_key(
         domain: &record.domain,
     };
 
-    let wrap = dek.wrap(&record.domain).ok_or(LookupError::Corrupt)?;
+    let wrap = dek
+        .wrap(&record.domain)
+        .ok_or_else(|| LookupError::corrupt("a data key is not wrapped for its value's key domain"))?;
     let wrap = DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
     let key =
         serving.keys().derive_value_key(&context, wrap).map_err(|error| convert_seal_error(permitted.id, error))?;

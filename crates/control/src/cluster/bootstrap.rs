@@ -3,7 +3,7 @@
 use crate::{
     api::call::own_call,
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     keys::{NewKek, stored_recipient},
 };
 use std::{
@@ -240,7 +240,7 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
             .consensus
             .local_state()
             .node_even_former(node.id)
-            .map_err(corrupt)
+            .into_api()
             .map_err(rejection_for("register a node"))?;
 
         match known {

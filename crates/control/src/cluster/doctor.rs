@@ -47,7 +47,7 @@ use crate::{
         progress::is_disk_stalled,
     },
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     keys::{exposure, run_blocking},
 };
 
@@ -121,7 +121,7 @@ pub(crate) async fn rescan_if_quick(core: &Arc<Core>, state: &State) -> Result<(
 
     let core = core.clone();
     let state = state.clone();
-    run_blocking(move || run_scan(&core, &state)).await?.map_err(corrupt)
+    run_blocking(move || run_scan(&core, &state)).await?.into_api()
 }
 
 fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
@@ -294,7 +294,7 @@ pub(crate) async fn wait_for_last_report(core: &Core) {
 
 async fn refresh_scan(core: &Arc<Core>) -> JobResult {
     let counting = core.clone();
-    run_blocking(move || run_scan(&counting, &counting.consensus.local_state())).await?.map_err(corrupt)?;
+    run_blocking(move || run_scan(&counting, &counting.consensus.local_state())).await?.into_api()?;
     Ok(Outcome::RunAgainIn(SCAN_INTERVAL.max(core.doctor.scan().cpu_time * SCAN_PAUSE_FACTOR)))
 }
 

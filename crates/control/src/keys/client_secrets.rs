@@ -11,7 +11,7 @@ use wire::parse;
 use super::{SealingKey, SecretLocation, active_epoch};
 use crate::{
     core::Core,
-    error::{ApiError, not_sealed},
+    error::{ApiError, IntoApi},
 };
 
 const NO_ID: [u8; 16] = [0; 16];
@@ -50,7 +50,7 @@ pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) ->
         new_dek: None,
     };
     let value = SealedInput { value_id: ValueId::from_bytes(NO_ID), dek, domain, sealed };
-    key.open(core, locate(&parse::name("name", issuer.to_string())?), &value).map_err(not_sealed)
+    key.open(core, locate(&parse::name("name", issuer.to_string())?), &value).into_api()
 }
 
 /// Builds the command to reseal one client secret that still depends on this epoch, if there is one.

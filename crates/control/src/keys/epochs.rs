@@ -20,7 +20,7 @@ use types::{KekEpoch, KeyDomain, NodeId};
 
 use crate::{
     core::Core,
-    error::{ApiError, not_sealed},
+    error::{ApiError, IntoApi},
     keys::{self, recipients},
 };
 
@@ -185,7 +185,7 @@ async fn seal_envelopes(
         };
         recipients.into_iter().map(seal_for).collect::<Result<Vec<_>, SealError>>()
     });
-    work.await?.map_err(not_sealed)
+    work.await?.into_api()
 }
 
 /// Wraps an epoch under this node's root key, unless the state already has that envelope.
@@ -201,7 +201,7 @@ fn missing_for_root(
     }
 
     let Some(root) = keys::root_key::open_for_sealing(core, state) else { return Ok(None) };
-    let wrapped = core.ring.wrap_kek(&*core.entropy, &root, domain, epoch).map_err(not_sealed)?;
+    let wrapped = core.ring.wrap_kek(&*core.entropy, &root, domain, epoch).into_api()?;
     Ok(Some((EnvelopeHolder::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped.as_bytes().to_vec() })))
 }
 

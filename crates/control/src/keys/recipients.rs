@@ -11,7 +11,7 @@ use state::{
 use types::{KekEpoch, KeyDomain, NodeId};
 
 use crate::{
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     keys,
 };
 
@@ -45,7 +45,7 @@ pub(super) async fn list_lacking(
 ) -> Result<Vec<Addressee>, ApiError> {
     let state = state.clone();
     let domain = domain.clone();
-    keys::run_blocking(move || scan_for_lacking(&state, &domain, epoch, after, limit)).await?.map_err(corrupt)
+    keys::run_blocking(move || scan_for_lacking(&state, &domain, epoch, after, limit)).await?.into_api()
 }
 
 fn scan_for_lacking(

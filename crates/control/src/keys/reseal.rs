@@ -17,7 +17,7 @@ use wire::ErrorKind;
 
 use crate::{
     core::Core,
-    error::{ApiError, not_sealed},
+    error::{ApiError, IntoApi, broken},
     keys::{self, SealingKey, SecretLocation},
 };
 
@@ -147,11 +147,8 @@ impl Plan<'_> {
 
         let location = SecretLocation { store: secret.record.store, secret: secret.id, name: &secret.record.name };
         let sealed = self.key.seal(self.core, location, id, plaintext.expose())?;
-        if self.key.open(self.core, location, &sealed).map_err(not_sealed)?.expose() != plaintext.expose() {
-            return Err(ApiError::new(
-                ErrorKind::Internal,
-                "a re-encrypted value does not decrypt to its original plaintext",
-            ));
+        if self.key.open(self.core, location, &sealed).into_api()?.expose() != plaintext.expose() {
+            return Err(broken("a re-encrypted value does not decrypt to its original plaintext"));
         }
         Ok(Some(ResealedValue { secret: secret.id, replaces: value.dek, value: sealed }))
     }

@@ -19,7 +19,7 @@ use state::{
 use super::client_secrets;
 use crate::{
     core::Core,
-    error::{ApiError, not_sealed},
+    error::{ApiError, IntoApi},
     keys,
     keys::recipients,
 };
@@ -99,7 +99,7 @@ fn rewrap_dek(
     let name = seal::DekName { account: dek.account, dek: dek.id };
     let from = seal::DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
     let wrapped = core.ring.rewrap_dek(&*core.entropy, name, domain, from, domain, active.n);
-    let bytes = wrapped.map_err(not_sealed)?.as_bytes().to_vec();
+    let bytes = wrapped.into_api()?.as_bytes().to_vec();
 
     let wrap = WrappedDek { domain: domain.clone(), epoch: active.n, bytes };
     Ok(Some(Rewrap { account: dek.account, dek: dek.id, from: retired.n, wrap }))

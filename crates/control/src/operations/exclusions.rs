@@ -8,7 +8,7 @@ use types::StoreId;
 use wire::{parse, v1};
 
 use super::lists::run_scan;
-use crate::error::{ApiError, corrupt};
+use crate::error::{ApiError, IntoApi};
 
 /// Fills in each store binding's number of excluded secrets. Scans each store once for each kind of consumer.
 pub(super) async fn add_exclusions(state: &State, bindings: &mut [v1::Binding]) -> Result<(), ApiError> {
@@ -26,7 +26,7 @@ pub(super) async fn add_exclusions(state: &State, bindings: &mut [v1::Binding]) 
         let state = state.clone();
         binding.exclusion = match counted.get(&target).cloned() {
             Some(exclusion) => exclusion,
-            None => run_scan(move || lookup::count_excluded(state.propagated(), store, kind).map_err(corrupt)).await?,
+            None => run_scan(move || lookup::count_excluded(state.propagated(), store, kind).into_api()).await?,
         };
         counted.insert(target, binding.exclusion.clone());
     }

@@ -16,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     operations::{resolve, show},
 };
 
@@ -108,5 +108,5 @@ fn show_account(
 fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, ApiError> {
     state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id)))
         .collect::<Result<_, _>>()
-        .map_err(corrupt)
+        .into_api()
 }

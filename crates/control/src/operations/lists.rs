@@ -32,7 +32,7 @@ use crate::{
     api::{call::Call, caller::Caller, limits::acquire_permit},
     cluster::live::find_counted_domain,
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     operations::{
         resolve::{self, parse_required},
         search::Search,
@@ -119,7 +119,7 @@ fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<
     let is_visible = |id| caller.sees_store(account, id);
     state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, is_visible))
         .collect::<Result<_, _>>()
-        .map_err(corrupt)
+        .into_api()
 }
 
 /// Lists an account's stores, for both gRPC and REST. If the account has no store yet, the default store is created

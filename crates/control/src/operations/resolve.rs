@@ -19,7 +19,7 @@ use wire::{
 use super::apps::view::ResolvedApp;
 use crate::{
     api::caller::Caller,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
 };
 
 pub(crate) struct ResolvedStore {
@@ -189,7 +189,7 @@ pub(super) fn find_in_store(
 ) -> Result<Option<(SecretId, SecretRecord)>, ApiError> {
     let by_id = |id: SecretId| state.secret(store, id).transpose().map(|found| found.map(|record| (id, record)));
     let by_name = |name: &SecretName| state.secret_by_name(store, name).transpose();
-    secret.resolve(by_id, by_name).transpose().map_err(corrupt)
+    secret.resolve(by_id, by_name).transpose().into_api()
 }
 
 /// Finds a deleted secret by its id, or by its name if only one deleted secret had that name. The caller must be

@@ -16,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt, from_rejection, wrong_reply},
+    error::{ApiError, IntoApi, from_rejection, wrong_reply},
     operations::write,
 };
 
@@ -74,7 +74,7 @@ async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) ->
 /// code adds nothing to the log.
 async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, ApiError> {
     let find = |state: &State| {
-        code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(corrupt))
+        code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).into_api())
     };
     if let Some(token) = find(&core.consensus.local_state())? {
         return Ok(Some(token));

@@ -25,7 +25,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt, wrong_reply},
+    error::{ApiError, IntoApi, wrong_reply},
     operations::{
         outcome,
         planning::{Planned, Planning},
@@ -321,7 +321,7 @@ async fn list_deleted(
 async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
     let is_clearing = |state: &State, caller: &Caller| {
         let (_, store) = resolve::deleted_store(state, caller, target)?;
-        Ok(state.store_even_deleting(store).map_err(corrupt)?.is_some())
+        Ok(state.store_even_deleting(store).into_api()?.is_some())
     };
 
     for _ in 0..CLEAR_POLLS_MAX {

@@ -33,7 +33,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
 };
 
 /// A preview names at most this many uses or consumers, and counts the others.
@@ -166,7 +166,7 @@ fn read_store_scopes(state: &State, store: StoreId) -> Result<ScopeSet, ApiError
 type FoundSecret = Result<(SecretId, SecretRecord), ApiError>;
 
 pub(super) fn each_secret(state: &State, store: StoreId) -> impl Iterator<Item = FoundSecret> {
-    state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.map_err(corrupt))
+    state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.into_api())
 }
 
 /// Finds the bindings that lose access if each of these secrets loses the scopes `removed`.

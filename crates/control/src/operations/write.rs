@@ -30,7 +30,7 @@ use crate::{
         caller::Caller,
     },
     core::Core,
-    error::{self, ApiError},
+    error::{self, ApiError, IntoApi},
     keys,
     operations::{
         apps::warnings::VariableChange,
@@ -355,8 +355,7 @@ impl Core {
         Box::pin(async move {
             let Some(sent) = &call.sent else { return Ok(None) };
             let Some(id) = call.retried_request_id() else { return Ok(None) };
-            let recorded =
-                self.find(call, |state, caller| state.request(caller.owner(), id).map_err(error::corrupt)).await?;
+            let recorded = self.find(call, |state, caller| state.request(caller.owner(), id).into_api()).await?;
             let Some(recorded) = recorded else { return Ok(None) };
 
             // A replay bypasses `apply`, so authenticate the caller against the newest state here.
@@ -388,7 +387,7 @@ impl Core {
         // Always use the `global` domain's key, because a retry must be recognised before its store is looked up.
         let global = KeyDomain::global();
         let epoch = keys::active_epoch(self, state, &global)?;
-        self.ring.fingerprint(&global, epoch, &[&sent.content]).map_err(error::not_sealed)
+        self.ring.fingerprint(&global, epoch, &[&sent.content]).into_api()
     }
 
     /// Computes the request's fingerprint with the same key epoch as `recorded`, because the active epoch may have
@@ -397,11 +396,7 @@ impl Core {
         let epoch = seal::fingerprint_epoch(recorded);
         match (epoch == seal::UNKEYED, sent.holds_value) {
             (true, false) => Ok(Some(seal::unkeyed_fingerprint(&[&sent.content]))),
-            (false, true) => self
-                .ring
-                .fingerprint(&KeyDomain::global(), epoch, &[&sent.content])
-                .map(Some)
-                .map_err(error::not_sealed),
+            (false, true) => self.ring.fingerprint(&KeyDomain::global(), epoch, &[&sent.content]).map(Some).into_api(),
             (true, true) | (false, false) => Ok(None),
         }
     }

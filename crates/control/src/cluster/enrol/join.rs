@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::call::Call,
     core::Core,
-    error::{ApiError, broken, not_sealed, wrong_reply},
+    error::{ApiError, IntoApi, broken, wrong_reply},
     keys,
 };
 
@@ -283,7 +283,7 @@ fn seal_envelopes(
             continue;
         }
 
-        let bytes = core.ring.seal_envelope(&*core.entropy, &epoch.domain, epoch.n, node, key).map_err(not_sealed)?;
+        let bytes = core.ring.seal_envelope(&*core.entropy, &epoch.domain, epoch.n, node, key).into_api()?;
         envelopes.push(NodeEnvelope { domain: epoch.domain, epoch: epoch.n, envelope: EnvelopeRecord { bytes } });
     }
     Ok(envelopes)

@@ -31,7 +31,7 @@ use state::{
 use types::{Backoff, LogIndex, Position, UnixMillis};
 
 use super::{draft_backup, note_saved};
-use crate::{core::Core, error::corrupt, keys::run_blocking};
+use crate::{core::Core, error::IntoApi, keys::run_blocking};
 
 /// The node checks this often whether a backup is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -186,7 +186,7 @@ impl Schedule {
 /// Returns the last change that made earlier backups outdated. A read error is logged and ignored, so that regular
 /// backups continue.
 fn find_invalidation(core: &Core) -> Option<BackupInvalidationRecord> {
-    core.consensus.local_state().last_backup_invalidation().map_err(corrupt).ok().flatten()
+    core.consensus.local_state().last_backup_invalidation().into_api().ok().flatten()
 }
 
 /// Lists backups, oldest first. Skips files dated in the future, and warns once about each.

@@ -23,7 +23,7 @@ use crate::{
     },
     audit::{acquire_reader_permit, peers::fetch_entries, prepare_log, show, unread},
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     operations::send_part,
 };
 
@@ -160,7 +160,7 @@ fn send_all(
         ApiError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
     })?;
 
-    let head = state.audit_head().map_err(corrupt)?;
+    let head = state.audit_head().into_api()?;
     let end = head.sequence + 1;
     // After cluster time was reset, timestamps are out of order, so filtering by `before` may leave gaps in the
     // sequence.
@@ -174,7 +174,7 @@ fn send_all(
     };
 
     // Send the header, with the keys that a verifier needs.
-    let set = state.signer_set().map_err(corrupt)?;
+    let set = state.signer_set().into_api()?;
     let signers = set.map(|set| set.keys).unwrap_or_default();
     emit(Part::Begin(v1::AuditBegin {
         cluster_id: core.cluster.to_string(),

@@ -17,7 +17,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, corrupt, from_rejection},
+    error::{ApiError, IntoApi, from_rejection},
     operations::{
         resolve::{self, parse_required},
         show, write,
@@ -103,7 +103,7 @@ fn plan_steps(
     }
 
     let bindings = state::read_all_pages(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true))
-        .map(|bound| bound.map_err(corrupt));
+        .map(|bound| bound.into_api());
     let bindings = bindings
         .map(|bound| bound.and_then(|(name, record)| show::binding(state, &consumer, &name, &record)))
         .collect::<Result<Vec<_>, _>>()?;

@@ -13,12 +13,12 @@ use super::scopes::scopes_for_level;
 use crate::{
     api::call::Call,
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     operations::{resolve::ResolvedSecret, write::convert_check_result},
 };
 
 fn has_edit_lists(state: &State) -> Result<bool, ApiError> {
-    state.supports(Feature::SecretEditLists).map_err(corrupt)
+    state.supports(Feature::SecretEditLists).into_api()
 }
 
 /// Returns the leader if this edit must be forwarded to it to compute the new scopes. Returns `None` on the leader

@@ -13,7 +13,7 @@ use crate::{
     api::call::Call,
     cluster::enrol::{replace, signers},
     core::Core,
-    error::{ApiError, broken, corrupt},
+    error::{ApiError, IntoApi, broken},
     keys,
     operations::outcome,
 };
@@ -144,7 +144,7 @@ pub(crate) fn list_join_tokens(
 /// Finds a current or former node by id or name. If several nodes have had the name, returns the active one, or else
 /// the newest.
 pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, NodeName>) -> Result<(NodeId, NodeRecord), ApiError> {
-    let read = |node| state.node_even_former(node).map_err(corrupt).map(|record| record.map(|record| (node, record)));
+    let read = |node| state.node_even_former(node).into_api().map(|record| record.map(|record| (node, record)));
     let mut found = target.id.map(read).transpose()?.flatten();
     if found.is_none()
         && let Some(name) = &target.name
@@ -231,9 +231,9 @@ fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option
 
 /// Returns true if the rejection may be due to a change in the meantime, so that another attempt may succeed.
 fn has_concurrent_change(now: &State, before: &State, node: NodeId) -> Result<bool, ApiError> {
-    let epochs = |state: &State| keys::all_epochs(state).map_err(corrupt);
+    let epochs = |state: &State| keys::all_epochs(state).into_api();
     let signers =
-        |state: &State| state.settings().map_err(corrupt).map(|settings| settings.map(|settings| settings.signer_set));
+        |state: &State| state.settings().into_api().map(|settings| settings.map(|settings| settings.signer_set));
     let is_revocable = now.node(node)?.is_some_and(|record| record.revoked.is_none()) || now.has_left(node)?;
     let nodes = |state: &State| Ok::<_, ApiError>((state.totals()?.nodes, state.count_members()?));
 

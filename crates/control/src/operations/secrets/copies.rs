@@ -20,7 +20,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{ApiError, broken, corrupt, wrong_reply},
+    error::{ApiError, IntoApi, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
         legacy::scopes::scopes_for_level,
@@ -176,8 +176,7 @@ fn plan_copy(
 ) -> Result<CommandBody, ApiError> {
     let ResolvedCopy { from, to, secrets } = copy;
     let key = SealingKey::for_store(core, state, to.account, to.id, secrets.len())?;
-    let read_scopes =
-        |store| state.store_scopes(store).map(|scopes| scopes.unwrap_or(ScopeSet::WORKERS)).map_err(corrupt);
+    let read_scopes = |store| state.store_scopes(store).map(|scopes| scopes.unwrap_or(ScopeSet::WORKERS)).into_api();
 
     let mut items = Vec::new();
     let mut bytes = 0;

@@ -22,7 +22,7 @@ use crate::{
     },
     cluster::hand_over::hand_to_leader,
     core::Core,
-    error::{ApiError, corrupt},
+    error::{ApiError, IntoApi},
     operations::{
         legacy, outcome,
         resolve::{ResolvedSecret, parse_required},
@@ -77,7 +77,7 @@ async fn change_as_previewed(
 ) -> Result<v1::EditSecretReply, ApiError> {
     let target = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
-    if !core.read(&call, |state, _| state.supports(Feature::SecretEditLists).map_err(corrupt)).await? {
+    if !core.read(&call, |state, _| state.supports(Feature::SecretEditLists).into_api()).await? {
         return Err(crate::error::level_needed(ErrorKind::Level, "a previewed change", Feature::SecretEditLists));
     }
 

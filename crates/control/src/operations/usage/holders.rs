@@ -6,7 +6,7 @@ use std::sync::Arc;
 use state::Right;
 use wire::{parse::SecretTarget, v1};
 
-use super::{Call, Core, Need, Operation, corrupt, parse_required, resolve, run_scan};
+use super::{Call, Core, IntoApi, Need, Operation, parse_required, resolve, run_scan};
 use crate::{
     cluster::{holders::collect_holders, live::find_counted_domain},
     error::ApiError,
@@ -26,7 +26,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> R
 
     let domain = find_counted_domain(&state, secret.store.id);
     let mut reply =
-        run_scan(move || collect_holders(&core, &state, secret.id, &secret.record, domain, &message).map_err(corrupt))
+        run_scan(move || collect_holders(&core, &state, secret.id, &secret.record, domain, &message).into_api())
             .await?;
 
     if !sees_instances {
