@@ -35,7 +35,7 @@ use self::identity::{NodeIdentity, PeerTls, list_reloaders};
 use crate::{
     EdgeError, EdgeOptions, EdgeStatus, FeedDial, Upstreams,
     condition::ConditionWatch,
-    follow::FollowerTask,
+    follow::EdgeHost,
     keys::EdgeKeys,
     probe::probe_tunnel,
     publish::StatePublisher,
@@ -199,7 +199,14 @@ impl Edge {
         // Prepare replication and the calls to the control plane.
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
         let signer = Arc::clone(&identity.signer);
-        let follower_task = FollowerTask {
+        let host = EdgeHost {
+            disk: Arc::clone(&disk),
+            publisher: publisher.clone(),
+            data: data.clone(),
+            table_cache_bytes: config.limits.table_cache_bytes.bytes(),
+        };
+        let supervisor = feed::Supervisor {
+            host: Arc::new(host),
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
             options: FollowerOptions { level: level_max, ..follower_options(&config, cluster, node) },
             clock: Arc::clone(&clock),
@@ -207,9 +214,9 @@ impl Edge {
             disk,
             dial: Arc::new(FeedDial::new(upstreams.clone(), tls.control.clone(), tls.relay.clone())),
             relay: relay.clone(),
-            publisher: Arc::new(publisher),
-            data: data.clone(),
-            table_cache_bytes: config.limits.table_cache_bytes.bytes(),
+            offload: Arc::new(Handle::current()),
+            keys: Arc::clone(&publisher.keys) as _,
+            publish: Arc::new(publisher),
             keepers,
             condition,
             sign: Arc::new(move |bytes: &[u8]| signer.sign(bytes)),
@@ -220,7 +227,7 @@ impl Edge {
         startup.start_tunnel_probe(&reporter);
 
         // Recover the replica from disk, then start the jobs that read it.
-        let follower = follower_task.open().await?;
+        let follower = supervisor.open().await?;
         startup.start_discovery(&jobs);
         let access_log = startup.start_reports(&jobs, &reporter);
 
@@ -230,7 +237,7 @@ impl Edge {
         {
             startup.start_relay(listener, relay, &listeners);
         }
-        tasks.spawn("follow", Box::pin(follower_task.run(follower, tasks.token().child_token())));
+        tasks.spawn("follow", Box::pin(supervisor.run(follower, tasks.token().child_token())));
 
         // Build the services for local clients.
         let services = startup.build_services(&rules, RunnerReports::start(&jobs, reporter), script_files);

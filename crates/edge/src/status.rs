@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use feed::{DISK_STALLED_AFTER, FollowerHealth};
 use lookup::{Authenticator, Lookup, LookupError};
 use lookup_server::Credential;
 use runtime::{
@@ -23,7 +24,7 @@ use types::{ClusterId, NodeId, NodeName, Position, roughly};
 use wire::v1;
 
 use crate::{
-    follow::{DISK_STALLED_AFTER, FollowerHealth, INDEX_FULL},
+    follow::{self, INDEX_FULL},
     keys::EdgeKeys,
     revoked::RevocationFlag,
 };
@@ -108,7 +109,7 @@ impl StatusSource {
         let synced = serving.position().is_some();
         let follower = self.follower.borrow();
 
-        let mut problems = Vec::from_iter(follower.problem());
+        let mut problems = Vec::from_iter(follow::describe_problem(&follower));
         let connected = matches!(*follower, FollowerHealth::Running(_)) && problems.is_empty();
         if serving.is_revoked() {
             problems.push(format!("this node has been revoked: {}", self.revocation_flag.remedy()));
@@ -149,12 +150,12 @@ impl StatusSource {
             connected,
             can_store: !matches!(*follower, FollowerHealth::Failed(_)),
             disk_stalled,
-            index_full: follower.is_index_full(),
+            index_full: follow::is_index_full(&follower),
             clock_behind,
             recent_rejections,
             socket_lost: self.listener_health.is_lost(),
             unlocked: self.only_relays || synced && missing.is_empty() && !serving.keys().is_locked(),
-            progress: follower.progress(),
+            progress: follow::describe_progress(&follower),
             problems,
         }
     }

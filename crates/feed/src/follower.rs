@@ -3,7 +3,8 @@
 //!
 //! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`])
 //! and `verify.rs`. `run.rs` chooses the upstream, and `failover.rs` decides when to leave it. `recovery.rs` runs at
-//! startup, and `snapshots.rs` handles snapshots. This file defines what they need from the edge.
+//! startup, and `snapshots.rs` handles snapshots. `supervisor.rs` replaces a follower whose disk fails. This file
+//! defines what they need from the edge.
 
 mod backlog;
 mod core;
@@ -23,6 +24,7 @@ mod standby;
 mod status;
 mod stream;
 mod stream_hook;
+mod supervisor;
 mod table;
 mod upstreams;
 mod upward;
@@ -47,6 +49,7 @@ pub use self::{
     standby::Handoff,
     status::{FollowerStatus, SyncState},
     stream_hook::StreamHook,
+    supervisor::{DISK_STALLED_AFTER, FollowerHealth, FollowerHost, Supervisor},
     values::LARGE_VALUE_KEY,
 };
 use crate::{Anchor, window::CHAIN_POINT_INTERVAL_REVISIONS};
@@ -116,7 +119,7 @@ pub trait Publish: Send + Sync + 'static {
 
     /// Called with a newer verified state that cannot be written to disk. From then on, a lookup must be allowed by
     /// both the served state and the newer state, so that revocations still take effect.
-    fn restrict(&self, _newer: &Propagated) {}
+    fn restrict(&self, newer: &Propagated);
 
     /// Called with a position that was verified in memory, for measurements. It is not durable or published yet.
     fn verified(&self, _position: Position) {}

@@ -64,9 +64,10 @@ pub use chain_points::{ChainPointsError, decode_chain_points, encode_chain_point
 pub use changes::{Changes, Changing};
 pub use error::{FeedError, VerifyError};
 pub use follower::{
-    Base, CoreOptions, CoreParts, DurablePosition, Follower, FollowerCore, FollowerOptions, FollowerParts,
-    FollowerStatus, HandleOutcome, Handoff, HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish,
-    SnapshotJob, SnapshotProgress, StreamHook, SyncState, Tables, VerifiedCheckpoint,
+    Base, CoreOptions, CoreParts, DISK_STALLED_AFTER, DurablePosition, Follower, FollowerCore, FollowerHealth,
+    FollowerHost, FollowerOptions, FollowerParts, FollowerStatus, HandleOutcome, Handoff, HighWaterMark, KeyReceiver,
+    LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, SnapshotJob, SnapshotProgress, StreamHook, Supervisor, SyncState,
+    Tables, VerifiedCheckpoint,
 };
 pub use follower::{FORMS, Form};
 pub use frames::{ByteStream, FrameServer, subscribe_in_frames};

@@ -149,6 +149,10 @@ impl Publish for Readers {
         }
     }
 
+    fn restrict(&self, newer: &state::Propagated) {
+        self.serving.restrict(newer);
+    }
+
     fn checkpoint(&self, seen: VerifiedCheckpoint) {
         let clock = &**self.serving.clock();
         self.serving.record_checkpoint(match seen.restored_wall {

@@ -59,6 +59,10 @@ impl Newest {
 }
 
 impl Publish for Newest {
+    fn restrict(&self, _newer: &state::Propagated) {
+        unreachable!("these tests start no standby");
+    }
+
     fn publish(&self, served: Arc<ServedState>) {
         *self.0.lock().unwrap() = Some(served);
     }

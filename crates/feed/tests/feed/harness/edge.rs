@@ -59,6 +59,10 @@ impl Observer {
 }
 
 impl Publish for Observer {
+    fn restrict(&self, _newer: &state::Propagated) {
+        unreachable!("these tests start no standby");
+    }
+
     fn publish(&self, served: Arc<ServedState>) {
         for (key, content) in served.state.records() {
             assert!(content.bytes(key).is_ok(), "{key:?} of {} cannot be read as it is shown", served.state.position());

@@ -1,0 +1,263 @@
+//! Keeps a follower running, and reopens it after a disk failure.
+//!
+//! The follower reconnects by itself when a stream closes. But if its log or disk fails, it cannot know what is
+//! durable, so it exits. This module reopens it with exponential backoff, so an edge with a full disk retries until
+//! there is space. Meanwhile, readers keep the last published state. While the disk fails or hangs, a standby follows
+//! in memory, so that revocations still take effect.
+
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use seams::{Clock, Dial, Disk, Entropy, sleep_aligned};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use types::Backoff;
+use wire::internal::{KeeperReport, NodeCondition, SubscribeDown, SubscribeUp};
+
+use super::{
+    CoreOptions, CoreParts, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Handoff,
+    KeyReceiver, NoKeys, Publish, Tables,
+};
+use crate::{FeedError, Offload, Relay, SignReport, blocking::run_blocking};
+
+/// The initial delay before the follower is reopened after a disk failure. The delay doubles with each failure.
+const REOPEN_MIN: Duration = Duration::from_secs(1);
+/// The longest delay before the follower is reopened. Replication therefore resumes within a minute after the disk
+/// recovers.
+const REOPEN_MAX: Duration = Duration::from_secs(60);
+
+pub const DISK_STALLED_AFTER: Duration = Duration::from_secs(3);
+const CONDITION_INTERVAL: Duration = Duration::from_secs(5);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a real edge and a simulated one do differently.
+pub trait FollowerHost: Send + Sync + 'static {
+    fn make_tables(&self) -> Box<dyn Tables>;
+
+    /// Calls [`Follower::run`] where it may block. Dropping the future drops the follower.
+    fn run_follower(&self, follower: Follower, stop: CancellationToken) -> BoxFuture<'static, Result<(), FeedError>>;
+
+    /// Stops serving, because an upstream has proved this node's revocation. It may block. Returns false if the
+    /// revocation is not on disk yet.
+    fn record_revocation(&self) -> bool;
+}
+
+/// The condition of the follower, for status and readiness.
+#[derive(Clone, Default)]
+pub enum FollowerHealth {
+    #[default]
+    Opening,
+    Running(watch::Receiver<FollowerStatus>),
+    /// The follower exited with this error and has not been reopened yet.
+    Failed(String),
+}
+
+/// Everything needed to open and reopen a follower.
+pub struct Supervisor {
+    pub core: CoreOptions,
+    pub options: FollowerOptions,
+    pub host: Arc<dyn FollowerHost>,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
+    pub disk: Arc<dyn Disk>,
+    pub offload: Arc<dyn Offload>,
+    pub dial: Arc<dyn Dial<SubscribeUp, SubscribeDown>>,
+    /// Gets everything that the follower has verified, if this node relays.
+    pub relay: Option<Arc<Relay>>,
+    pub publish: Arc<dyn Publish>,
+    pub keys: Arc<dyn KeyReceiver>,
+    pub keepers: watch::Receiver<KeeperReport>,
+    pub condition: watch::Receiver<NodeCondition>,
+    /// Signs this node's reports while it follows a relay.
+    pub sign: SignReport,
+    pub health: watch::Sender<FollowerHealth>,
+    pub handoff: Arc<Handoff>,
+}
+
+impl Supervisor {
+    /// Recovers from disk, and publishes the newest verifiable state before returning.
+    ///
+    /// # Errors
+    /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the directory.
+    pub async fn open(&self) -> Result<Follower, FeedError> {
+        let options = self.core.clone();
+        let parts = self.build_core_parts(Arc::clone(&self.keys));
+        let opened = run_blocking(&*self.offload, move || FollowerCore::open(options, parts)).await;
+        let mut core = opened.map_err(|_| FeedError::Lost)??;
+
+        if let Some(relay) = &self.relay {
+            core.feed_relay(Arc::clone(relay));
+        }
+        core.attach_handoff(Arc::clone(&self.handoff));
+
+        let mut follower = self.build_follower(core, Arc::clone(&self.keys), self.condition.clone());
+        if let Some(relay) = &self.relay {
+            follower = follower.with_hook(relay.hook()).passing(relay.acks());
+        }
+        self.health.send_replace(FollowerHealth::Running(follower.status()));
+        Ok(follower)
+    }
+
+    fn build_core_parts(&self, keys: Arc<dyn KeyReceiver>) -> CoreParts {
+        CoreParts {
+            clock: Arc::clone(&self.clock),
+            disk: Arc::clone(&self.disk),
+            tables: self.host.make_tables(),
+            publish: Arc::clone(&self.publish),
+            keys,
+        }
+    }
+
+    fn build_follower(
+        &self,
+        core: FollowerCore,
+        keys: Arc<dyn KeyReceiver>,
+        condition: watch::Receiver<NodeCondition>,
+    ) -> Follower {
+        let parts = FollowerParts {
+            dial: Arc::clone(&self.dial),
+            clock: Arc::clone(&self.clock),
+            entropy: Arc::clone(&self.entropy),
+            offload: Arc::clone(&self.offload),
+            keys,
+        };
+        Follower::new(core, self.options.clone(), parts)
+            .reporting(self.keepers.clone(), condition)
+            .signing(Arc::clone(&self.sign))
+    }
+
+    /// Replicates until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.
+    pub async fn run(self, first: Follower, stop: CancellationToken) {
+        let mut follower = first;
+        // Only a durable write resets the backoff. Opening the follower only reads, so it does not prove that the disk
+        // is writable.
+        let mut backoff = Backoff::new(REOPEN_MIN, REOPEN_MAX);
+        let add_reason = |condition: NodeCondition| NodeCondition { cannot_store: true, ..condition };
+
+        while let Err(error) = Box::pin(self.run_follower(follower, &mut backoff, &stop)).await {
+            let reopened = tokio::select! {
+                biased;
+                reopened = self.reopen(error, &mut backoff, &stop) => reopened,
+                never = self.run_standby(add_reason) => match never {},
+            };
+            let Some(reopened) = reopened else { return };
+            follower = reopened;
+        }
+    }
+
+    /// Reopens the follower after a disk failure, retrying with backoff. Returns `None` if `stop` is cancelled first.
+    async fn reopen(&self, mut error: FeedError, backoff: &mut Backoff, stop: &CancellationToken) -> Option<Follower> {
+        loop {
+            let chain = types::with_causes(&error);
+            let pause = backoff.next_pause();
+            metrics::counter!("cinnabar_edge_follower_failures_total", "node" => self.options.node.to_string())
+                .increment(1);
+            tracing::error!(
+                error = chain,
+                retry_in_ms = pause.as_millis() as u64,
+                "replication failed; serving the last verified state and retrying"
+            );
+            self.health.send_replace(FollowerHealth::Failed(chain));
+
+            stop.run_until_cancelled(self.clock.sleep(pause)).await?;
+            match self.open().await {
+                Ok(follower) => return Some(follower),
+                Err(next) => error = next,
+            }
+        }
+    }
+
+    async fn run_standby_during_stalls(&self) -> Infallible {
+        let add_reason = |condition: NodeCondition| NodeCondition { disk_stalled: true, ..condition };
+        let wait_until_stalled = async |is_stalled: bool| {
+            while (self.handoff.disk.blocked_for() >= DISK_STALLED_AFTER) != is_stalled {
+                sleep_aligned(&*self.clock, DISK_CHECK_INTERVAL).await;
+            }
+        };
+
+        loop {
+            wait_until_stalled(true).await;
+            tokio::select! {
+                biased;
+                () = wait_until_stalled(false) => {}
+                never = self.run_standby(add_reason) => match never {},
+            }
+        }
+    }
+
+    /// Replicates in memory only, so that revocations still take effect, until this future is dropped. `add_reason`
+    /// adds the disk problem to each report of the node's condition.
+    async fn run_standby(&self, add_reason: fn(NodeCondition) -> NodeCondition) -> Infallible {
+        let read_condition = || add_reason(self.condition.borrow().clone());
+        let (reports, condition) = watch::channel(read_condition());
+        let report_changes = async {
+            loop {
+                self.clock.sleep(CONDITION_INTERVAL).await;
+                reports.send_replace(read_condition());
+            }
+        };
+
+        let core = FollowerCore::open_standby(
+            self.core.clone(),
+            self.build_core_parts(Arc::new(NoKeys)),
+            Arc::clone(&self.handoff),
+        );
+        let Some(standby) = core.map(|core| self.build_follower(core, Arc::new(NoKeys), condition)) else {
+            return pending().await;
+        };
+
+        let revoked = self.wait_for_revocation(standby.revocation());
+        tokio::select! {
+            biased;
+            () = revoked => {}
+            () = report_changes => {}
+            Err(error) = self.host.run_follower(standby, CancellationToken::new()) => {
+                tracing::error!(
+                    error = types::with_causes(&error),
+                    "cannot follow in memory; revocations are delayed until the disk works"
+                );
+            }
+        }
+        pending().await
+    }
+
+    async fn run_follower(
+        &self,
+        follower: Follower,
+        backoff: &mut Backoff,
+        stop: &CancellationToken,
+    ) -> Result<(), FeedError> {
+        let status = follower.status();
+        let durable = status.borrow().durable;
+
+        let revoked = self.wait_for_revocation(follower.revocation());
+        let mut running = self.host.run_follower(follower, stop.clone());
+        let result = tokio::select! {
+            biased;
+            () = revoked => running.await,
+            result = &mut running => result,
+            never = self.run_standby_during_stalls() => match never {},
+        };
+
+        if status.borrow().durable > durable {
+            backoff.reset();
+        }
+        result
+    }
+
+    /// Completes when an upstream has sent this node's signed revocation, and the edge has recorded it on disk. The
+    /// edge cannot rely on replication to learn of its revocation, because upstreams stop replicating to a revoked node
+    /// (P7).
+    async fn wait_for_revocation(&self, proved: CancellationToken) {
+        proved.cancelled().await;
+
+        loop {
+            let host = Arc::clone(&self.host);
+            let recorded = run_blocking(&*self.offload, move || host.record_revocation());
+            if recorded.await.is_ok_and(|is_recorded| is_recorded) {
+                return;
+            }
+            self.clock.sleep(REOPEN_MAX).await;
+        }
+    }
+}
