@@ -77,7 +77,7 @@ impl NodeDisk {
         self.disk.set_faults(DiskFaults { capacity: is_full.then_some(0), ..DiskFaults::default() });
     }
 
-    /// Stalls all writes to a voter's Raft log, or resumes them.
+    /// Stalls a voter's Raft log or an edge's follower, or resumes it.
     pub(super) fn set_hung(&self, is_hung: bool) {
         lock(&self.power.state).is_hung = is_hung;
     }

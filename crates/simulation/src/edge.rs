@@ -1,41 +1,41 @@
 //! A simulated edge. It runs the real follower and lookup path on a simulated disk, in a process that can crash. It may
 //! also act as a relay.
 
+mod host;
+
 use std::{
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use consensus::Drive;
 use feed::{
-    Anchor, CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus,
-    Inline, KeyReceiver, OpenTable, Publish, Relay, RelayOptions, RelayParts, Session, Tables, VerifiedCheckpoint,
+    Anchor, CoreOptions, FeedError, FollowerHealth, FollowerOptions, FollowerStatus, Handoff, Inline, KeyReceiver,
+    OpenTable, Publish, Relay, RelayOptions, RelayParts, Session, Supervisor, Tables, VerifiedCheckpoint,
     serve_subscriber,
 };
 use lookup::{Checkpoint, Lookup, Serving};
-use openraft::AsyncRuntime;
 use seal::KeyRing;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::ServedState;
 use storage::{MemTable, table::Visit};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::NodeId;
 use wire::internal::KeyEpoch;
 
+use self::host::SimHost;
 use super::{
     clock::{SimClock, Skew},
     disk::NodeDisk,
-    runtime::{NodeRuntime, Process, lock},
+    runtime::{Process, lock},
     shape::CLUSTER,
     tree::{Epochs, TreeNode, node_key},
     voter::{Shared, VoterSizes},
 };
-
-/// The pause before an edge opens a failed disk again, as in production.
-const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
 /// The capacity of the cache of prepared lookups. It is small, so that evictions occur.
 const LOOKUP_CACHE_BYTES: u64 = 32 << 10;
@@ -116,14 +116,9 @@ struct Running {
     process: Process,
     stop: CancellationToken,
     lookup: Arc<Lookup>,
-    /// The number of invalid messages that this process has rejected.
-    faults: Arc<AtomicU64>,
-    status: Arc<Mutex<FollowerStatus>>,
+    host: Arc<SimHost>,
+    health: watch::Receiver<FollowerHealth>,
     exited: Arc<AtomicBool>,
-    /// Set from a disk failure until the process has reopened the disk.
-    disk_closed: Arc<AtomicBool>,
-    /// Set when an upstream has proved that this node was revoked.
-    knows_revocation: Arc<AtomicBool>,
     relay: Option<Arc<Relay>>,
     epochs: Arc<Epochs>,
 }
@@ -161,126 +156,6 @@ impl Publish for Readers {
         });
         self.shared.oracle.on_edge_checkpoint(self.node, seen);
     }
-}
-
-/// Runs an edge's follower, and holds everything needed to reopen it.
-struct FollowerTask {
-    core: CoreOptions,
-    node: NodeId,
-    tree_node: TreeNode,
-    relay: Option<Arc<Relay>>,
-    epochs: Arc<Epochs>,
-    clock: Arc<SimClock>,
-    disk: NodeDisk,
-    table: EdgeTable,
-    readers: Arc<Readers>,
-    seeds: SimEntropy,
-    shared: Shared,
-}
-
-impl FollowerTask {
-    fn open(&self) -> Result<Follower, FeedError> {
-        let parts = CoreParts {
-            clock: self.clock.clone(),
-            disk: Arc::new(self.disk.clone()),
-            tables: Box::new(self.table.clone()),
-            publish: self.readers.clone(),
-            keys: self.epochs.clone(),
-        };
-        let mut core = FollowerCore::open(self.core.clone(), parts)?;
-        if let Some(relay) = &self.relay {
-            core.feed_relay(relay.clone());
-        }
-
-        let parts = FollowerParts {
-            dial: self.shared.network.dialer(&self.tree_node),
-            clock: self.clock.clone(),
-            entropy: Arc::new(SimEntropy::new(self.seeds.number())),
-            offload: Arc::new(Inline),
-            keys: self.epochs.clone(),
-        };
-        let options =
-            FollowerOptions { backoff_max: Duration::from_secs(2), ..FollowerOptions::new(CLUSTER, self.node) };
-        let key = node_key(self.node);
-        let follower = Follower::new(core, options, parts)
-            .signing(Arc::new(move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()))));
-
-        Ok(match &self.relay {
-            Some(relay) => follower.with_hook(relay.hook()).passing(relay.acks()),
-            None => follower,
-        })
-    }
-
-    /// Runs the follower as production does. After a disk failure the follower is reopened, and readers keep the last
-    /// published state meanwhile.
-    async fn run(self, mut follower: Follower, running: Running) {
-        loop {
-            let status = follower.status();
-            let revocation = follower.revocation();
-            *lock(&running.status) = status.borrow().clone();
-
-            let result = tokio::select! {
-                biased;
-                result = follower.run(running.stop.clone()) => result,
-                () = mirror_status(status, revocation, &running) => Ok(()),
-            };
-            let error = match result {
-                Ok(()) => break,
-                Err(error) => error,
-            };
-
-            self.shared.history.event(format_args!(
-                "edge {} has lost its disk: {}",
-                self.node,
-                types::with_causes(&error)
-            ));
-            self.shared.history.count("followers opened again");
-
-            running.disk_closed.store(true, Ordering::Relaxed);
-            let Some(reopened) = self.reopen(&running.stop).await else { break };
-            running.disk_closed.store(false, Ordering::Relaxed);
-            follower = reopened;
-        }
-
-        running.exited.store(true, Ordering::Relaxed);
-    }
-
-    /// Retries until the follower opens. Returns `None` if the edge is stopped first.
-    async fn reopen(&self, stop: &CancellationToken) -> Option<Follower> {
-        loop {
-            NodeRuntime::sleep(REOPEN_DELAY).await;
-            if stop.is_cancelled() {
-                return None;
-            }
-
-            self.shared.oracle.on_edge_reopen(self.node);
-            match self.open() {
-                Ok(follower) => return Some(follower),
-                Err(error) => self.shared.history.event(format_args!(
-                    "edge {} cannot open: {}",
-                    self.node,
-                    types::with_causes(&error)
-                )),
-            }
-        }
-    }
-}
-
-/// Copies each status change of the follower into `running`. Never returns.
-async fn mirror_status(
-    mut status: tokio::sync::watch::Receiver<FollowerStatus>,
-    revocation: CancellationToken,
-    running: &Running,
-) {
-    let earlier_faults = running.faults.load(Ordering::Relaxed);
-    while status.changed().await.is_ok() {
-        let latest = status.borrow_and_update().clone();
-        running.faults.store(earlier_faults + latest.faults, Ordering::Relaxed);
-        running.knows_revocation.fetch_or(revocation.is_cancelled(), Ordering::Relaxed);
-        *lock(&running.status) = latest;
-    }
-
-    std::future::pending().await
 }
 
 impl Edge {
@@ -357,23 +232,42 @@ impl Edge {
 
         let relay = self.tree_node.relays.then(|| self.open_relay(clock.clone()));
         let epochs = Epochs::new(self.node);
-        let task = FollowerTask {
-            core,
+        let handoff = Handoff::new(clock.clone());
+        let host = Arc::new(SimHost {
             node: self.node,
-            tree_node: self.tree_node.clone(),
-            relay: relay.clone(),
-            epochs: epochs.clone(),
-            clock,
             disk: self.disk(),
             table: lock(&self.table).clone(),
-            readers: Arc::new(Readers { node: self.node, serving, shared: self.shared.clone() }),
-            seeds: SimEntropy::new(self.seeds.number()),
+            handoff: handoff.clone(),
             shared: self.shared.clone(),
+            statuses: Mutex::default(),
+            knows_revocation: AtomicBool::new(false),
+        });
+        let key = node_key(self.node);
+        let supervisor = Supervisor {
+            core,
+            options: FollowerOptions {
+                backoff_max: Duration::from_secs(2),
+                ..FollowerOptions::new(CLUSTER, self.node)
+            },
+            host: host.clone(),
+            clock,
+            entropy: Arc::new(SimEntropy::new(self.seeds.number())),
+            disk: Arc::new(self.disk()),
+            offload: Arc::new(Inline),
+            dial: self.shared.network.dialer(&self.tree_node),
+            relay: relay.clone(),
+            publish: Arc::new(Readers { node: self.node, serving, shared: self.shared.clone() }),
+            keys: epochs.clone(),
+            keepers: watch::Sender::default().subscribe(),
+            condition: watch::Sender::default().subscribe(),
+            sign: Arc::new(move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()))),
+            health: watch::Sender::default(),
+            handoff,
         };
 
         // Recover from the disk inside the new process.
-        let opened = process.call(async move { task.open().map(|follower| (task, follower)) }).await;
-        let (task, follower) = match opened.unwrap_or(Err(FeedError::Lost)) {
+        let opened = process.call(async move { supervisor.open().await.map(|follower| (supervisor, follower)) }).await;
+        let (supervisor, follower) = match opened.unwrap_or(Err(FeedError::Lost)) {
             Ok(opened) => opened,
             Err(error) => {
                 process.kill();
@@ -386,11 +280,9 @@ impl Edge {
             process: process.clone(),
             stop: CancellationToken::new(),
             lookup,
-            faults: Arc::default(),
-            status: Arc::new(Mutex::new(follower.status().borrow().clone())),
+            host,
+            health: supervisor.health.subscribe(),
             exited: Arc::default(),
-            disk_closed: Arc::default(),
-            knows_revocation: Arc::default(),
             relay: relay.clone(),
             epochs,
         };
@@ -398,7 +290,11 @@ impl Edge {
         if let Some(relay) = relay {
             self.listen(relay, process.clone());
         }
-        process.spawn(task.run(follower, running.clone()));
+        let Running { stop, exited, .. } = running.clone();
+        process.spawn(async move {
+            Box::pin(supervisor.run(follower, stop)).await;
+            exited.store(true, Ordering::Relaxed);
+        });
         *lock(&self.running) = Some(running);
         Ok(())
     }
@@ -427,7 +323,7 @@ impl Edge {
     }
 
     pub(super) fn knows_revocation(&self) -> bool {
-        lock(&self.running).as_ref().is_some_and(|running| running.knows_revocation.load(Ordering::Relaxed))
+        lock(&self.running).as_ref().is_some_and(|running| running.host.knows_revocation.load(Ordering::Relaxed))
     }
 
     pub(super) fn held_epochs(&self) -> Vec<KeyEpoch> {
@@ -438,9 +334,11 @@ impl Edge {
         lock(&self.running).is_some()
     }
 
-    /// Returns the status that the follower reports.
+    /// Returns the status that the follower reports, unless its disk has failed.
     pub(super) fn status(&self) -> Option<FollowerStatus> {
-        lock(&self.running).as_ref().map(|running| lock(&running.status).clone())
+        let health = lock(&self.running).as_ref()?.health.borrow().clone();
+        let FollowerHealth::Running(status) = health else { return None };
+        Some(status.borrow().clone())
     }
 
     /// Returns the lookup path of the running process.
@@ -450,8 +348,7 @@ impl Edge {
 
     /// Whether values on disk are unreadable, because a disk fault is active or the disk is not reopened yet.
     pub(super) fn disk_fails(&self) -> bool {
-        self.disk().is_failing()
-            || lock(&self.running).as_ref().is_some_and(|running| running.disk_closed.load(Ordering::Relaxed))
+        self.disk().is_failing() || self.status().is_none()
     }
 
     /// Shuts the process down gracefully.
@@ -534,8 +431,8 @@ impl Edge {
         self.shared.oracle.on_edge_disk_lost(self.node);
     }
 
-    fn terminate(&self, Running { process, faults, .. }: &Running) {
-        for _ in 0..faults.load(Ordering::Relaxed) {
+    fn terminate(&self, Running { process, host, .. }: &Running) {
+        for _ in 0..host.count_rejected_messages() {
             self.shared.history.count("faults refused");
         }
 

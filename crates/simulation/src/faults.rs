@@ -94,6 +94,7 @@ pub(crate) enum EdgeFault {
     Backup,
     Restore,
     FullDisk,
+    HungDisk,
     SetClock,
     Tamper,
     Revoke,
@@ -238,7 +239,7 @@ impl<'a> Lane<'a> {
     }
 
     fn next_edge_fault(&self) -> EdgeFault {
-        match self.draw(100) {
+        match self.draw(108) {
             0..14 => EdgeFault::Crash,
             14..34 => EdgeFault::LosePower,
             34..42 => EdgeFault::Restart,
@@ -251,6 +252,7 @@ impl<'a> Lane<'a> {
             77..83 => EdgeFault::FullDisk,
             83..88 => EdgeFault::SetClock,
             88..96 => EdgeFault::Tamper,
+            96..104 => EdgeFault::HungDisk,
             _ => EdgeFault::Revoke,
         }
     }
@@ -540,6 +542,12 @@ impl<'a> Lane<'a> {
                 edge.disk().set_full(true);
                 self.pause(1_500).await;
                 edge.disk().set_full(false);
+            }
+            EdgeFault::HungDisk => {
+                sim.history.count("hung disks");
+                edge.disk().set_hung(true);
+                self.pause(8_000).await;
+                edge.disk().set_hung(false);
             }
             EdgeFault::SetClock if sim.clocks_jump => {
                 sim.history.count("clocks set");

@@ -133,6 +133,7 @@ fn perform_lookup(edge: &Edge, lookup: &Lookup, request: &LookupRequest, caller:
             age: found.age,
         }),
         published: serving.position(),
+        unstored: serving.unstored_state().map(|state| state.position()),
         age: serving.age(),
         disk_fails: edge.disk_fails(),
     }

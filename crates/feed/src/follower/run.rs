@@ -161,6 +161,11 @@ impl Follower {
         self
     }
 
+    /// Whether this follower replicates only in memory.
+    pub fn is_standby(&self) -> bool {
+        self.core.is_standby()
+    }
+
     pub fn status(&self) -> watch::Receiver<FollowerStatus> {
         self.status.subscribe()
     }

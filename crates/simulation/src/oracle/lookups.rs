@@ -4,7 +4,8 @@
 //! - P5: An edge reports an object as absent, unbound or revoked only if it is so in the replica. It satisfies the
 //!   requested position and age or rejects the lookup, and rejects for no other reason. The reported age is at least
 //!   that of the oldest missing change.
-//! - P7: A revoked token or edge stops working within the configured bound, plus one second and the clock skew.
+//! - P7: A revoked token or edge stops working within the configured bound, plus one second and the clock skew. An
+//!   edge enforces each revocation that it has verified, even if it could not store it.
 //! - P9: An edge serves a rollout's candidate if and only if a stage reached at that position includes the edge.
 
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub(crate) struct LookupResponse {
     pub(crate) outcome: Result<ServedValue, LookupError>,
     /// The position that the edge has published.
     pub(crate) published: Option<Position>,
+    /// A later position that the edge has verified but could not store.
+    pub(crate) unstored: Option<Position>,
     pub(crate) age: Age,
     /// Whether a disk fault was active.
     pub(crate) disk_fails: bool,
@@ -105,7 +108,7 @@ impl Model {
             return Err(("P3", format!("it answers from {position}")));
         }
 
-        match self.expected(edge, request, position) {
+        match self.expected_despite(edge, request, position, response.unstored) {
             Ok((wanted, at)) if wanted == served.value.as_slice() && at == version => {}
             Ok((_, at))
                 if at != version && request.secret.as_ref().is_some_and(|name| STAGED.contains(&name.as_str())) =>
@@ -121,6 +124,11 @@ impl Model {
             Err(kind) => return Err(("P6", format!("it answers with a value; {kind:?} is right"))),
         }
 
+        if let Some(unstored) = response.unstored
+            && let Err(kind @ (ErrorKind::Revoked | ErrorKind::NotBound)) = self.expected(edge, request, unstored)
+        {
+            return Err(("P7", format!("it returns a value; at {unstored}, which it has verified, {kind:?} is right")));
+        }
         if self.is_revoked(edge, position) {
             return Err(("P7", "it serves from a state in which it is revoked itself".to_owned()));
         }
@@ -200,6 +208,9 @@ impl Model {
                 if is_behind {
                     return violation("it is behind what was demanded, and knows what is not there");
                 }
+                if response.unstored.is_some_and(|unstored| self.was_withdrawn(edge, request, at, unstored)) {
+                    return Ok(());
+                }
                 match self.expected(edge, request, at) {
                     Err(expected) if expected == kind => Ok(()),
                     Err(expected) => violation(&format!("{expected:?} is right")),
@@ -208,6 +219,15 @@ impl Model {
             }
             _ => violation("there is no reason for this"),
         }
+    }
+
+    /// Whether the lookup was denied or rebound at any position after `published`, up to `unstored`.
+    fn was_withdrawn(&self, edge: NodeId, request: &LookupRequest, published: Position, unstored: Position) -> bool {
+        let find_binding = |at| self.state_at(at)?.binding(&request.consumer, &request.binding).ok()?;
+        let revisions = published.revision.get() + 1..=unstored.revision.get();
+        revisions
+            .map(|revision| Position { revision: types::Revision::new(revision), ..published })
+            .any(|at| self.expected(edge, request, at).is_err() || find_binding(at) != find_binding(published))
     }
 
     fn is_revoked(&self, edge: NodeId, at: Position) -> bool {
@@ -221,6 +241,17 @@ impl Model {
 
     /// Returns the value that a lookup must get from the state at a position, or the kind of its rejection.
     fn expected(&self, edge: NodeId, request: &LookupRequest, at: Position) -> Result<(&[u8], Version), ErrorKind> {
+        self.expected_despite(edge, request, at, None)
+    }
+
+    /// Like `expected`, for an edge that knows which candidates were dropped up to `unstored`.
+    fn expected_despite(
+        &self,
+        edge: NodeId,
+        request: &LookupRequest,
+        at: Position,
+        unstored: Option<Position>,
+    ) -> Result<(&[u8], Version), ErrorKind> {
         let corrupt = |_| ErrorKind::Internal;
         let state = self.state_at(at).ok_or(ErrorKind::Internal)?;
 
@@ -246,7 +277,9 @@ impl Model {
             return Err(if named { ErrorKind::Absent } else { ErrorKind::ScopeNotAllowed });
         }
 
-        let current = find_candidate(state, id, edge).map_err(corrupt)?.unwrap_or(secret.current);
+        let newer = unstored.and_then(|unstored| self.state_at(unstored));
+        let is_kept = |version: &Version| newer.is_none_or(|newer| matches!(newer.dropped(id, *version), Ok(None)));
+        let current = find_candidate(state, id, edge).map_err(corrupt)?.filter(is_kept).unwrap_or(secret.current);
         let current = secret.version(current).ok_or(ErrorKind::Absent)?;
         let value = self.values.get(&current.value_id).ok_or(ErrorKind::Internal)?;
         Ok((value.plaintext.as_slice(), current.version))
