@@ -32,8 +32,8 @@ pub(crate) fn start(jobs: &Jobs, serving: Arc<Serving>, upstreams: Upstreams, in
 
 impl Discovery {
     async fn refresh(&mut self) -> JobResult {
-        let Some(served) = self.serving.served_state() else { return Ok(Outcome::Skipped) };
-        let current = list_control_nodes(&served.state)?;
+        let Some(state) = self.serving.newest_state() else { return Ok(Outcome::Skipped) };
+        let current = list_control_nodes(&state)?;
         let file = self.file.clone();
         self.upstreams.set_discovered(current.addresses());
 

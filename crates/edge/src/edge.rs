@@ -402,7 +402,7 @@ impl Startup<'_> {
             source: Arc::new(source),
             users: list_reloaders(self.identity, self.tls),
             trust: Some(Box::new(move || {
-                let trust = serving.served_state()?.state.trust().ok().flatten()?;
+                let trust = serving.newest_state()?.trust().ok().flatten()?;
                 Some(Trust::from_record(&trust, serving.clock().wall()))
             })),
             doubted: self.upstreams.certificate_rejected(),

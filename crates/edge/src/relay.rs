@@ -128,7 +128,7 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
 
     // Accept a certificate for a new key that replaces the node's registered key. The registry still has the old key
     // while the replacement is in progress, or after an older backup was restored.
-    let registered = serving.served_state().and_then(|served| Some(served.state.node(node).ok()??.public_key));
+    let registered = serving.newest_state().and_then(|state| Some(state.node(node).ok()??.public_key));
     let public_key =
         registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());
     let session = Session { public_key: Some(public_key), ..Session::new(node) };
@@ -150,7 +150,7 @@ struct Registry(Arc<Serving>);
 
 impl Registered for Registry {
     fn is_registered(&self, certificate: &PeerCertificate) -> bool {
-        let record = certificate.identity.node().and_then(|node| self.0.served_state()?.state.node(node).ok()?);
+        let record = certificate.identity.node().and_then(|node| self.0.newest_state()?.node(node).ok()?);
         record.is_some_and(|record| record.revoked.is_none() && certificate.continues(&record.public_key))
     }
 }

@@ -58,12 +58,12 @@ impl ServerCheck for UpstreamVerifier {
             None => return Err("the server presented a consumer certificate".to_owned()),
         };
 
-        let served = self.serving.served_state();
-        if !server.may_control() && served.as_ref().is_some_and(|served| is_former(&served.state, node)) {
+        let state = self.serving.newest_state();
+        if !server.may_control() && state.as_ref().is_some_and(|state| is_former(state, node)) {
             return Err(format!("the server is node {node}, which was revoked or has left"));
         }
 
-        let (record, initial_peer) = match served.map(|served| served.state.node(node)) {
+        let (record, initial_peer) = match state.map(|state| state.node(node)) {
             Some(Ok(record)) => (record, None),
             Some(Err(_)) => return Err(format!("cannot read this edge's record of node {node}")),
             None => (None, self.peers.find(node)),

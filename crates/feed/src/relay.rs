@@ -12,7 +12,7 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. A relay offers only states that it has verified.
+//! 1. A relay offers only states that it has verified. Its position never decreases.
 //! 2. No node is both in a relay's path and one of its subscribers. One lock covers both, so if two relays dial each
 //!    other at the same moment, at most one gets a stream.
 //! 3. Three or more relays can form a loop at the same moment, because each has a stale path. No subscriber is ahead of
@@ -81,12 +81,16 @@ pub struct Relay {
     below: KeysBelow,
     /// Whether an upstream has proved that this relay was revoked.
     is_revoked: AtomicBool,
+    /// Held while a state is passed to the fanout. Around a disk fault, two followers do that (`standby.rs`).
+    advancing: Mutex<()>,
 }
 
 #[derive(Default)]
 struct Neighbours {
     /// The nodes from the control plane down to this relay's upstream. Empty while the relay is disconnected.
     above: Vec<NodeId>,
+    /// Counts the streams to upstreams. Only the newest one may change `above`.
+    newest_stream: u64,
     /// The number of open streams of each subscriber.
     children: BTreeMap<NodeId, usize>,
 }
@@ -99,7 +103,13 @@ impl Relay {
         let below = KeysBelow::open(disk, &options.dir, clock.monotonic());
         let acks = Acks::new(AcksOptions::default(), clock.clone());
         let fanout = Fanout::new(options.stream, None, clock, offload, acks);
-        Arc::new(Self { fanout, neighbours: Mutex::default(), below, is_revoked: AtomicBool::new(false) })
+        Arc::new(Self {
+            fanout,
+            neighbours: Mutex::default(),
+            below,
+            is_revoked: AtomicBool::new(false),
+            advancing: Mutex::default(),
+        })
     }
 
     /// Returns the hook through which the relay exchanges messages with its upstream. Pass it to
@@ -133,16 +143,23 @@ impl Relay {
 
     /// Replaces the relay's whole state with a verified one, at startup or after a snapshot.
     pub(crate) fn replace(&self, state: &Propagated, signature: Bytes) {
-        if !self.is_revoked.load(Ordering::Relaxed) {
+        let _advancing = self.advancing.lock();
+        if self.may_advance_to(state) {
             self.fanout.replace(state, SignatureSource::Received(signature));
         }
     }
 
     /// Forwards verified change sets. `signature` is the signed statement for `state`, the state after them.
     pub(crate) fn forward(&self, sets: &[Arc<ChangeSet>], state: &Propagated, signature: Bytes) {
-        if !self.is_revoked.load(Ordering::Relaxed) {
+        let _advancing = self.advancing.lock();
+        if self.may_advance_to(state) {
             self.fanout.advance(sets, state, SignatureSource::Received(signature), &Touched::by(sets));
         }
+    }
+
+    /// After a disk fault, the regular follower verifies again what the standby has forwarded.
+    fn may_advance_to(&self, state: &Propagated) -> bool {
+        !self.is_revoked.load(Ordering::Relaxed) && state.position() >= self.head()
     }
 
     /// Closes all streams and stops serving if `revoked` is this relay.
@@ -172,10 +189,20 @@ impl Relay {
         is_valid || mutation::is_on(Mutation::LoopUnnoticed)
     }
 
+    /// Returns the number of a new stream to an upstream.
+    fn begin_stream(&self) -> u64 {
+        let mut neighbours = self.neighbours.lock();
+        neighbours.newest_stream += 1;
+        neighbours.newest_stream
+    }
+
     /// Records `path`, the nodes from the control plane down to this relay's upstream. Pass an empty path after a
     /// disconnect. Returns false if the path would form a loop.
-    fn follow_path(&self, path: &[u64]) -> bool {
+    fn follow_path(&self, stream: u64, path: &[u64]) -> bool {
         let mut neighbours = self.neighbours.lock();
+        if stream != neighbours.newest_stream {
+            return true;
+        }
         if !self.may_follow(&neighbours, path) {
             return false;
         }

@@ -249,6 +249,11 @@ impl Serving {
         }
     }
 
+    /// Returns the newest verified state, stored or not. It decides which nodes and CAs are trusted.
+    pub fn newest_state(&self) -> Option<Propagated> {
+        self.view.load().as_ref().map(|view| view.unstored.as_ref().unwrap_or(&view.state).clone())
+    }
+
     /// Rejects all lookups from now on, because this node was revoked. Only a new process with another identity can
     /// serve again.
     pub fn revoke(&self) {

@@ -2,7 +2,7 @@
 //!
 //! A *standby* is a second follower whose core has no files. It continues from the last state that this process
 //! verified, checks everything as usual, and hands each state to [`Publish::restrict`](super::Publish::restrict), where
-//! it can only deny lookups.
+//! it can only deny lookups. On a relay, it forwards everything as the regular follower does.
 //!
 //! **Invariants**
 //! 1. A standby never touches the disk. It publishes no state and no checkpoint, and acknowledges nothing.

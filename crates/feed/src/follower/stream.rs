@@ -88,7 +88,10 @@ impl Follower {
             }
             _ => {}
         }
-        self.upward.reporter.end();
+        // A relay collects its reports for the newer stream now.
+        if !self.upward.reporter.is_displaced() {
+            self.upward.reporter.end();
+        }
 
         let lasted = self.parts.clock.monotonic().saturating_sub(began);
         (end, StreamRecord { lasted, was_fresh: failover.pace.was_fresh, was_current: failover.pace.was_current })
@@ -144,6 +147,10 @@ impl Follower {
                 () = &mut timer => Event::Timer,
                 () = self.upward.reporter.until_due() => Event::Reports,
             };
+
+            if self.upward.reporter.is_displaced() && !matches!(event, Event::Snapshot(_)) {
+                return Err(StreamEnd::Displaced);
+            }
 
             // Bytes of a change that is still arriving count as progress.
             let received = link.receiver.count_received_bytes();

@@ -3,7 +3,7 @@
 //! The follower reconnects by itself when a stream closes. But if its log or disk fails, it cannot know what is
 //! durable, so it exits. This module reopens it with exponential backoff, so an edge with a full disk retries until
 //! there is space. Meanwhile, readers keep the last published state. While the disk fails or hangs, a standby follows
-//! in memory, so that revocations still take effect.
+//! in memory, so that revocations still take effect, here and behind a relay.
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
@@ -85,15 +85,9 @@ impl Supervisor {
         let opened = run_blocking(&*self.offload, move || FollowerCore::open(options, parts)).await;
         let mut core = opened.map_err(|_| FeedError::Lost)??;
 
-        if let Some(relay) = &self.relay {
-            core.feed_relay(Arc::clone(relay));
-        }
         core.attach_handoff(Arc::clone(&self.handoff));
 
-        let mut follower = self.build_follower(core, Arc::clone(&self.keys), self.condition.clone());
-        if let Some(relay) = &self.relay {
-            follower = follower.with_hook(relay.hook()).passing(relay.acks());
-        }
+        let follower = self.build_follower(core, Arc::clone(&self.keys), self.condition.clone());
         self.health.send_replace(FollowerHealth::Running(follower.status()));
         Ok(follower)
     }
@@ -110,7 +104,7 @@ impl Supervisor {
 
     fn build_follower(
         &self,
-        core: FollowerCore,
+        mut core: FollowerCore,
         keys: Arc<dyn KeyReceiver>,
         condition: watch::Receiver<NodeCondition>,
     ) -> Follower {
@@ -121,9 +115,17 @@ impl Supervisor {
             offload: Arc::clone(&self.offload),
             keys,
         };
-        Follower::new(core, self.options.clone(), parts)
+        if let Some(relay) = &self.relay {
+            core.feed_relay(Arc::clone(relay));
+        }
+
+        let follower = Follower::new(core, self.options.clone(), parts)
             .reporting(self.keepers.clone(), condition)
-            .signing(Arc::clone(&self.sign))
+            .signing(Arc::clone(&self.sign));
+        match &self.relay {
+            Some(relay) => follower.with_hook(relay.hook()).passing(relay.acks()),
+            None => follower,
+        }
     }
 
     /// Replicates until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.

@@ -128,7 +128,12 @@ impl KeysBelow {
     }
 
     fn write_file(&self) {
-        let _writing = self.writing.lock();
+        // Waiting for a write that hangs would use up the blocking threads.
+        let Some(_writing) = self.writing.try_lock() else {
+            self.list.lock().is_unsaved = true;
+            return;
+        };
+
         let nodes = self.list.lock().nodes.values().filter_map(|listed| listed.keys.clone()).collect();
         let body = proto::KeysBelow { nodes }.encode_to_vec();
         let bytes = [&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes()[..], &body[..]].concat();

@@ -14,17 +14,18 @@ use crate::{
 
 pub(super) struct RelayHook {
     relay: Arc<Relay>,
+    stream: u64,
     /// Whether the upstream supports key requests. An older control node would close the stream.
     may_request_keys: bool,
 }
 
 impl RelayHook {
     pub(super) const fn new(relay: Arc<Relay>) -> Self {
-        Self { relay, may_request_keys: false }
+        Self { relay, stream: 0, may_request_keys: false }
     }
 
     fn follow_path(&self, path: &[u64]) -> Result<(), FeedError> {
-        if self.relay.follow_path(path) {
+        if self.relay.follow_path(self.stream, path) {
             return Ok(());
         }
 
@@ -40,6 +41,9 @@ impl RelayHook {
 
 impl StreamHook for RelayHook {
     fn begin(&mut self, hello: &mut proto::Hello) {
+        self.stream = self.relay.begin_stream();
+        self.end();
+
         hello.below = Some(self.relay.below.list_all());
         // List the known key epochs of every domain, because downstream nodes can be in any domain. The upstream then
         // notices if an epoch was created and destroyed while this relay was offline. Changes from that epoch can no
@@ -80,6 +84,13 @@ impl StreamHook for RelayHook {
 
     fn end(&mut self) {
         self.may_request_keys = false;
-        self.relay.follow_path(&[]);
+        self.relay.follow_path(self.stream, &[]);
+    }
+}
+
+/// A standby is dropped in the middle of its stream.
+impl Drop for RelayHook {
+    fn drop(&mut self) {
+        self.end();
     }
 }
