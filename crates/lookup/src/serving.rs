@@ -17,7 +17,11 @@ use std::{
 use arc_swap::{ArcSwapOption, Guard};
 use parking_lot::Mutex;
 use seal::KeyRing;
-use seams::{Clock, sleep_aligned};
+use seams::{
+    Clock,
+    mutation::{self, Mutation},
+    sleep_aligned,
+};
 use state::{Propagated, ServedState, record::DomainSet};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -197,6 +201,10 @@ impl Serving {
     /// disk. The restriction ends when the served state catches up with `newer`. The served values, position and age do
     /// not change.
     pub fn restrict(&self, newer: &Propagated) {
+        if mutation::is_on(Mutation::UnstoredIgnored) {
+            return;
+        }
+
         self.view.rcu(|view| {
             let view = view.as_ref()?;
             if newer.position() <= view.unstored.as_ref().unwrap_or(&view.state).position() {

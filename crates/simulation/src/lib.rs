@@ -23,6 +23,7 @@ mod alerts;
 mod clock;
 mod disk;
 mod edge;
+mod failed_disks;
 mod faults;
 mod fleet;
 mod history;
@@ -512,6 +513,9 @@ impl Simulation {
         }
         self.check_tree_delivery(&state).await;
 
+        if self.plan.fails_edge_disks && self.history.violation().is_none() {
+            Box::pin(self.check_revocation_with_failed_disks(client)).await;
+        }
         if let faults @ [_, ..] = self.plan.lasting_faults {
             Box::pin(self.check_liveness(faults[client.draw(faults.len() as u64) as usize], client)).await;
         }

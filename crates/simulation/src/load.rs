@@ -77,6 +77,7 @@ pub(super) struct Known {
 }
 
 /// A consumer's token, in the forms that lookups present.
+#[derive(Clone)]
 pub(super) struct Token {
     pub(super) hash: [u8; 32],
     pub(super) caller: Caller,

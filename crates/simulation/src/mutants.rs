@@ -62,6 +62,7 @@ pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::RevocationIgnored, CALM),
     (Mutation::MinPositionIgnored, CALM),
     (Mutation::AgeUnbounded, CALM),
+    (Mutation::UnstoredIgnored, CALM.ending_with_failed_edge_disks()),
     (Mutation::StageIgnored, CALM.with_rollouts()),
 ];
 

@@ -36,6 +36,8 @@ pub struct Plan {
     pub(crate) focus: Option<&'static [InjectedFault]>,
     /// One of these faults is injected at the end of the run, and a write must commit while it lasts.
     pub(crate) lasting_faults: &'static [LastingFault],
+    /// Whether the run ends with a revocation while the disks of all edges and relays fail.
+    pub(crate) fails_edge_disks: bool,
     /// Whether the run has relays regardless of its seed.
     needs_tree: bool,
     /// A client rolls values out in stages.
@@ -51,6 +53,7 @@ impl Plan {
         broken: Broken::Nothing,
         focus: None,
         lasting_faults: &LastingFault::ALL,
+        fails_edge_disks: true,
         needs_tree: false,
         has_small_batches: false,
         has_rollouts: true,
@@ -60,7 +63,7 @@ impl Plan {
     pub const UNSEEN_ROLLBACK: Self = Self::focus_on(&[]).with(Broken::UnseenRollback);
 
     pub(crate) const fn focus_on(faults: &'static [InjectedFault]) -> Self {
-        Self { focus: Some(faults), lasting_faults: &[], has_rollouts: false, ..Self::MIXED }
+        Self { focus: Some(faults), lasting_faults: &[], fails_edge_disks: false, has_rollouts: false, ..Self::MIXED }
     }
 
     #[must_use]
@@ -70,6 +73,10 @@ impl Plan {
 
     pub(crate) const fn ending_under(self, lasting_faults: &'static [LastingFault]) -> Self {
         Self { lasting_faults, ..self }
+    }
+
+    pub(crate) const fn ending_with_failed_edge_disks(self) -> Self {
+        Self { fails_edge_disks: true, ..self }
     }
 
     pub(crate) const fn in_tree(self) -> Self {

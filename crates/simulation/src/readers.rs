@@ -116,7 +116,12 @@ impl Client {
     }
 }
 
-fn perform_lookup(edge: &Edge, lookup: &Lookup, request: &LookupRequest, caller: &lookup::Caller) -> LookupResponse {
+pub(super) fn perform_lookup(
+    edge: &Edge,
+    lookup: &Lookup,
+    request: &LookupRequest,
+    caller: &lookup::Caller,
+) -> LookupResponse {
     let wanted = LookupTarget {
         binding: request.binding.clone(),
         secret: request.secret.clone(),

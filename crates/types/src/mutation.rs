@@ -121,6 +121,8 @@ pub enum Mutation {
     StageIgnored,
     /// A lookup is served from a replica of any age.
     AgeUnbounded,
+    /// An edge whose disk fails verifies changes in memory, but does not enforce them.
+    UnstoredIgnored,
 }
 
 impl Mutation {
@@ -174,6 +176,7 @@ impl Mutation {
         Self::MinPositionIgnored,
         Self::StageIgnored,
         Self::AgeUnbounded,
+        Self::UnstoredIgnored,
     ];
 }
 
@@ -262,6 +265,6 @@ mod tests {
     #[test]
     fn list_of_deliberate_bugs_has_no_duplicates() {
         assert!(Mutation::ALL.windows(2).all(|pair| pair[0] < pair[1]), "in the order of their declaration");
-        assert_eq!(Mutation::ALL.last(), Some(&Mutation::AgeUnbounded));
+        assert_eq!(Mutation::ALL.last(), Some(&Mutation::UnstoredIgnored));
     }
 }
