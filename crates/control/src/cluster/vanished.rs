@@ -7,6 +7,9 @@
 //! **Invariants**
 //! 1. A connected edge is never removed.
 //! 2. Only the Kubernetes cluster that has had an edge's Node can confirm its deletion. An error confirms nothing.
+//! 3. Time in which an edge's relay was down does not count as absence (`relayed.rs`).
+
+mod relayed;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,6 +25,7 @@ use state::{
 };
 use types::{IssuerName, NodeId, UnixMillis};
 
+use self::relayed::RelayedAbsences;
 use super::{
     enrol::terms::{derive_edge_name, hash_text},
     issuers::kubernetes::KubernetesCluster,
@@ -40,7 +44,7 @@ const TRACK_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     let leader = core.leader_jobs();
 
-    let expirer = Expirer { core: core.clone(), watching_since: None };
+    let expirer = Expirer { core: core.clone(), watching_since: None, relayed: RelayedAbsences::new(core) };
     core.jobs.start(Job::new("remove_expired_edges", CHECK_INTERVAL), expirer, |expirer| step(expirer.run()));
 
     if !core.key_sources.is_empty() {
@@ -70,11 +74,14 @@ struct Expirer {
     core: Arc<Core>,
     /// Since when this node has been the leader, with reports from all control nodes that may have edges.
     watching_since: Option<Duration>,
+    relayed: RelayedAbsences,
 }
 
 impl Expirer {
     async fn run(&mut self) -> Result<(), ApiError> {
         let core = &self.core;
+        // Followers measure too, so that an election does not restart the count.
+        self.relayed.update(core)?;
         if !core.is_leader() || !core.connected_elsewhere().is_empty() {
             self.watching_since = None;
             return Ok(());
@@ -86,7 +93,7 @@ impl Expirer {
             return Ok(());
         }
 
-        let expired = list_expired_edges(core, &core.consensus.local_state())?;
+        let expired = list_expired_edges(core, &core.consensus.local_state(), &self.relayed)?;
         for node in expired {
             remove_edge(core, node, "it was unreachable for longer than its join token allows").await?;
         }
@@ -94,7 +101,7 @@ impl Expirer {
     }
 }
 
-fn list_expired_edges(core: &Core, state: &State) -> Result<Vec<NodeId>, ApiError> {
+fn list_expired_edges(core: &Core, state: &State, relayed: &RelayedAbsences) -> Result<Vec<NodeId>, ApiError> {
     let mut expired = Vec::new();
     for (node, removal) in state.list_auto_removals()? {
         let AutoRemoval::Unseen { after_ms } = removal else { continue };
@@ -102,7 +109,7 @@ fn list_expired_edges(core: &Core, state: &State) -> Result<Vec<NodeId>, ApiErro
 
         let unseen_for = core.publisher.acks().row(node).and_then(|row| row.unseen_for);
         let absence = measure_absence(&record, unseen_for, core.now(), core.clock.monotonic());
-        if absence.is_some_and(|absence| absence >= Duration::from_millis(after_ms)) {
+        if absence.is_some_and(|absence| relayed.limit_absence(node, absence) >= Duration::from_millis(after_ms)) {
             expired.push(node);
         }
     }
