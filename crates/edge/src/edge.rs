@@ -375,14 +375,14 @@ struct Startup<'a> {
 impl Startup<'_> {
     fn start_renewal(&self, keys: &NodeKeys, publisher: &StatePublisher) {
         let revoked = publisher.revoked.clone();
-        let layout = Layout::edge(self.config);
+        let identity = self.identity.tls.clone();
         let wall_clock = Arc::clone(self.clock);
 
         // The control plane may reject a certificate renewal because this node is revoked, but that response is
         // unsigned. Trust it only after the certificate has expired, when the edge can no longer connect to receive the
         // signed revocation.
         let on_revoked = move || {
-            if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
+            if identity.read_certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
                 revoked.cancel();
             }
         };
@@ -405,6 +405,7 @@ impl Startup<'_> {
                 let trust = serving.newest_state()?.trust().ok().flatten()?;
                 Some(Trust::from_record(&trust, serving.clock().wall()))
             })),
+            offload: |work| drop(tokio::task::spawn_blocking(work)),
             doubted: self.upstreams.certificate_rejected(),
             replacement: Some(KeyReplacement { keys: keys.clone(), holder: Box::new(publisher.clone()) }),
         };

@@ -299,7 +299,7 @@ pub(crate) fn to_peer(node: &ControlNode) -> Peer {
 }
 
 /// Writes the serving certificate, if any, and then the node's certificate chain.
-pub(crate) fn write_certificates(layout: &Layout, certificates: &[Vec<u8>], serving: &[u8]) -> Result<(), EnrolError> {
+fn write_certificates(layout: &Layout, certificates: &[Vec<u8>], serving: &[u8]) -> Result<(), EnrolError> {
     if !serving.is_empty() {
         write_checked_file(&serving_certificate_path(&layout.tls), certificates_pem([serving]).as_bytes())?;
     }

@@ -43,9 +43,12 @@ impl Peers {
 
     /// Writes the file durably.
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
+        Ok(runtime::write_checked_file(path, &self.encode(path)?)?)
+    }
+
+    pub(crate) fn encode(&self, path: &Path) -> Result<Vec<u8>, EnrolError> {
         let corrupt = |error: postcard::Error| EnrolError::Corrupt { path: path.to_owned(), detail: error.to_string() };
-        let bytes = postcard::to_extend(&self.0, vec![FORMAT]).map_err(corrupt)?;
-        Ok(runtime::write_checked_file(path, &bytes)?)
+        postcard::to_extend(&self.0, vec![FORMAT]).map_err(corrupt)
     }
 
     /// Reads the file. If there is none, the list is empty.

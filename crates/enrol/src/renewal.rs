@@ -5,8 +5,14 @@
 //! file changes, for any reason, all users of the certificate reload it. Failures are retried with backoff, and logged
 //! as errors once less than a sixth of the lifetime is left.
 //!
+//! New certificates are used from memory at once, and saved in the background. A node that restarts before then has its
+//! previous certificate, which is enough to renew: peers recognise its key.
+//!
 //! **Concurrency**: the loop can be cancelled at any point. The certificate file is replaced atomically, so it always
 //! holds a complete certificate.
+
+mod authorities;
+mod saver;
 
 use std::{
     net::IpAddr,
@@ -19,20 +25,18 @@ use std::{
 
 use futures::future::BoxFuture;
 use runtime::{
-    config::HostPort,
     health::{Check, Readiness},
-    tls::{CertifiedRole, ClientTls, Endorsements, PeerCertificate, TlsError, TlsIdentity},
+    tls::{
+        CertifiedRole, Endorsements, PeerCertificate, TlsError, TlsIdentity, certificates_pem, serving_certificate_path,
+    },
 };
 use seams::{Clock, Entropy, sleep_aligned};
 use tokio_util::sync::CancellationToken;
-use tonic::{Response, Status, transport::Channel};
 use types::{Backoff, FeatureLevel, NodeName, UnixMillis};
-use wire::internal::{RegisterKeysRequest, RenewRequest, enrol_client::EnrolClient};
 
+use self::{authorities::AuthoritiesState, saver::Saver};
 use crate::{
-    EnrolError, KeyReplacement, Layout, NodeKey, Peers, Trust,
-    attempt::{AttemptError, await_response, jittered},
-    join::{check_clock, to_peer, write_certificates},
+    EnrolError, KeyReplacement, Layout, NodeKey, Peers, Trust, attempt::jittered, join::check_clock,
     replacement::ReplacementStep,
 };
 
@@ -40,12 +44,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// How often to read the trusted certificate authorities (CAs) from the state.
 const TRUST_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to trust a CA list that a control node sent but the replicated state has not confirmed. A node that was
-/// down needs the list to reconnect and receive the newer state. The limit matters: a compromised control node could
-/// send its own CA, which would otherwise stay trusted after that node's revocation.
-const UNCONFIRMED_TRUST_TIMEOUT: Duration = Duration::from_secs(600);
-/// After a CA rotation, nodes spread their renewals over this time.
-const CA_ROTATION_JITTER: Duration = Duration::from_secs(3);
 /// The initial retry delay after a failed renewal. The delay doubles with each retry.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The maximum retry delay after a failed renewal. The delay is also limited to a twentieth of the certificate's
@@ -202,6 +200,8 @@ pub struct Renewal {
     /// while its CA was rotated and dropped. It triggers a renewal, at most every 30 seconds.
     pub doubted: Arc<AtomicBool>,
     pub replacement: Option<KeyReplacement>,
+    /// Runs work that may block on the disk.
+    pub offload: fn(Box<dyn FnOnce() + Send>),
 }
 
 /// The state that the renewal loop keeps between rounds.
@@ -217,13 +217,8 @@ struct LoopState {
     failures: u32,
     /// Do not try again before this time on the monotonic clock.
     retry_at: Duration,
-    /// The text of the CA file when the TLS servers and clients last loaded it.
-    trusted: Option<String>,
-    /// The version of the CA list that last triggered an early renewal. Storing the version lets each CA rotation
-    /// trigger its own renewal, even when two rotations happen in quick succession.
-    expedited_for: Option<u32>,
-    /// The monotonic time since which the CA file has held a list that the replicated state does not confirm.
-    unconfirmed_since: Option<Duration>,
+    authorities: AuthoritiesState,
+    saver: Saver,
     /// The time on the monotonic clock when the node last acted on [`Renewal::doubted`].
     rejection_handled_at: Option<Duration>,
     /// The readiness check for configured names, created when a certificate first lacks one. A missing name triggers
@@ -248,6 +243,8 @@ impl Renewal {
             let rounds = async {
                 loop {
                     let wait = self.renew_when_due(&mut progress).await;
+                    self.save_in_background(&mut progress.saver);
+
                     let polls_trust = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
                     let pause =
                         if polls_trust { sleep_aligned(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
@@ -330,7 +327,7 @@ impl Renewal {
 
         if progress.serving_requested_at.replace(settings.feature_level) != Some(settings.feature_level)
             && matches!(held.role, Some(CertifiedRole::Edge | CertifiedRole::Relay))
-            && self.layout.tls.read_serving_certificate(held).is_none()
+            && self.identity.read_serving_certificate(held).is_none()
         {
             progress.due = progress.due.min(self.now());
         }
@@ -346,6 +343,11 @@ impl Renewal {
             let Some(held) = progress.held.clone() else { return };
             if replacement.find_step(&held) != Some(step) {
                 continue;
+            }
+
+            // Once the new key is registered, a restart with the old certificate would lock the node out.
+            if step == ReplacementStep::Register && !self.identity.unsaved.is_empty() {
+                return;
             }
 
             let result = self.run_step(replacement, step, &held).await;
@@ -415,7 +417,7 @@ impl Renewal {
     /// metric.
     fn read_certificate(&self, progress: &mut LoopState) {
         progress.read_at = Some(self.clock.monotonic());
-        match self.layout.certificate() {
+        match self.identity.read_certificate() {
             Ok(found) if progress.held.as_ref() != Some(&found) => {
                 // Skip the reload in the first round, because the file was just loaded at startup.
                 let reloaded = if progress.held.is_some() { self.reload_users() } else { Ok(()) };
@@ -435,7 +437,9 @@ impl Renewal {
                 }
             }
             Ok(_) => {}
-            Err(error) => tracing::error!(node = %self.name, %error, "this node's certificate cannot be read"),
+            Err(error) => {
+                tracing::error!(node = %self.name, error = types::with_causes(&error), "this node's certificate cannot be read")
+            }
         }
 
         if let Some(held) = &progress.held {
@@ -478,82 +482,6 @@ impl Renewal {
         }
     }
 
-    /// Updates the CA file if the state has a newer list. Schedules an early renewal if a former CA issued this node's
-    /// certificate, because former CAs are trusted only for a limited time.
-    fn update_authorities(&self, progress: &mut LoopState) {
-        let Some(trust) = self.trust.as_ref().and_then(|trust| trust()) else { return };
-        let path = &self.layout.tls.ca;
-        let held = progress.trusted.get_or_insert_with(|| std::fs::read_to_string(path).unwrap_or_default());
-
-        if trust.supersedes(held) {
-            let written = trust.write_if_newer(path).map_err(|error| error.to_string());
-            match written.and_then(|_| self.reload_users().map_err(|error| error.to_string())) {
-                Ok(()) => {
-                    tracing::info!(
-                        node = %self.name,
-                        version = trust.version,
-                        authorities = trust.certificates.len(),
-                        "updated the trusted CA certificates"
-                    );
-                    progress.trusted = Some(trust.pem());
-                }
-                Err(error) => {
-                    tracing::error!(node = %self.name, error, "cannot load the new trusted CA certificates; retrying");
-                    return;
-                }
-            }
-        }
-
-        self.revert_unconfirmed_authorities(progress, &trust);
-
-        let has_former_issuer =
-            self.is_trust_current(&trust) && trust.has_issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
-        if has_former_issuer && progress.expedited_for.replace(trust.version) != Some(trust.version) {
-            progress.due = progress.due.min(self.now().plus(jittered(&*self.entropy, CA_ROTATION_JITTER)));
-            tracing::info!(node = %self.name, "the CA was rotated; requesting a new certificate");
-        } else if !has_former_issuer {
-            progress.expedited_for = None;
-        }
-    }
-
-    /// Overwrites the CA file with the CA list from the replicated state if the file may be forged. A file with a newer
-    /// version than the state is overwritten after `UNCONFIRMED_TRUST_TIMEOUT`. A file with the same version but
-    /// different content is overwritten immediately.
-    fn revert_unconfirmed_authorities(&self, progress: &mut LoopState, trust: &Trust) {
-        let path = &self.layout.tls.ca;
-        let Ok(text) = std::fs::read_to_string(path) else { return };
-        let file_version = runtime::tls::trust_version(&text);
-        let forged = file_version == trust.version && !text.ends_with(&trust.pem());
-        if file_version <= trust.version && !forged {
-            progress.unconfirmed_since = None;
-            return;
-        }
-
-        let now = self.clock.monotonic();
-        let since = *progress.unconfirmed_since.get_or_insert(now);
-        if !forged && now.saturating_sub(since) < UNCONFIRMED_TRUST_TIMEOUT {
-            return;
-        }
-
-        let written = runtime::write_checked_file(path, trust.pem().as_bytes()).map_err(|error| error.to_string());
-        match written.and_then(|()| self.reload_users().map_err(|error| error.to_string())) {
-            Ok(()) => {
-                tracing::error!(
-                    node = %self.name,
-                    told = file_version,
-                    version = trust.version,
-                    "a control node sent CA certificates that are not registered in the cluster. They are no \
-                     longer trusted. Check whether a control node is compromised"
-                );
-                progress.trusted = Some(trust.pem());
-                progress.unconfirmed_since = None;
-            }
-            Err(error) => {
-                tracing::error!(node = %self.name, error, "cannot load the new trusted CA certificates; retrying");
-            }
-        }
-    }
-
     fn handle_rejection(&self, progress: &mut LoopState) {
         let now = self.clock.monotonic();
         if progress.rejection_handled_at.is_some_and(|at| now < at + POLL_INTERVAL)
@@ -574,12 +502,6 @@ impl Renewal {
         );
     }
 
-    /// Returns true if the state's list of CAs is at least as new as the CA file. An older list cannot show whether the
-    /// current CA issued this node's certificate.
-    fn is_trust_current(&self, trust: &Trust) -> bool {
-        trust.version >= Trust::version_in(&self.layout.tls.ca)
-    }
-
     /// Makes one renewal attempt. Checks the new certificate before replacing the old one.
     async fn renew(&self, held: &PeerCertificate) -> Result<UnixMillis, EnrolError> {
         let key = NodeKey::parse(&self.identity.files.key, &self.identity.expose_key()?)?;
@@ -597,17 +519,23 @@ impl Renewal {
         }
         check_clock(self.now(), &leaf, &"the control plane")?;
 
+        let files = &self.identity.unsaved;
         // Only update an existing `peers` file. A node that never joined has none, and needs none.
         if let Some(peers) = renewed.peers
             && !peers.0.is_empty()
             && self.layout.peers.exists()
         {
-            peers.write(&self.layout.peers)?;
+            files.put(&self.layout.peers, peers.encode(&self.layout.peers)?);
         }
-        if let Some(trust) = renewed.trust {
-            trust.write_if_newer(&self.layout.tls.ca)?;
+        if let Some(trust) = renewed.trust
+            && trust.supersedes(&self.read_authorities())
+        {
+            files.put(&self.layout.tls.ca, trust.pem().into());
         }
-        write_certificates(&self.layout, &renewed.certificates, &renewed.serving)?;
+        if !renewed.serving.is_empty() {
+            files.put(&serving_certificate_path(&self.layout.tls), certificates_pem([&renewed.serving[..]]).into());
+        }
+        files.put(&self.layout.tls.cert, certificates_pem(renewed.certificates.iter().map(Vec::as_slice)).into());
         Ok(leaf.not_after)
     }
 

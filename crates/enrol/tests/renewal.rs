@@ -138,7 +138,7 @@ impl Fixture {
     fn renewal(&self) -> Renewal {
         let loaded = self.loaded.clone();
         let reload = move |identity: &runtime::tls::TlsIdentity| {
-            loaded.lock().unwrap().push(PeerCertificate::read_pem(&identity.files.cert).unwrap().not_after);
+            loaded.lock().unwrap().push(identity.read_certificate().unwrap().not_after);
             Ok(())
         };
 
@@ -155,6 +155,7 @@ impl Fixture {
             trust: None,
             doubted: Arc::default(),
             replacement: None,
+            offload: |work| work(),
         }
     }
 
@@ -310,6 +311,7 @@ async fn certificate_for_another_key_is_rejected() {
         trust: None,
         doubted: Arc::default(),
         replacement: None,
+        offload: |work| work(),
     };
 
     let first = fixture.expiry();
@@ -339,7 +341,7 @@ async fn unconfirmed_ca_list_is_trusted_only_temporarily() {
     let real = Trust { version: 2, certificates: vec![fixture.authority.issuer.certificate().to_vec()] };
     let (own, _) = Issuer::create("the thief's", Validity::lease(START, LIFETIME)).unwrap();
     let forged = |version| Trust { version, certificates: vec![own.certificate().to_vec()] };
-    assert!(real.write_if_newer(&ca).unwrap());
+    runtime::write_checked_file(&ca, real.pem().as_bytes()).unwrap();
 
     let compromised = Arc::new(CompromisedSource(fixture.authority.clone(), Mutex::new(Some(forged(u32::MAX)))));
     let in_state = real.clone();
@@ -355,26 +357,30 @@ async fn unconfirmed_ca_list_is_trusted_only_temporarily() {
         clock: fixture.clock.clone(),
         entropy: Arc::new(SimEntropy::new(1)),
         source: compromised.clone(),
-        users: vec![Box::new(move |_| {
-            recorder.store(Trust::version_in(&path) as usize, Ordering::SeqCst);
+        users: vec![Box::new(move |identity| {
+            let pem = String::from_utf8(identity.unsaved.read(&path).unwrap()).unwrap();
+            recorder.store(runtime::tls::trust_version(&pem) as usize, Ordering::SeqCst);
             Ok(())
         })],
         trust: Some(Box::new(move || Some(in_state.clone()))),
         doubted: Arc::default(),
         replacement: None,
+        offload: |work| work(),
     };
 
     tokio::spawn(renewal.run(CancellationToken::new()));
     fixture.until(LIFETIME, || loaded.load(Ordering::SeqCst) == u32::MAX as usize).await;
 
-    let took = fixture.until(Duration::from_secs(700), || Trust::version_in(&ca) == 2).await;
+    let took = fixture
+        .until(Duration::from_secs(700), || runtime::tls::trust_version(&std::fs::read_to_string(&ca).unwrap()) == 2)
+        .await;
     assert!(took >= Duration::from_secs(590), "a node that was down needs time to catch up: {took:?}");
     fixture.until(Duration::from_secs(2), || loaded.load(Ordering::SeqCst) == 2).await;
     assert!(std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem()));
 
     // The forged file may also claim the same version as the state.
     std::fs::remove_file(&ca).unwrap();
-    assert!(forged(2).write_if_newer(&ca).unwrap());
+    runtime::write_checked_file(&ca, forged(2).pem().as_bytes()).unwrap();
     fixture.until(Duration::from_secs(3), || std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem())).await;
 }
 
@@ -434,6 +440,6 @@ async fn consecutive_ca_rotations_each_trigger_a_renewal() {
         Renewal { source: ca.clone(), trust: Some(Box::new(move || Some(state.trust()))), ..fixture.renewal() };
 
     tokio::spawn(renewal.run(CancellationToken::new()));
-    fixture.until(LIFETIME, || ca.trust().has_issued(&fixture.layout.tls.cert).unwrap()).await;
+    fixture.until(LIFETIME, || ca.trust().has_issued(&(&fixture.layout.tls).into()).unwrap()).await;
     assert_eq!(ca.1.load(Ordering::SeqCst), 2);
 }

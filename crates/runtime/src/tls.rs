@@ -30,6 +30,7 @@ mod issue;
 mod material;
 mod server;
 mod signature;
+mod unsaved;
 
 use std::sync::{Arc, OnceLock};
 
@@ -46,6 +47,7 @@ pub use issue::{
 pub use material::{TlsError, TlsIdentity, serving_certificate_path};
 pub use server::{ClientCertificates, Registered, ServerTls};
 pub use signature::{NodeSigner, is_signed_by_node};
+pub use unsaved::UnsavedFiles;
 
 pub use crate::config::CERTIFICATE_NAMES_MAX;
 

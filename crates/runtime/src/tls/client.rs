@@ -125,7 +125,7 @@ struct Material {
 
 impl Material {
     fn load(identity: &TlsIdentity) -> Result<Self, TlsError> {
-        Ok(Self { own: Some(material::load_own(identity)?), roots: material::load_roots(&identity.files.ca)? })
+        Ok(Self { own: Some(material::load_own(identity)?), roots: identity.load_roots()? })
     }
 }
 

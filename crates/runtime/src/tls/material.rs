@@ -57,6 +57,7 @@ impl TlsError {
 #[derive(Clone)]
 pub struct TlsIdentity {
     pub files: TlsFiles,
+    pub unsaved: super::UnsavedFiles,
     /// The private key in PEM form, shared by clones. After a key replacement it contains several keys, newest first.
     key: Arc<ArcSwapOption<Zeroizing<Vec<u8>>>>,
 }
@@ -64,7 +65,11 @@ pub struct TlsIdentity {
 impl TlsIdentity {
     /// Uses this key, in PEM form. `files.key` then appears only in errors.
     pub fn with_key(files: TlsFiles, pem: &[u8]) -> Self {
-        Self { files, key: Arc::new(ArcSwapOption::from_pointee(Zeroizing::new(pem.to_vec()))) }
+        Self {
+            files,
+            unsaved: Default::default(),
+            key: Arc::new(ArcSwapOption::from_pointee(Zeroizing::new(pem.to_vec()))),
+        }
     }
 
     /// Replaces the private key. The new key takes effect when a certificate is next loaded.
@@ -95,7 +100,7 @@ impl TlsIdentity {
 
 impl From<&TlsFiles> for TlsIdentity {
     fn from(files: &TlsFiles) -> Self {
-        Self { files: files.clone(), key: Arc::default() }
+        Self { files: files.clone(), unsaved: Default::default(), key: Arc::default() }
     }
 }
 
@@ -115,7 +120,7 @@ pub(super) struct OwnCertificate {
 /// Reads the certificate and its key, and checks that they belong together.
 pub(super) fn load_own(identity: &TlsIdentity) -> Result<OwnCertificate, TlsError> {
     let files = &identity.files;
-    let chain = load_certificates(&files.cert)?;
+    let chain = identity.load_certificates(&files.cert)?;
     let certificate =
         PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
 
@@ -137,11 +142,28 @@ pub fn serving_certificate_path(files: &TlsFiles) -> PathBuf {
     files.cert.with_added_extension("serving")
 }
 
-impl TlsFiles {
+impl TlsIdentity {
+    pub(super) fn load_certificates(&self, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        parse_certificates(path, self.unsaved.read(path))
+    }
+
+    pub(super) fn load_roots(&self) -> Result<Arc<RootCertStore>, TlsError> {
+        build_root_store(self.load_certificates(&self.files.ca)?, &self.files.ca)
+    }
+
+    pub fn read_certificate_der(&self) -> Result<Vec<u8>, TlsError> {
+        Ok(self.load_certificates(&self.files.cert)?[0].to_vec())
+    }
+
+    pub fn read_certificate(&self) -> Result<PeerCertificate, TlsError> {
+        PeerCertificate::read(&self.read_certificate_der()?)
+            .map_err(|source| TlsError::Identity { path: self.files.cert.clone(), source })
+    }
+
     /// Returns the certificate that an edge's listeners present, as DER. Returns `None` unless it was issued together
     /// with the node certificate `own`. The two can differ, because older releases renew only the node certificate.
     pub fn read_serving_certificate(&self, own: &PeerCertificate) -> Option<Vec<u8>> {
-        let der = super::first_certificate(&serving_certificate_path(self)).ok()?;
+        let der = self.load_certificates(&serving_certificate_path(&self.files)).ok()?[0].to_vec();
         let serving = PeerCertificate::read(&der).ok()?;
 
         // Certificates that were issued together differ only in their expiry.
@@ -155,14 +177,14 @@ impl TlsFiles {
 pub(super) fn load_own_with_authority(identity: &TlsIdentity) -> Result<OwnCertificate, TlsError> {
     let mut own = load_own(identity)?;
     let last = own.key.cert.last().cloned();
-    let authorities = load_certificates(&identity.files.ca)?;
+    let authorities = identity.load_certificates(&identity.files.ca)?;
     let issuer = last.and_then(|last| {
         authorities.into_iter().find(|authority| authority != &last && names_issuer(&last, authority))
     });
 
     let chain = &mut Arc::make_mut(&mut own.key).cert;
     chain.extend(issuer);
-    if let Some(serving) = identity.files.read_serving_certificate(&own.certificate) {
+    if let Some(serving) = identity.read_serving_certificate(&own.certificate) {
         chain[0] = serving.into();
     }
     Ok(own)
@@ -194,7 +216,11 @@ pub(super) fn build_root_store(
 
 /// Reads all certificates of a file, which must contain at least one.
 pub(super) fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = read_checked_file(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
+    parse_certificates(path, read_checked_file(path))
+}
+
+fn parse_certificates(path: &Path, read: io::Result<Vec<u8>>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let pem = read.map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
     let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
     match found {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),

@@ -197,7 +197,7 @@ impl Material {
         };
 
         let mut authorities: Vec<Authority> = Vec::new();
-        for certificate in material::load_certificates(&files.ca)? {
+        for certificate in identity.load_certificates(&files.ca)? {
             let roots = material::build_root_store(vec![certificate.clone()], &files.ca)?;
             let Some(fingerprint) = authority_fingerprint(&certificate) else { continue };
             if authorities.iter().all(|known| known.fingerprint != fingerprint) {
@@ -208,7 +208,7 @@ impl Material {
             }
         }
 
-        Ok(Self { own, verifier: verifier(material::load_roots(&files.ca)?)?, authorities })
+        Ok(Self { own, verifier: verifier(identity.load_roots()?)?, authorities })
     }
 
     fn authority(&self, fingerprint: &Hash) -> Option<&Authority> {

@@ -1,10 +1,7 @@
 //! Renews this node's own certificate. The node issues the certificate itself if it can, and otherwise requests it from
 //! another control node.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use ::enrol::{EnrolError, KeyHolder, KeyReplacement, Layout, Peers, Reload, Remote, Renewal, Renewed, Source, Trust};
 use futures::future::BoxFuture;
@@ -46,7 +43,7 @@ pub(crate) fn set_up_renewal(
 
     Renewal {
         layout: Layout::control(config),
-        identity,
+        identity: identity.clone(),
         name: config.node.name.clone(),
         names: config.certificate_names(),
         readiness,
@@ -54,7 +51,8 @@ pub(crate) fn set_up_renewal(
         entropy: core.entropy.clone(),
         source: Arc::new(CertificateSource { core: core.clone(), layout: Layout::control(config), others }),
         users,
-        trust: Some(Box::new(trust_reader(core.clone(), config.tls.cert.clone()))),
+        trust: Some(Box::new(trust_reader(core.clone(), identity))),
+        offload: |work| drop(tokio::task::spawn_blocking(work)),
         doubted: Arc::default(),
         replacement: Some(KeyReplacement {
             keys: core.node_keys.clone(),
@@ -80,14 +78,14 @@ fn open_peer_channels(core: &Core, peers_at_join: &Peers) -> Vec<(String, Channe
 
 /// Returns a function that reads the trusted CAs from this node's state. If the current CA issued this node's
 /// certificate and the registry has not recorded that, the function also flags it for reporting.
-fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Trust> {
+fn trust_reader(core: Arc<Core>, identity: TlsIdentity) -> impl Fn() -> Option<Trust> {
     move || {
         let state = core.consensus.local_state();
         let record = state.trust().ok().flatten()?;
         let trust = Trust::from_record(&record, core.now());
 
         let recorded = state.certified_by(core.node).unwrap_or(record.issuing);
-        if recorded < record.issuing && trust.has_issued(&certificate).unwrap_or(false) {
+        if recorded < record.issuing && trust.has_issued(&identity).unwrap_or(false) {
             core.enrolment.certified_by.store(record.issuing, Ordering::Relaxed);
         }
         Some(trust)
