@@ -44,8 +44,8 @@ struct UpstreamList {
     relays: usize,
     /// The index of the upstream that sent the last checkpoint.
     active: AtomicUsize,
-    /// Set when an upstream rejects this edge's certificate.
-    certificate_rejected: Arc<AtomicBool>,
+    /// Set when a connection shows that this edge's certificate or CA list is outdated.
+    renewal_wanted: Arc<AtomicBool>,
     probe: Probe,
 }
 
@@ -68,7 +68,7 @@ impl Upstreams {
             addresses: Mutex::new(addresses),
             relays: relay_count,
             active: AtomicUsize::new(0),
-            certificate_rejected: Arc::default(),
+            renewal_wanted: Arc::default(),
             probe: Probe::default(),
         }))
     }
@@ -97,8 +97,8 @@ impl Upstreams {
         &self.0.probe
     }
 
-    pub(crate) fn certificate_rejected(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.0.certificate_rejected)
+    pub(crate) fn renewal_wanted(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0.renewal_wanted)
     }
 }
 
@@ -125,6 +125,11 @@ impl FeedDial {
 
         let stream =
             self.connect(peer, to).await.map_err(|error| DialError { peer: to.to_string(), source: error.into() })?;
+        // An outage has ended, so renewal need not wait for its backoff.
+        if self.control_tls.has_expired_certificate() {
+            self.upstreams.0.renewal_wanted.store(true, Ordering::Relaxed);
+        }
+
         let session = stream.get_ref().1;
         let server =
             session.peer_certificates().and_then(|chain| PeerCertificate::read(chain.first()?).ok()?.identity.node());
@@ -219,7 +224,7 @@ impl RecvHalf<SubscribeDown> for UpstreamReceiver {
                 Some(Message::Refused(rejected))
                     if matches!(rejected.kind(), RefusedKind::Expired | RefusedKind::NotRegistered) =>
                 {
-                    self.upstreams.0.certificate_rejected.store(true, Ordering::Relaxed);
+                    self.upstreams.0.renewal_wanted.store(true, Ordering::Relaxed);
                 }
                 _ => {}
             }

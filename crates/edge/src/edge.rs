@@ -212,7 +212,7 @@ impl Edge {
             clock: Arc::clone(&clock),
             entropy: Arc::clone(&entropy),
             disk,
-            dial: Arc::new(FeedDial::new(upstreams.clone(), tls.control.clone(), tls.relay.clone())),
+            dial: Arc::new(FeedDial::new(upstreams.clone(), tls.catch_up.clone(), tls.relay.clone())),
             relay: relay.clone(),
             offload: Arc::new(Handle::current()),
             keys: Arc::clone(&publisher.keys) as _,
@@ -379,15 +379,15 @@ impl Startup<'_> {
         let wall_clock = Arc::clone(self.clock);
 
         // The control plane may reject a certificate renewal because this node is revoked, but that response is
-        // unsigned. Trust it only after the certificate has expired, when the edge can no longer connect to receive the
-        // signed revocation.
+        // unsigned. Trust it only after the certificate has expired, when a control node of an older release
+        // no longer sends the signed revocation.
         let on_revoked = move || {
             if identity.read_certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
                 revoked.cancel();
             }
         };
         let upstreams = self.upstreams.clone();
-        let source = Remote::new(move || upstreams.list_for_calls(), self.tls.renewal.clone(), Arc::clone(self.clock))
+        let source = Remote::new(move || upstreams.list_for_calls(), self.tls.catch_up.clone(), Arc::clone(self.clock))
             .notifying(on_revoked);
 
         let serving = Arc::clone(self.lookup.serving());
@@ -406,7 +406,7 @@ impl Startup<'_> {
                 Some(Trust::from_record(&trust, serving.clock().wall()))
             })),
             offload: |work| drop(tokio::task::spawn_blocking(work)),
-            doubted: self.upstreams.certificate_rejected(),
+            doubted: self.upstreams.renewal_wanted(),
             replacement: Some(KeyReplacement { keys: keys.clone(), holder: Box::new(publisher.clone()) }),
         };
         self.tasks.spawn("renew", Box::pin(renewal.run(self.stop_token())));

@@ -1,8 +1,8 @@
 //! The relay listener. It forwards the feed to downstream nodes, and tunnels their calls to the control plane.
 //!
 //! `runtime` classifies the connections and runs the tunnels. This module checks each subscriber's certificate and
-//! passes its stream to [`feed::Relay`], which checks the registry. As on a control node, a stream closes when its
-//! certificate expires.
+//! passes its stream to [`feed::Relay`], which checks the registry. As on a control node, the registered key
+//! decides, even if its certificate is no longer valid.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -13,7 +13,6 @@ use runtime::{
     RealClock, TokioSpawn,
     config::RelayConfig,
     listen::{AcceptLimits, TlsConnection, Tunnels, accept_at_relay},
-    sleep_until,
     tls::{PeerCertificate, Registered, ServerTls},
 };
 use seams::{Clock, Disk, Spawn};
@@ -103,7 +102,6 @@ async fn wait_for_revocation(serving: &Serving) {
 
 async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving: Arc<Serving>) {
     let peer = connection.peer().clone();
-    let clock = serving.clock();
     let server = FrameServer::new(connection, Arc::new(RealClock::new()));
 
     let Some((node, certificate)) =
@@ -112,18 +110,6 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
         return server.reject(RefusedKind::NotRegistered, "replication requires a node certificate".to_owned()).await;
     };
 
-    // Subscribers cannot renew their certificates during a control plane outage. So check expiry against the time of
-    // the last checkpoint, which stands still during an outage. Use the wall clock once the replica is too old to
-    // serve.
-    let now = || match serving.checkpoint_time() {
-        Some(signed) if serving.fresh_enough() => signed.min(clock.wall()),
-        _ => clock.wall(),
-    };
-    if certificate.is_expired(now()) {
-        let message =
-            "this node's certificate has expired: check its log for why automatic renewal failed, and check the clocks";
-        return server.reject(RefusedKind::Expired, message.to_owned()).await;
-    }
     peer.keep_slot();
 
     // Accept a certificate for a new key that replaces the node's registered key. The registry still has the old key
@@ -133,19 +119,11 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
         registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());
     let session = Session { public_key: Some(public_key), ..Session::new(node) };
 
-    tokio::select! {
-        biased;
-        // Close the stream when its certificate expires. A subscriber that has renewed the certificate reconnects.
-        () = sleep_until(&**clock, now, certificate.not_after) => {
-            tracing::info!(%node, "closed a replication stream: the subscriber's certificate has expired");
-        }
-        _ = feed::serve_subscriber(server.link(peer.to_string()), relay, session) => {}
-    }
+    feed::serve_subscriber(server.link(peer.to_string()), relay, session).await;
     server.close().await;
 }
 
-/// Lets a registered node complete the TLS handshake even if the CA that issued its certificate is no longer trusted,
-/// so that the node learns that it must renew.
+/// Lets a registered node complete the TLS handshake even if the CA that issued its certificate is no longer trusted.
 struct Registry(Arc<Serving>);
 
 impl Registered for Registry {

@@ -27,8 +27,8 @@ pub(crate) struct UpstreamVerifier {
     cluster: ClusterId,
     serving: Arc<Serving>,
     peers: Peers,
-    /// Accepts a known control node whose certificate has expired, so that the edge can renew its own certificate after
-    /// the whole cluster was offline for a long time.
+    /// Accepts a registered key even if its certificate has expired or its CA is unknown. Replication and renewal need
+    /// that, because they are how an edge catches up after a long time offline.
     allow_expired: bool,
     allow_any_role: bool,
 }
@@ -41,11 +41,11 @@ impl UpstreamVerifier {
 
     /// Verifies servers that relay the feed.
     pub(crate) fn relay(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { allow_any_role: true, ..Self::control(cluster, serving, peers) }
+        Self { allow_any_role: true, ..Self::catch_up(cluster, serving, peers) }
     }
 
-    /// Verifies servers that renew this edge's certificate.
-    pub(crate) fn renewal(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
+    /// Verifies control nodes that send the feed or renew this edge's certificate.
+    pub(crate) fn catch_up(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
         Self { allow_expired: true, ..Self::control(cluster, serving, peers) }
     }
 }
@@ -154,7 +154,7 @@ mod tests {
         };
         let peers = Peers(initial_peers.iter().map(peer).collect());
         if renewing {
-            UpstreamVerifier::renewal(CLUSTER, serving, peers)
+            UpstreamVerifier::catch_up(CLUSTER, serving, peers)
         } else {
             UpstreamVerifier::control(CLUSTER, serving, peers)
         }

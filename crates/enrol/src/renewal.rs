@@ -196,8 +196,8 @@ pub struct Renewal {
     pub users: Vec<Reload>,
     /// Reads the trusted CAs from the state. `None` if this node does not follow CA rotations.
     pub trust: Option<TrustReader>,
-    /// Set this when a control node rejects a certificate that looks valid locally. That happens if the node was down
-    /// while its CA was rotated and dropped. It triggers a renewal, at most every 30 seconds.
+    /// Set this when a connection shows that the certificate or the CA list is outdated, as after a long time offline.
+    /// It triggers a renewal, at most every 30 seconds.
     pub doubted: Arc<AtomicBool>,
     pub replacement: Option<KeyReplacement>,
     /// Runs work that may block on the disk.
@@ -498,7 +498,7 @@ impl Renewal {
         progress.due = progress.due.min(self.now());
         tracing::info!(
             node = %self.name,
-            "a control node no longer accepts this node's certificate; requesting a new one"
+            "this node's certificate or CA list is outdated; requesting a new certificate"
         );
     }
 

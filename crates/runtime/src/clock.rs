@@ -58,16 +58,6 @@ impl Clock for RealClock {
     }
 }
 
-/// How often [`sleep_until`] rereads the wall clock, which may be adjusted during the wait.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Sleeps until the wall time returned by `now` reaches `at`.
-pub async fn sleep_until(clock: &dyn Clock, now: impl Fn() -> UnixMillis, at: UnixMillis) {
-    while now() < at {
-        clock.sleep(at.since(now()).min(POLL_INTERVAL)).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

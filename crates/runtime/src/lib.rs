@@ -46,7 +46,7 @@ pub mod test_pki;
 #[cfg(target_os = "linux")]
 pub mod tls;
 
-pub use clock::{RealClock, sleep_until};
+pub use clock::RealClock;
 pub use date::{TimeError, date, date_in_millis, parse_time};
 pub use disk::RealDisk;
 pub use entropy::OsEntropy;

@@ -1,5 +1,6 @@
 //! Authorises subscriptions to the feed. The certificate identifies the node, and the registry decides whether it may
-//! subscribe.
+//! subscribe. The certificate may have expired or come from a retired CA: the registered key would get a new one
+//! anyway, and revocations must not wait for that.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use state::record::NodeRole;
 use types::{NodeId, UnixMillis};
 use wire::ErrorKind;
 
-use crate::{api::caller::Caller, cluster::enrol::node_keys, core::Core, error::ApiError};
+use crate::{cluster::enrol::node_keys, core::Core, error::ApiError};
 
 /// Returns the node that subscribes, its registered key, and the time at which its certificate expires.
 pub(crate) async fn identify_subscriber(
@@ -21,9 +22,6 @@ pub(crate) async fn identify_subscriber(
             "only nodes may open the replication stream: connect with a node certificate",
         ));
     };
-    if certificate.is_expired(core.now()) {
-        return Err(Caller::expired());
-    }
 
     // A valid certificate is not enough: its key must also match the node's key in the registry.
     let record = match core.consensus.local_state().node_even_former(node)? {

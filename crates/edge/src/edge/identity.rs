@@ -43,7 +43,7 @@ impl NodeIdentity {
 pub(super) struct PeerTls {
     pub(super) control: ClientTls,
     pub(super) relay: ClientTls,
-    pub(super) renewal: ClientTls,
+    pub(super) catch_up: ClientTls,
     /// Set if this node relays.
     pub(super) relay_listener: Option<ServerTls>,
 }
@@ -61,14 +61,14 @@ impl PeerTls {
         };
         let control = load_client(UpstreamVerifier::control)?;
         let relay = load_client(UpstreamVerifier::relay)?;
-        let renewal = load_client(UpstreamVerifier::renewal)?;
+        let catch_up = load_client(UpstreamVerifier::catch_up)?;
 
         let relay_listener = if config.relay.is_some() {
             Some(ServerTls::load(&identity.tls, ClientCertificates::Required)?)
         } else {
             None
         };
-        Ok(Self { control, relay, renewal, relay_listener })
+        Ok(Self { control, relay, catch_up, relay_listener })
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn list_reloaders(identity: &NodeIdentity, tls: &PeerTls) -> Vec<Relo
     for server in [Some(identity.server_tls.clone()), tls.relay_listener.clone()].into_iter().flatten() {
         reloaders.push(Box::new(move |renewed| server.reload(renewed)));
     }
-    for client in [tls.control.clone(), tls.relay.clone(), tls.renewal.clone()] {
+    for client in [tls.control.clone(), tls.relay.clone(), tls.catch_up.clone()] {
         reloaders.push(Box::new(move |renewed| client.reload(renewed)));
     }
 

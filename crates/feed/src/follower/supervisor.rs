@@ -190,10 +190,18 @@ impl Supervisor {
     /// Replicates in memory only, so that revocations still take effect, until this future is dropped. `add_reason`
     /// adds the disk problem to each report of the node's condition.
     async fn run_standby(&self, add_reason: fn(NodeCondition) -> NodeCondition) -> Infallible {
+        // A standby sends no acknowledgements, so only a new stream tells a control node about a renewed certificate.
+        loop {
+            self.run_standby_until_renewal(add_reason).await;
+        }
+    }
+
+    async fn run_standby_until_renewal(&self, add_reason: fn(NodeCondition) -> NodeCondition) {
         let read_condition = || add_reason(self.condition.borrow().clone());
         let (reports, condition) = watch::channel(read_condition());
+        let certificate_ends_ms = read_condition().certificate_ends_ms;
         let report_changes = async {
-            loop {
+            while read_condition().certificate_ends_ms == certificate_ends_ms {
                 self.clock.sleep(CONDITION_INTERVAL).await;
                 reports.send_replace(read_condition());
             }
@@ -212,7 +220,7 @@ impl Supervisor {
         tokio::select! {
             biased;
             () = revoked => {}
-            () = report_changes => {}
+            () = report_changes => return,
             Err(error) = self.host.run_follower(standby, CancellationToken::new()) => {
                 tracing::error!(
                     error = types::with_causes(&error),

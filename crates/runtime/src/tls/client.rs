@@ -180,6 +180,11 @@ impl ClientTls {
         Ok(())
     }
 
+    pub fn has_expired_certificate(&self) -> bool {
+        let now = to_unix_millis(UnixTime::now());
+        self.current.load().own.as_ref().is_some_and(|own| own.certificate.is_expired(now))
+    }
+
     /// Opens a connection, within 5 s.
     pub fn connect<'a>(&'a self, to: &'a HostPort) -> BoxFuture<'a, Result<ClientTlsStream, ConnectError>> {
         Box::pin(async move {

@@ -101,7 +101,7 @@ fn backdated_pki(cluster: &Cluster) -> TestPki {
 }
 
 #[tokio::test]
-async fn expired_certificate_permits_only_renewal() {
+async fn expired_certificate_permits_only_renewal_and_replication() {
     let cluster = start_control_node().await;
     let backdated = backdated_pki(&cluster);
     let now = RealClock::new().wall();
@@ -112,14 +112,14 @@ async fn expired_certificate_permits_only_renewal() {
         assert!(expired.is_expired(now));
 
         let channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), Some(&files));
-        let feed_error = subscribe(channel.clone(), &cluster, node).await.unwrap_err();
+        let feed_error = subscribe(channel.clone(), &cluster, node).await.err().map(|error| error.kind);
+        assert_eq!(feed_error, (node == 1).then_some(ErrorKind::Denied), "only an edge may subscribe");
         let status_error = StatusClient::new(channel.clone()).show(v1::ShowStatusRequest::default()).await.unwrap_err();
-        for rejected in [feed_error, PublicError::from_status(&status_error)] {
-            assert!(
-                rejected.kind == ErrorKind::Unauthenticated && rejected.message.contains("expired"),
-                "node {node}: {rejected:?}"
-            );
-        }
+        let rejected = PublicError::from_status(&status_error);
+        assert!(
+            rejected.kind == ErrorKind::Unauthenticated && rejected.message.contains("expired"),
+            "{node}: {rejected:?}"
+        );
 
         let request = |key: enrol::NodeKey| RenewRequest {
             certificate_request: key.request(&[]).unwrap().into(),
