@@ -125,9 +125,9 @@ impl Edge {
                 .only_relaying(config.only_relays())
                 .with_cache_bytes(config.limits.lookup_cache_bytes.bytes()),
         );
-        let tls = PeerTls::load(&config, &identity, &serving)?;
 
         let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
+        let tls = PeerTls::load(&config, &identity, &serving, &upstreams)?;
         let relay = config
             .relay
             .as_ref()
@@ -188,7 +188,7 @@ impl Edge {
             clock: &clock,
             entropy: &entropy,
         };
-        startup.start_renewal(&node_keys, &publisher);
+        startup.start_renewal(&node_keys, &publisher, Arc::clone(&handoff));
         let keepers = startup.start_key_upkeep(node_keys);
 
         // Start monitoring background jobs and the machine.
@@ -373,7 +373,7 @@ struct Startup<'a> {
 }
 
 impl Startup<'_> {
-    fn start_renewal(&self, keys: &NodeKeys, publisher: &StatePublisher) {
+    fn start_renewal(&self, keys: &NodeKeys, publisher: &StatePublisher, handoff: Arc<feed::Handoff>) {
         let revoked = publisher.revoked.clone();
         let identity = self.identity.tls.clone();
         let wall_clock = Arc::clone(self.clock);
@@ -386,9 +386,15 @@ impl Startup<'_> {
                 revoked.cancel();
             }
         };
-        let upstreams = self.upstreams.clone();
-        let source = Remote::new(move || upstreams.list_for_calls(), self.tls.catch_up.clone(), Arc::clone(self.clock))
-            .notifying(on_revoked);
+        let connect = |tls: &runtime::tls::ClientTls| {
+            let upstreams = self.upstreams.clone();
+            Remote::new(move || upstreams.list_for_calls(), tls.clone(), Arc::clone(self.clock))
+        };
+        let source = connect(&self.tls.catch_up).notifying(on_revoked).falling_back_to(enrol::UnverifiedRemote {
+            remote: connect(&self.tls.unverified),
+            entropy: Arc::clone(self.entropy),
+            verify: Box::new(move |proof| handoff.verify_proof(proof)),
+        });
 
         let serving = Arc::clone(self.lookup.serving());
         let renewal = Renewal {

@@ -9,7 +9,10 @@
 //! nodes were replaced could never replicate again. The risk is small, because the edge accepts only data signed by the
 //! signer set.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use enrol::{Peer, Peers};
 use lookup::Serving;
@@ -31,12 +34,18 @@ pub(crate) struct UpstreamVerifier {
     /// that, because they are how an edge catches up after a long time offline.
     allow_expired: bool,
     allow_any_role: bool,
+    /// Set when neither a server nor its CA is known. A renewal fetches today's CAs, with a proof.
+    renewal_wanted: Arc<AtomicBool>,
 }
 
 impl UpstreamVerifier {
     /// Verifies control nodes.
     pub(crate) fn control(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { cluster, serving, peers, allow_expired: false, allow_any_role: false }
+        Self { cluster, serving, peers, allow_expired: false, allow_any_role: false, renewal_wanted: Arc::default() }
+    }
+
+    pub(crate) fn reporting_to(self, renewal_wanted: Arc<AtomicBool>) -> Self {
+        Self { renewal_wanted, ..self }
     }
 
     /// Verifies servers that relay the feed.
@@ -111,6 +120,9 @@ impl UpstreamVerifier {
             ));
         }
 
+        if known_key.is_none() && expired {
+            self.renewal_wanted.store(true, Ordering::Relaxed);
+        }
         match known_key {
             Some(key) if !server.continues(key) => Err(format!(
                 "the server's key is not the one registered for node {node}. If the control plane was restored \

@@ -28,6 +28,7 @@ mod layout;
 mod leave;
 mod peers;
 mod proof;
+mod remote;
 mod renewal;
 mod replacement;
 mod trust;
@@ -42,7 +43,8 @@ pub use layout::{Layout, REVOKED_FILE};
 pub use leave::leave;
 pub use peers::{Peer, Peers};
 pub use proof::{JoinPin, Proof};
-pub use renewal::{Reload, Remote, Renewal, Renewed, Source, TrustReader};
+pub use remote::{Remote, UnverifiedRemote, VerifyProof, hash_renewal};
+pub use renewal::{Reload, Renewal, Renewed, Source, TrustReader};
 pub use replacement::{KeyHolder, KeyReplacement};
 pub use runtime::tls::{
     AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,

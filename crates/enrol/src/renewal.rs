@@ -64,6 +64,8 @@ pub struct Renewed {
     pub peers: Option<Peers>,
     /// The trusted CAs. `None` if the CA was never rotated, or if the source does not provide them.
     pub trust: Option<Trust>,
+    /// Whether a signer has proved that `trust` is current. After a restore, its version may be lower than the node's.
+    pub is_proven: bool,
 }
 
 /// Provides new certificates.
@@ -79,95 +81,6 @@ pub trait Source: Send + Sync {
     /// clock.
     fn agreed_time(&self) -> Option<UnixMillis> {
         None
-    }
-}
-
-/// Requests certificates from control nodes. The node authenticates with its current certificate, even an expired one.
-pub struct Remote {
-    channels: Box<dyn Fn() -> Vec<(String, Channel)> + Send + Sync>,
-    clock: Arc<dyn Clock>,
-    on_revoked: Box<dyn Fn() + Send + Sync>,
-}
-
-impl Remote {
-    /// Tries these endpoints in order. `tls` presents the node's certificate and verifies the servers.
-    pub fn new(
-        endpoints: impl Fn() -> Vec<HostPort> + Send + Sync + 'static,
-        tls: ClientTls,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        let dial =
-            move || endpoints().into_iter().map(|endpoint| (endpoint.to_string(), tls.channel(&endpoint))).collect();
-        Self::over(dial, clock)
-    }
-
-    /// Tries these channels in order. Each is paired with the name of its endpoint.
-    pub fn over(channels: impl Fn() -> Vec<(String, Channel)> + Send + Sync + 'static, clock: Arc<dyn Clock>) -> Self {
-        Self { channels: Box::new(channels), clock, on_revoked: Box::new(|| {}) }
-    }
-
-    /// Calls `on_revoked` whenever a control node responds that this node was revoked or removed.
-    #[must_use]
-    pub fn notifying(self, on_revoked: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { on_revoked: Box::new(on_revoked), ..self }
-    }
-
-    async fn try_each_endpoint<T, F>(
-        &self,
-        what: &'static str,
-        call: impl Fn(EnrolClient<Channel>) -> F,
-    ) -> Result<T, EnrolError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let mut attempts = Vec::new();
-        for (endpoint, channel) in (self.channels)() {
-            match await_response(&*self.clock, call(EnrolClient::new(channel))).await {
-                Ok(reply) => return Ok(reply),
-                Err(AttemptError::Rejected(kind, message)) => {
-                    if kind == wire::ErrorKind::Revoked {
-                        (self.on_revoked)();
-                    }
-                    return Err(EnrolError::Rejected { endpoint, message });
-                }
-                Err(failed) => attempts.push(failed.describe(&endpoint)),
-            }
-        }
-        Err(EnrolError::Nowhere { what, attempts: attempts.join("; ") })
-    }
-}
-
-impl Source for Remote {
-    fn renew(&self, request: Vec<u8>, endorsements: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
-        Box::pin(async move {
-            let request = &RenewRequest {
-                certificate_request: request.into(),
-                feature_level: crate::feature_level().get(),
-                software: env!("CARGO_PKG_VERSION").to_owned(),
-                endorsements: endorsements.signatures().iter().map(|signature| signature.clone().into()).collect(),
-            };
-            let reply = self
-                .try_each_endpoint("renewing the certificate", |mut client| async move {
-                    client.renew(request.clone()).await
-                })
-                .await?;
-
-            let peers = Peers(reply.control_nodes.iter().map(to_peer).collect());
-            Ok(Renewed {
-                certificates: reply.certificates.iter().map(|der| der.to_vec()).collect(),
-                serving: reply.serving_certificate.to_vec(),
-                peers: if peers.0.is_empty() { None } else { Some(peers) },
-                trust: Trust::from_reply(reply.trust_version, reply.authorities.iter().map(|der| der.to_vec())),
-            })
-        })
-    }
-
-    fn register_keys(&self, envelope_key: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
-        Box::pin(async move {
-            let request = &RegisterKeysRequest { envelope_key: envelope_key.into() };
-            let call = |mut client: EnrolClient<Channel>| async move { client.register_keys(request.clone()).await };
-            self.try_each_endpoint("registering the new keys", call).await.map(drop)
-        })
     }
 }
 
@@ -297,7 +210,7 @@ impl Renewal {
             return (progress.retry_at - self.clock.monotonic()).min(POLL_INTERVAL);
         }
 
-        match self.renew(&held).await {
+        match self.renew(&held, &mut progress.authorities).await {
             Ok(until) => {
                 tracing::info!(node = %self.name, until_ms = until.get(), "renewed this node's certificate");
                 progress.failures = 0;
@@ -350,7 +263,7 @@ impl Renewal {
                 return;
             }
 
-            let result = self.run_step(replacement, step, &held).await;
+            let result = self.run_step(replacement, step, &held, &mut progress.authorities).await;
             // Pause after a success too, because the step's result takes a moment to reach this node's state.
             let pause = Backoff::new(RETRY_MIN, POLL_INTERVAL).pause_after(progress.replacement_failures.min(12));
             progress.replace_at = self.clock.monotonic() + jittered(&*self.entropy, pause);
@@ -379,10 +292,11 @@ impl Renewal {
         replacement: &KeyReplacement,
         step: ReplacementStep,
         held: &PeerCertificate,
+        authorities: &mut AuthoritiesState,
     ) -> Result<(), EnrolError> {
         match step {
             ReplacementStep::MakeKeys => Box::pin(replacement.make_keys(&self.identity, &*self.entropy)).await,
-            ReplacementStep::Certify => self.renew(held).await.map(drop),
+            ReplacementStep::Certify => self.renew(held, authorities).await.map(drop),
             ReplacementStep::Register => {
                 let envelope_key = replacement.read_envelope_key()?.public().encode();
                 self.source.register_keys(envelope_key).await
@@ -503,7 +417,11 @@ impl Renewal {
     }
 
     /// Makes one renewal attempt. Checks the new certificate before replacing the old one.
-    async fn renew(&self, held: &PeerCertificate) -> Result<UnixMillis, EnrolError> {
+    async fn renew(
+        &self,
+        held: &PeerCertificate,
+        authorities: &mut AuthoritiesState,
+    ) -> Result<UnixMillis, EnrolError> {
         let key = NodeKey::parse(&self.identity.files.key, &self.identity.expose_key()?)?;
         let renewed = self
             .source
@@ -528,8 +446,9 @@ impl Renewal {
             files.put(&self.layout.peers, peers.encode(&self.layout.peers)?);
         }
         if let Some(trust) = renewed.trust
-            && trust.supersedes(&self.read_authorities())
+            && (renewed.is_proven || trust.supersedes(&self.read_authorities()))
         {
+            authorities.is_proven = renewed.is_proven;
             files.put(&self.layout.tls.ca, trust.pem().into());
         }
         if !renewed.serving.is_empty() {

@@ -299,19 +299,28 @@ impl Publisher {
     /// Returns a rejection that proves to `node` that it was revoked. It contains the signed revocation, and the signer
     /// sets needed to verify it. If this control node is not a signer, the rejection is unsigned.
     pub(crate) fn prove_revocation(&self, node: NodeId) -> proto::Refused {
-        let state = self.state();
-        let Some(signed) = self.sign(RevocationStatement { cluster: self.fanout.options.cluster, node }, &state) else {
-            return proto::Refused::default();
-        };
+        let statement = RevocationStatement { cluster: self.fanout.options.cluster, node };
+        let proof = self.prove(statement, &self.state()).unwrap_or_default();
+        proto::Refused {
+            revocation_encoded: proof.statement_encoded,
+            signer_sets_encoded: proof.signer_sets_encoded,
+            ..Default::default()
+        }
+    }
 
+    /// Like [`Publisher::sign`], and adds what a node with an old replica needs to verify the signature.
+    pub fn prove<T: state::Statement>(&self, statement: T, state: &State) -> Option<proto::SignerProof> {
+        let signed = self.sign(statement, state)?;
         let first = state.first_signer_set().ok().flatten().map_or(signed.signer_set, |set| set.version);
         let sets =
             (first..=signed.signer_set).filter_map(|version| state.signer_set_by_version(version).ok().flatten());
-        proto::Refused {
-            revocation_encoded: signed.encode(),
+        let generation = state.generation_record(state.generation()).ok().flatten();
+
+        Some(proto::SignerProof {
+            statement_encoded: signed.encode(),
             signer_sets_encoded: sets.map(|set| set.encode()).collect(),
-            ..Default::default()
-        }
+            generation_encoded: generation.map(|record| record.signed.into()).unwrap_or_default(),
+        })
     }
 
     /// Signs `next`, the successor of the current signer set in `state`. Returns `None` if the current set does not

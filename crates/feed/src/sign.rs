@@ -441,21 +441,40 @@ impl Trust {
         }
     }
 
-    /// Returns the node whose revocation a rejection proves, if any. A member of a trusted signer set must have signed
-    /// the revocation. The set must descend from the currently trusted one, or from the first set of an announced
-    /// generation.
+    /// Returns the node whose revocation a rejection proves, if any.
     pub(crate) fn verify_revocation(&self, rejected: &proto::Refused) -> Option<NodeId> {
-        let signed = Signed::<RevocationStatement>::decode(&rejected.revocation_encoded).ok()?;
-        let sets = rejected
-            .signer_sets_encoded
-            .iter()
-            .map(|set| SignerSetRecord::decode(set).ok())
-            .collect::<Option<Vec<_>>>()?;
+        // Without a replica, it is unknown which members of the pinned set were revoked. Erasing keys needs more.
+        self.set.as_ref()?;
+        let statement: RevocationStatement =
+            self.verify_later(&rejected.revocation_encoded, &rejected.signer_sets_encoded)?;
+        (statement.cluster == self.cluster).then_some(statement.node)
+    }
+
+    /// Returns the statement of a valid proof, for a follower at `have`.
+    pub(crate) fn verify_proof<T: Statement>(mut self, have: Position, proof: &proto::SignerProof) -> Option<T> {
+        self.forget_announced();
+        if !proof.generation_encoded.is_empty() && self.anchor.recovery.is_some() {
+            let begun = SignedGeneration::decode(&proof.generation_encoded).ok()?;
+            if begun.statement.generation() < self.floor {
+                return None;
+            }
+            self.announce(have, begun).ok()?;
+        }
+        self.verify_later(&proof.statement_encoded, &proof.signer_sets_encoded)
+    }
+
+    /// Returns a statement that a member of the newest of `sets` has signed. That set must descend from the currently
+    /// trusted one, or from the first set of an announced generation.
+    fn verify_later<T: Statement>(&self, signed: &[u8], sets: &[bytes::Bytes]) -> Option<T> {
+        let signed = Signed::<T>::decode(signed).ok()?;
+        let sets = sets.iter().map(|set| SignerSetRecord::decode(set).ok()).collect::<Option<Vec<_>>>()?;
+        let find_set = |hash| sets.iter().find(|set| set.hash(self.cluster) == hash);
 
         // Follow the attached signer sets, starting at a trusted one.
-        let mut set = match &self.announced {
-            Some(begun) => sets.iter().find(|set| set.hash(self.cluster) == begun.statement.signer_set_hash)?,
-            None => self.set.as_deref()?,
+        let mut set = match (&self.announced, self.set.as_deref()) {
+            (Some(begun), _) => find_set(begun.statement.signer_set_hash)?,
+            (None, Some(trusted)) => trusted,
+            (None, None) => find_set(self.anchor.first_signer_set)?,
         };
         for next in &sets {
             if next.version > set.version {
@@ -464,11 +483,10 @@ impl Trust {
             }
         }
 
-        let is_valid = signed.statement.cluster == self.cluster
-            && signed.signer_set == set.version
+        let is_valid = signed.signer_set == set.version
             && !self.revoked.contains(&signed.signer)
             && is_valid_signature(set.key_of(signed.signer)?, &signed.statement.signing_bytes(), &signed.signature);
-        is_valid.then_some(signed.statement.node)
+        is_valid.then_some(signed.statement)
     }
 }
 

@@ -97,7 +97,8 @@ pub use state::{
     StorageUse, TrustedIssuer, Unused, Write, read_all_pages,
 };
 pub use statement::{
-    AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError,
+    AccessStatement, BatchStatement, CheckpointStatement, RenewalStatement, RevocationStatement, Signed, Statement,
+    StatementError,
 };
 
 use types::FeatureLevel;

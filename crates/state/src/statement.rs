@@ -229,6 +229,28 @@ impl Statement for RevocationStatement {
     }
 }
 
+/// States that a control node has sent these certificates and CAs, to a node that cannot verify its TLS certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RenewalStatement {
+    pub cluster: ClusterId,
+    /// The hash of the node's challenge and the response.
+    pub digest: Hash,
+}
+
+impl Statement for RenewalStatement {
+    const LABEL: &'static str = "cinnabar renewal v1";
+    const TYPE: u8 = 8;
+
+    fn fields(&self, field: &mut dyn FnMut(&[u8])) {
+        field(self.cluster.as_bytes());
+        field(self.digest.as_bytes());
+    }
+
+    fn read(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self { cluster: ClusterId::from_bytes(fields.take()?), digest: Hash::from_bytes(fields.take()?) })
+    }
+}
+
 /// States that the holder of a token may administer the cluster. The offline recovery key signs this when all operators
 /// are locked out. It is sent, but never stored. It omits the cluster id, because each cluster is bootstrapped with its
 /// own recovery key. Only a restored copy of a cluster has the same key, and accepts the same statements.

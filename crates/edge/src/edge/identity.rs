@@ -44,6 +44,8 @@ pub(super) struct PeerTls {
     pub(super) control: ClientTls,
     pub(super) relay: ClientTls,
     pub(super) catch_up: ClientTls,
+    /// Only for [`enrol::UnverifiedRemote`].
+    pub(super) unverified: ClientTls,
     /// Set if this node relays.
     pub(super) relay_listener: Option<ServerTls>,
 }
@@ -54,21 +56,24 @@ impl PeerTls {
         config: &EdgeConfig,
         identity: &NodeIdentity,
         serving: &Arc<Serving>,
+        upstreams: &crate::Upstreams,
     ) -> Result<Self, EdgeError> {
         let load_client = |new_verifier: fn(ClusterId, Arc<Serving>, Peers) -> UpstreamVerifier| {
-            let verifier = new_verifier(identity.cluster, Arc::clone(serving), identity.peers.clone());
+            let verifier = new_verifier(identity.cluster, Arc::clone(serving), identity.peers.clone())
+                .reporting_to(upstreams.renewal_wanted());
             ClientTls::load(&identity.tls, Expect::AcceptedBy(Arc::new(verifier))).map(ClientTls::for_node_calls)
         };
         let control = load_client(UpstreamVerifier::control)?;
         let relay = load_client(UpstreamVerifier::relay)?;
         let catch_up = load_client(UpstreamVerifier::catch_up)?;
+        let unverified = ClientTls::load(&identity.tls, Expect::unverified(identity.cluster))?.for_node_calls();
 
         let relay_listener = if config.relay.is_some() {
             Some(ServerTls::load(&identity.tls, ClientCertificates::Required)?)
         } else {
             None
         };
-        Ok(Self { control, relay, catch_up, relay_listener })
+        Ok(Self { control, relay, catch_up, unverified, relay_listener })
     }
 }
 
@@ -78,7 +83,7 @@ pub(super) fn list_reloaders(identity: &NodeIdentity, tls: &PeerTls) -> Vec<Relo
     for server in [Some(identity.server_tls.clone()), tls.relay_listener.clone()].into_iter().flatten() {
         reloaders.push(Box::new(move |renewed| server.reload(renewed)));
     }
-    for client in [tls.control.clone(), tls.relay.clone(), tls.catch_up.clone()] {
+    for client in [tls.control.clone(), tls.relay.clone(), tls.catch_up.clone(), tls.unverified.clone()] {
         reloaders.push(Box::new(move |renewed| client.reload(renewed)));
     }
 

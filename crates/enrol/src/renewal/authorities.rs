@@ -24,6 +24,10 @@ pub(super) struct AuthoritiesState {
     unconfirmed_since: Option<Duration>,
     /// Whether the file has changed since the TLS servers and clients loaded it.
     needs_reload: bool,
+    /// The state's list in the last round.
+    in_state: Option<Trust>,
+    /// Whether a signer has proved that the file is newer than `in_state`.
+    pub(super) is_proven: bool,
 }
 
 impl Renewal {
@@ -37,15 +41,22 @@ impl Renewal {
         let Some(trust) = self.trust.as_ref().and_then(|trust| trust()) else { return };
         let state = &mut progress.authorities;
 
+        // Versions rise with each CA, unless a backup was restored.
+        let before = state.in_state.replace(trust.clone());
+        let replaced = before.as_ref().filter(|before| before.certificates.first() != trust.certificates.first());
+        state.is_proven &= before.is_some() && replaced.is_none();
+        let was_restored = replaced.is_some_and(|before| before.version >= trust.version);
+
         let file = self.read_authorities();
         if file != trust.pem() {
-            if !self.should_replace_file(state, &trust, &file) {
+            if !was_restored && !self.should_replace_file(state, &trust, &file) {
                 return;
             }
             self.identity.unsaved.put(&self.layout.tls.ca, trust.pem().into());
             state.needs_reload = true;
         }
         state.unconfirmed_since = None;
+        state.is_proven = false;
 
         if state.needs_reload {
             if let Err(error) = self.reload_users() {
@@ -73,6 +84,9 @@ impl Renewal {
     fn should_replace_file(&self, state: &mut AuthoritiesState, trust: &Trust, file: &str) -> bool {
         let now = self.clock.monotonic();
         let is_recent = now < *state.unconfirmed_since.get_or_insert(now) + UNCONFIRMED_TRUST_TIMEOUT;
+        if state.is_proven && is_recent {
+            return false;
+        }
         if trust.supersedes(file) {
             return true;
         }

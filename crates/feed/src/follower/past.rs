@@ -78,6 +78,7 @@ impl FollowerCore {
     pub(super) fn save_past(&mut self) -> Result<(), FeedError> {
         self.past.pin_recovery_key(&self.held.state);
         self.held.trust.pin(self.past.recovery, self.past.followed_generation());
+        self.hand_off(&self.held);
 
         let Some(files) = &mut self.files else { return Ok(()) };
         files.past.save(&self.past).map_err(FeedError::disk("writing the files `past` and `past.copy`"))

@@ -47,6 +47,12 @@ impl Handoff {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self { disk: IoTimer::new(clock), streams: StreamHistory::default(), newest: Mutex::default() })
     }
+
+    /// Returns the statement of `proof` if its signer descends from those that this node trusts.
+    pub fn verify_proof<T: state::Statement>(&self, proof: &wire::internal::SignerProof) -> Option<T> {
+        let VerifiedState { state, trust, .. } = self.newest.lock().clone()?.verified;
+        trust.verify_proof(state.position(), proof)
+    }
 }
 
 impl FollowerCore {
@@ -59,7 +65,8 @@ impl FollowerCore {
     /// Creates the core of an in-memory standby, and applies the revocations in the newest verified state to lookups.
     /// Returns `None` if no state was verified yet.
     pub fn open_standby(options: CoreOptions, parts: CoreParts, handoff: Arc<Handoff>) -> Option<Self> {
-        let NewestState { verified, values } = handoff.newest.lock().clone()?;
+        let NewestState { verified, values } =
+            handoff.newest.lock().clone().filter(|newest| newest.verified.signed.is_some())?;
         parts.publish.restrict(&verified.state);
 
         let (log, reader) = LogWriter::detached(LogOptions::new(&options.dir), options.drive);
@@ -110,9 +117,7 @@ impl FollowerCore {
     pub(super) fn hand_off(&self, verified: &VerifiedState) {
         let Some(handoff) = &self.handoff else { return };
         let mut newest = handoff.newest.lock();
-        if verified.signed.is_some()
-            && newest.as_ref().is_none_or(|newest| newest.verified.state.position() <= verified.state.position())
-        {
+        if newest.as_ref().is_none_or(|newest| newest.verified.state.position() <= verified.state.position()) {
             *newest = Some(NewestState { verified: verified.clone(), values: self.values.clone() });
         }
     }

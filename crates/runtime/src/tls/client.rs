@@ -84,6 +84,25 @@ pub enum Expect {
     },
 }
 
+impl Expect {
+    /// Accepts any server that claims to be a control node of `cluster`, **without verifying the claim**. Send it
+    /// nothing secret, and believe only what is signed.
+    pub fn unverified(cluster: ClusterId) -> Self {
+        Self::AcceptedBy(Arc::new(ClaimsCluster(cluster)))
+    }
+}
+
+struct ClaimsCluster(ClusterId);
+
+impl ServerCheck for ClaimsCluster {
+    fn check_server(&self, server: &PeerCertificate, _expired: bool) -> Result<(), String> {
+        if server.identity.cluster() == self.0 && server.may_control() {
+            return Ok(());
+        }
+        Err("the server is not a control node of this cluster".to_owned())
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The TCP connection failed.

@@ -114,11 +114,18 @@ pub(crate) async fn renew(
     let trust = state.trust()?;
     let authorities = trust.iter().flat_map(TrustRecord::certificates).map(bytes::Bytes::copy_from_slice).collect();
     let trust_version = trust.as_ref().map_or(0, |trust| trust.version);
-    Ok(RenewReply {
+    let mut reply = RenewReply {
         certificates: issued.chain,
         serving_certificate: issued.serving,
         control_nodes: control_nodes(&state)?,
         authorities,
         trust_version,
-    })
+        proof: None,
+    };
+
+    if !message.challenge.is_empty() {
+        let digest = ::enrol::hash_renewal(&message.challenge, &reply);
+        reply.proof = core.publisher.prove(state::RenewalStatement { cluster: core.cluster, digest }, &state);
+    }
+    Ok(reply)
 }
