@@ -385,7 +385,8 @@ impl Withdrawals {
             }
             Report::Authority => {
                 self.to_check.insert(
-                    "the CA was rotated after the backup: edges that no longer trust the previous CA must rejoin"
+                    "the CA was rotated after the backup: clients need the restored one, and edges that run 0.3.0 \
+                     must rejoin"
                         .to_owned(),
                 );
                 return Ok(());

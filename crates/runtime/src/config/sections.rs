@@ -235,7 +235,7 @@ pub struct ConnectionLimits {
     /// Maximum number of concurrent requests per connection.
     pub streams_max: u32,
     /// Maximum connection age, after which the client must reconnect and present its certificate again. An edge's
-    /// replication stream from a control node is exempt, and lasts until the edge's certificate expires.
+    /// replication stream from a control node is exempt.
     #[serde(with = "duration")]
     pub connection_age_max: Duration,
 }
