@@ -5,6 +5,7 @@ use std::{error::Error, fmt::Display, io};
 
 use seams::TableError;
 use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
+use wire::internal::RefusedKind;
 
 /// A reason to reject input from a stream or a disk. The follower always reacts in the same way: it keeps the last good
 /// state, closes the stream or moves the file aside, and resyncs. Each variant has its own name, so that an alert
@@ -241,6 +242,17 @@ pub enum FeedError {
 impl FeedError {
     pub(crate) const fn is_index_full(&self) -> bool {
         matches!(self, Self::VerifyError(VerifyError::IndexFull { .. }))
+    }
+
+    /// Whether the upstream lacks something that this node holds. It may merely lag.
+    pub(crate) fn disputes_history(&self) -> bool {
+        match self {
+            Self::VerifyError(fault) => matches!(fault, VerifyError::Fork { .. } | VerifyError::CheckpointFork { .. }),
+            Self::Rejected { kind, .. } => {
+                [RefusedKind::Behind, RefusedKind::NotRegistered].iter().any(|lacking| lacking.as_str_name() == *kind)
+            }
+            _ => false,
+        }
     }
 
     pub(crate) fn log<E: Error + Send + Sync + 'static>(operation: &'static str) -> impl Fn(E) -> Self + Copy {

@@ -380,6 +380,10 @@ impl Fanout {
         self.lock().window.contradicts(position, hash)
     }
 
+    pub(crate) fn watch_for_fork(&self) {
+        self.lock().window.begin_at_tip();
+    }
+
     pub(crate) fn check_may_serve(&self) -> Result<(), CannotServe> {
         if self.lock().may_serve { Ok(()) } else { Err(self.cannot_serve()) }
     }

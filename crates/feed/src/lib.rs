@@ -50,6 +50,7 @@ mod head;
 mod messages;
 mod publisher;
 mod relay;
+mod replica;
 mod reports;
 mod serve;
 mod sign;
@@ -74,6 +75,7 @@ pub use frames::{ByteStream, FrameServer, subscribe_in_frames};
 pub use messages::Frame;
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use relay::{Relay, RelayOptions, RelayParts};
+pub use replica::{ReplicaReader, SignedReplica, has_trusted_signer};
 pub use reports::{ROLL_CALL_INTERVAL, Reporter, SignReport, VerifyReport, is_signed_by_ed25519};
 pub use serve::{ServeEnd, Session, Source, serve_subscriber};
 pub use sign::{

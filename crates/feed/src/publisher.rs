@@ -380,6 +380,18 @@ impl Publisher {
         self.fanout.restore_chain_points(chain_points);
     }
 
+    /// Whether this node knows a different chain hash at `position`.
+    pub fn contradicts(&self, position: Position, hash: Hash) -> bool {
+        self.release_now();
+        self.fanout.contradicts(position, hash)
+    }
+
+    /// Remembers every chain hash up to the next chain point. Call it once the log is replayed: if the node has started
+    /// from an old disk image, a fork begins here.
+    pub fn watch_for_fork(&self) {
+        self.fanout.watch_for_fork();
+    }
+
     /// Returns the number of open streams.
     pub fn subscribers(&self) -> usize {
         self.fanout.subscribers()

@@ -361,7 +361,7 @@ impl Window {
 
     /// Starts a dense run: keeps the tip's chain hash, and makes [`Window::add_chain_point_if_due`] keep that of every
     /// revision up to the next multiple of `chain_point_every`. Drops the oldest such runs if there are too many.
-    fn begin_at_tip(&mut self) {
+    pub(crate) fn begin_at_tip(&mut self) {
         let every = self.limits.chain_point_every.max(1);
         let tip = self.tip.position.revision.get();
         if tip == 0 {

@@ -311,6 +311,9 @@ impl Follower {
 
     fn report_loss(&self, error: &FeedError) {
         self.status.send_modify(|status| status.record_loss(&self.core, error));
+        if error.disputes_history() {
+            self.core.set_disputed(true);
+        }
         if matches!(error, FeedError::Revoked { .. }) {
             self.revocation.cancel();
         }

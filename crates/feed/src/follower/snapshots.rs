@@ -110,9 +110,31 @@ impl FollowerCore {
         // corruption only the position shows whether the snapshot's content has been recovered.
         self.write_mark()?;
         outcome.acknowledge = self.publish_held(false)?.or(outcome.acknowledge);
+        if let Some(begun) = begun
+            && before.state.generation() < begun.statement.generation()
+            && before.state.chain_hash() != begun.statement.restored_hash
+            && let Err(error) = self.set_replica_aside(&before)
+        {
+            tracing::warn!(
+                error = types::with_causes(&error),
+                "cannot keep a copy of the replica from before the restore"
+            );
+        }
         self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
         tracing::info!(position = %self.held.state.position(), "snapshot installed");
         Ok(())
+    }
+
+    /// Saves the replica that a new generation replaces, because it may hold the only copy of some writes.
+    fn set_replica_aside(&self, replaced: &VerifiedState) -> Result<(), FeedError> {
+        let Some(signed) = &replaced.signed else { return Ok(()) };
+        let _timed = self.time_disk_work();
+        let failed = FeedError::snapshot("setting the replica aside");
+
+        let disk = self.parts.disk.clone();
+        let dir = SnapshotDir::open(disk.clone(), self.options.dir.join("before-restore")).map_err(failed)?;
+        SnapshotJob { disk, dir: dir.clone(), state: replaced.state.clone(), signed: signed.encode() }.run()?;
+        dir.keep_newest(1).map_err(failed)
     }
 
     /// Returns the state of the newest snapshot file whose records match the signed state root.

@@ -25,7 +25,7 @@ use super::{
     values::Values,
     verify::{StagedChanges, VerifiedState},
 };
-use crate::reports::StreamHistory;
+use crate::{SignedReplica, reports::StreamHistory};
 
 /// The state shared by the regular follower and its in-memory standby. Accessing it never blocks on the disk.
 pub struct Handoff {
@@ -33,6 +33,8 @@ pub struct Handoff {
     pub disk: IoTimer,
     pub(super) streams: StreamHistory,
     newest: Mutex<Option<NewestState>>,
+    /// The replica, from when an upstream did not know its position until the next checkpoint.
+    disputed: Mutex<Option<SignedReplica>>,
 }
 
 #[derive(Clone)]
@@ -45,7 +47,17 @@ struct NewestState {
 
 impl Handoff {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { disk: IoTimer::new(clock), streams: StreamHistory::default(), newest: Mutex::default() })
+        Arc::new(Self {
+            disk: IoTimer::new(clock),
+            streams: StreamHistory::default(),
+            newest: Mutex::default(),
+            disputed: Mutex::default(),
+        })
+    }
+
+    /// Returns the replica if an upstream has rejected its position, and no other has accepted it since.
+    pub fn read_disputed(&self) -> Option<SignedReplica> {
+        self.disputed.lock().clone()
     }
 
     /// Returns the statement of `proof` if its signer descends from those that this node trusts.
@@ -120,6 +132,16 @@ impl FollowerCore {
         if newest.as_ref().is_none_or(|newest| newest.verified.state.position() <= verified.state.position()) {
             *newest = Some(NewestState { verified: verified.clone(), values: self.values.clone() });
         }
+    }
+
+    pub(super) fn set_disputed(&self, is_disputed: bool) {
+        let Some(handoff) = &self.handoff else { return };
+        *handoff.disputed.lock() = match self.held.signed {
+            Some(signed) if is_disputed => {
+                Some(SignedReplica { state: self.held.state.clone(), signed, checkpoint: self.checkpoint })
+            }
+            _ => None,
+        };
     }
 
     /// Applies verified changes in memory only. Revocations among them take effect, but new values and permissions are
