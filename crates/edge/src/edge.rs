@@ -40,7 +40,7 @@ use crate::{
     probe::probe_tunnel,
     publish::StatePublisher,
     relay::{self, RelayListener},
-    reporter::{Reporter, reads, rollout_health, runners::RunnerReports, unknown_keys},
+    reporter::{Reporter, history, reads, rollout_health, runners::RunnerReports, unknown_keys},
     revoked::RevocationFlag,
     status::{self, Checks, StatusService, StatusSource},
     workers::Workers,
@@ -229,6 +229,8 @@ impl Edge {
         // Recover the replica from disk, then start the jobs that read it.
         let follower = supervisor.open().await?;
         startup.start_discovery(&jobs);
+        let witness = Reporter { tls: tls.catch_up.clone(), ..reporter.clone() };
+        history::start(&jobs, witness, Arc::clone(&supervisor.handoff));
         let access_log = startup.start_reports(&jobs, &reporter);
 
         // Start relaying and replicating.

@@ -2,6 +2,7 @@
 //!
 //! Calls use end-to-end TLS to a control node, so a relay can neither read nor change a report.
 
+pub(crate) mod history;
 pub(crate) mod reads;
 pub(crate) mod rollout_health;
 pub(crate) mod runners;

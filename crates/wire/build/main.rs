@@ -51,6 +51,7 @@ const FILES: &[&str] = &[
     "cinnabar/internal/v1/scripts.proto",
     "cinnabar/internal/v1/runners.proto",
     "cinnabar/internal/v1/usage.proto",
+    "cinnabar/internal/v1/history.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

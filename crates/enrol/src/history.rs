@@ -1,0 +1,38 @@
+//! Shows a control node a position that it may have lost, and sends the replica if it has.
+
+use std::time::Duration;
+
+use seams::{Clock, timeout};
+use state::{BatchStatement, Signed};
+use tokio::sync::mpsc;
+use tonic::{Code, Status, transport::Channel};
+use wire::internal::{SignedPosition, SubscribeDown, history_client::HistoryClient};
+
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough for the largest replica on the slowest supported link. Keepalive pings notice a dead peer much sooner.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
+
+/// `read_replica` is called on a blocking thread, and only if the control node wants the replica.
+pub async fn offer_history<I: Iterator<Item = SubscribeDown>>(
+    clock: &dyn Clock,
+    channel: Channel,
+    position: Signed<BatchStatement>,
+    read_replica: impl FnOnce() -> I + Send + 'static,
+) -> Result<(), Status> {
+    let timed_out = || Status::deadline_exceeded("the control node did not respond in time");
+    let mut client = HistoryClient::new(channel);
+
+    let comparing = client.compare(SignedPosition { seal_encoded: position.encode() });
+    match timeout(clock, COMPARE_TIMEOUT, comparing).await.ok_or_else(timed_out)? {
+        Ok(compared) if compared.get_ref().wants_replica => {}
+        Ok(_) => return Ok(()),
+        // Releases up to 0.3.0 lack the service, and do not allow it on connections for node calls.
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => return Ok(()),
+        Err(status) => return Err(status),
+    }
+
+    let (sender, mut messages) = mpsc::channel(4);
+    tokio::task::spawn_blocking(move || read_replica().all(|message| sender.blocking_send(message).is_ok()));
+    let sending = client.send_replica(futures::stream::poll_fn(move |context| messages.poll_recv(context)));
+    timeout(clock, UPLOAD_TIMEOUT, sending).await.ok_or_else(timed_out)?.map(drop)
+}
