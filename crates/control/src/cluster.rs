@@ -11,6 +11,7 @@ pub(crate) mod holders;
 pub(crate) mod integrity;
 pub(crate) mod issuers;
 pub(crate) mod live;
+pub(crate) mod lost_history;
 pub(crate) mod membership;
 pub(crate) mod peers;
 pub(crate) mod progress;

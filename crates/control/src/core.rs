@@ -25,8 +25,9 @@ use crate::{
     api::limits::RateLimits,
     audit::log::Audit,
     cluster::{
-        doctor::memory::DoctorState, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts,
-        unregistered::Unregistered, usage_reports::UsageReports, watermarks::PeerReports,
+        doctor::memory::DoctorState, enrol::enrolment::Enrolment, lost_history::HistoryGuard, peers::Transport,
+        runners::Runners, scripts::Scripts, unregistered::Unregistered, usage_reports::UsageReports,
+        watermarks::PeerReports,
     },
     node::{backups::Backups, lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
@@ -61,6 +62,7 @@ pub(crate) struct Parts {
     pub(crate) node_keys: keeper::NodeKeys,
     pub(crate) enrolment: Enrolment,
     pub(crate) publisher: Arc<Publisher>,
+    pub(crate) history: Arc<HistoryGuard>,
     pub(crate) recent: Arc<RecentChanges>,
     /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when
     /// the node started.
@@ -174,7 +176,7 @@ impl Core {
     /// proposing the same commands.
     pub(crate) fn leader_jobs(self: &Arc<Self>) -> Jobs {
         let core = self.clone();
-        self.jobs.only_while(move || core.is_leader())
+        self.jobs.only_while(move || core.is_leader() && !core.history.is_lost())
     }
 
     /// Sleeps for `duration`. Returns false early if the node is shutting down.

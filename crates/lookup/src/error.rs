@@ -166,7 +166,7 @@ pub enum LookupError {
     /// This node was revoked, and must not serve any more.
     #[error("this edge has been revoked; use another edge")]
     NodeRevoked,
-    #[error("this control node's disk has stalled; use another node")]
+    #[error("this control node's disk has stalled, or it has lost history; use another node")]
     Suspended,
     #[error(
         "this value was withdrawn, and this edge cannot store its replacement: fix the edge's disk, or use another edge"

@@ -33,12 +33,16 @@ use crate::{
 };
 
 /// Client-streaming calls, which have no body timeout. They detect an idle caller themselves.
-const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
+const STREAMS: [&str; 3] = [
+    "/cinnabar.internal.v1.Feed/Subscribe",
+    "/cinnabar.internal.v1.History/SendReplica",
+    "/cinnabar.internal.v1.Raft/Append",
+];
 /// The sign-in calls, which a browser makes before it has a credential.
 const SIGN_IN: [&str; 3] =
     ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
 /// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
-const NODE_SERVICES: [&str; 6] = ["Enrol", "Feed", "Reads", "Runners", "Scripts", "Usage"];
+const NODE_SERVICES: [&str; 7] = ["Enrol", "Feed", "History", "Reads", "Runners", "Scripts", "Usage"];
 
 const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
 

@@ -3,6 +3,7 @@
 
 mod enrol;
 mod feed;
+mod history;
 pub(super) mod public;
 mod reads;
 mod runners;

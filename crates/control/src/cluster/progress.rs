@@ -23,11 +23,12 @@ pub(crate) fn is_disk_stalled(health: &Health) -> bool {
 
 pub(crate) fn watch(core: &Arc<Core>, check: Check) {
     let consensus = core.consensus.clone();
+    let history = core.history.clone();
     let lookups = core.lookups.clone();
     core.jobs.watch(Job::new("check_progress", CHECK_INTERVAL), move || {
         let health = consensus.health();
         if let Some(lookups) = &lookups {
-            lookups.serving().set_suspended(health.is_sidelined);
+            lookups.serving().set_suspended(health.is_sidelined || history.is_lost());
         }
         report(&health, &check);
     });

@@ -195,6 +195,7 @@ async fn register_configured_nodes(core: &Core, nodes: &[NewNode], serving: &Che
 fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     let file = config.node.data_dir.join("marks");
     chain_points::restore(&core.publisher, &file);
+    core.publisher.watch_for_fork();
     chain_points::start_job(core, file);
 
     snapshots::start_jobs(core, config.snapshots.clone());

@@ -9,12 +9,14 @@ use state::{ChangeSet, State};
 use types::{ClusterId, NodeId, UnixMillis};
 
 use crate::{
+    cluster::lost_history::HistoryGuard,
     keys::Envelopes,
     node::{lookups::Lookups, options::ControlObserver, recent::RecentChanges},
 };
 
 pub(crate) struct AppliedFanOut {
     pub(crate) publisher: Arc<Publisher>,
+    pub(crate) history: Arc<HistoryGuard>,
     pub(crate) recent: Arc<RecentChanges>,
     /// Set if the node serves lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
@@ -51,6 +53,11 @@ impl Applied for AppliedFanOut {
     }
 
     fn ticked(&self, state: &State, time: UnixMillis) {
+        // A checkpoint would tell readers that they have missed nothing.
+        if self.history.is_lost() {
+            return;
+        }
+
         self.publisher.ticked(state, time);
         if let Some(lookups) = &self.lookups {
             lookups.ticked(time);

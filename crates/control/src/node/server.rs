@@ -48,6 +48,7 @@ use crate::{
             set_up_renewal, voting,
         },
         integrity,
+        lost_history::{self, HistoryGuard},
         peers::{RaftService, Registry, Transport},
         runners,
         scripts::{self, Scripts},
@@ -142,6 +143,7 @@ impl Control {
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
 
         // Set up the receivers of applied changes.
+        let history = Arc::new(HistoryGuard::open(data, cluster)?);
         let recent = Arc::new(RecentChanges::default());
         let publisher = build_publisher(&config, cluster, node, signing, &clock);
         for key in previous {
@@ -187,6 +189,7 @@ impl Control {
             transport: Arc::new(transport.clone()),
             applied: Arc::new(AppliedFanOut {
                 publisher: publisher.clone(),
+                history: history.clone(),
                 recent: recent.clone(),
                 lookups: lookups.clone(),
                 observer,
@@ -215,6 +218,7 @@ impl Control {
             node_keys,
             enrolment,
             publisher,
+            history,
             recent,
             leader_confirmed_ms: to_millis(clock.monotonic()).into(),
             peer_reports: Arc::new(PeerReports::default()),
@@ -245,6 +249,7 @@ impl Control {
         // Start the services and jobs that need no quorum.
         registry.watch(&core);
         tls.set_registry(registry.clone());
+        lost_history::start_jobs(&core, readiness.clone());
         let raft = RaftService::start(core.clone(), registry);
         if let Some(local_lookups) = &core.lookups {
             lookups::open(&core, local_lookups, listeners, &config, tls.clone(), &readiness);

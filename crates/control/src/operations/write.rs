@@ -279,6 +279,7 @@ impl Core {
     ) -> BoxFuture<'a, Result<Reply, ApiError>> {
         let PlannedCommand { body, modifiers } = planned.into();
         Box::pin(async move {
+            self.history.check_write(body.kind())?;
             let mut modifiers = [call.modifiers.clone(), modifiers].concat();
             modifiers.extend(call.read_expected_effects()?);
             let state = self.state_at_level_for(&body, &modifiers).await?;

@@ -1,0 +1,63 @@
+//! `History` receives signed evidence that this node is outdated.
+
+use std::time::Duration;
+
+use feed::ReplicaReader;
+use runtime::listen::Peer;
+use state::Signed;
+use tonic::{Request, Response, Status, Streaming, async_trait};
+use wire::{
+    ErrorKind,
+    internal::{Compared, ReplicaSaved, SignedPosition, SubscribeDown, history_server::History},
+};
+
+use super::Services;
+use crate::{cluster::lost_history, core::Core, error::ApiError};
+
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[async_trait]
+impl History for Services {
+    async fn compare(&self, request: Request<SignedPosition>) -> Result<Response<Compared>, Status> {
+        require_node(&self.0, request.extensions().get())?;
+        let signed = Signed::decode(&request.get_ref().seal_encoded).map_err(reject_evidence)?;
+        Ok(Response::new(Compared { wants_replica: lost_history::compare(&self.0, signed).await? }))
+    }
+
+    async fn send_replica(&self, request: Request<Streaming<SubscribeDown>>) -> Result<Response<ReplicaSaved>, Status> {
+        let core = &self.0;
+        require_node(core, request.extensions().get())?;
+        let mut messages = request.into_inner();
+
+        let mut reader =
+            ReplicaReader::begin(core.cluster, receive(core, &mut messages).await?).map_err(reject_evidence)?;
+        if lost_history::compare(core, reader.signed).await? {
+            let busy = |_| ApiError::new(ErrorKind::Unavailable, "other nodes are sending their replicas");
+            let _permit = core.history.uploads.try_acquire().map_err(busy)?;
+            while reader.add(receive(core, &mut messages).await?).map_err(reject_evidence)? {}
+
+            let replica = crate::keys::run_blocking(|| reader.finish()).await?.map_err(reject_evidence)?;
+            lost_history::keep_replica(core, replica).await?;
+        }
+        Ok(Response::new(ReplicaSaved {}))
+    }
+}
+
+/// The node need not be in the registry, because its join may be among the lost changes.
+fn require_node(core: &Core, peer: Option<&Peer>) -> Result<(), ApiError> {
+    let unknown = || ApiError::new(ErrorKind::Unauthenticated, "only nodes of this cluster may call this method");
+    let (node, _) = core.certified_node(peer).ok_or_else(unknown)?;
+    match core.consensus.local_state().node_even_former(node)? {
+        Some(record) if record.revoked.is_some() => Err(unknown()),
+        _ => Ok(()),
+    }
+}
+
+async fn receive(core: &Core, messages: &mut Streaming<SubscribeDown>) -> Result<SubscribeDown, Status> {
+    let received = seams::timeout(&*core.clock, MESSAGE_TIMEOUT, messages.message()).await;
+    Ok(received.transpose()?.flatten().ok_or_else(|| reject_evidence("the replica is incomplete"))?)
+}
+
+fn reject_evidence(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorKind::InvalidArgument, format!("invalid evidence: {error}"))
+}
