@@ -66,9 +66,12 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::ControlDiverged =>
             "Keep every data directory: one may hold the only copy of a write. Start any voter that is down, and see \
              'Recover from corruption or divergence' in the manual.",
+        FindingKind::HistoryLost =>
+            "Stop the control nodes, and run `cinnabar backup restore --from-data` with the recovery key. See \
+             'Recover from a rollback' in the manual.",
         FindingKind::EdgeDiverged =>
-            "If this lasts for a minute, stop the node, move feed/, table/, values/ and keks/ out of its data \
-             directory, and start it. See 'Recover from corruption or divergence' in the manual first.",
+            "If this lasts for a minute, continue in a new generation, which every edge follows. See 'Recover from a \
+             rollback' in the manual.",
         FindingKind::CorruptionFound =>
             "On the node, check the disk with `journalctl -k -p err`. Once doctor reports no faults, delete \
              raft/corrupt/ in its data directory.",

@@ -206,6 +206,7 @@ impl ConditionSource {
                 &self.listener_health,
                 has_write_failed,
             )),
+            lost_history: super::lost_history::describe(&self.core).unwrap_or_default(),
             // A directory that cannot be listed counts as one corrupt file.
             corrupt_files: corrupt_files.map_or(1, |files| files.len() as u32),
             ..ControlCondition::default()

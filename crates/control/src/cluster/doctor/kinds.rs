@@ -25,6 +25,9 @@ const fn warning(kind: FindingKind, causes: &'static str) -> Kind {
 
 #[rustfmt::skip]
 pub(super) const KINDS: &[Kind] = &[
+    fault(FindingKind::HistoryLost,
+        "The control plane was started from a VM snapshot or an old copy of its data. Writes and its own lookups have \
+         stopped. Edges keep serving, but receive no revocations."),
     fault(FindingKind::NoMajority,
         "Too many voters are down or lagging, this node cannot reach them, or an election is in progress. Edges keep \
          serving from their replicas."),

@@ -72,6 +72,9 @@ fn check_keys(node: &Node, cases: &mut Cases) {
 /// Adds the findings about a node's data and disk. Returns true if they explain why the node is silent or behind.
 fn check_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
     let name = &node.name;
+    if !node.lost_history.is_empty() {
+        cases.add(FindingKind::HistoryLost, name, &node.lost_history);
+    }
     if node.corrupt_files > 0 {
         cases.add(FindingKind::CorruptionFound, name, "has moved corrupt files to raft/corrupt/");
     }
