@@ -39,30 +39,41 @@ pub(crate) struct StoppedNode {
     _lock: Option<File>,
 }
 
+/// Checks that `dir` belongs to a control node that is not running, and keeps it from starting.
+pub(crate) fn lock_data_dir(dir: &Path) -> Result<Option<File>, Failure> {
+    let shown = dir.display();
+    let raft = dir.join("raft");
+    match raft.join("log").metadata() {
+        Ok(_) => {}
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            return Err(Failure::usage(format!(
+                "{shown} has no raft/log: specify the `node.data_dir` of a control node that has run before"
+            )));
+        }
+        Err(error) => return Err(Failure::failed(format!("cannot read {shown}: {error}"))),
+    }
+
+    acquire_shared_lock(dir)
+}
+
+pub(crate) fn replay_log(dir: &Path) -> Result<Salvaged, Failure> {
+    let shown = dir.display();
+    consensus::salvage(Arc::new(ShadowDisk::default()), &dir.join("raft")).map_err(|error| {
+        Failure::failed(format!(
+            "cannot read the state in {shown}: {}. Use another surviving node, or restore the latest backup \
+             with --audit and your latest audit export",
+            types::with_causes(&error)
+        ))
+    })
+}
+
 impl StoppedNode {
     /// Loads the node's signing key and replays its whole log. This call blocks.
     pub(crate) fn read(global: &Global, dir: &Path, arguments: &FromData) -> Result<Self, Failure> {
         let shown = dir.display();
-        let raft = dir.join("raft");
-        match raft.join("log").metadata() {
-            Ok(_) => {}
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                return Err(Failure::usage(format!(
-                    "{shown} has no raft/log: specify the `node.data_dir` of a control node that has run before"
-                )));
-            }
-            Err(error) => return Err(Failure::failed(format!("cannot read {shown}: {error}"))),
-        }
-
-        let lock = acquire_shared_lock(dir)?;
+        let lock = lock_data_dir(dir)?;
         let (newest, previous) = open_signing_keys(global, dir, arguments)?;
-        let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &raft).map_err(|error| {
-            Failure::failed(format!(
-                "cannot read the state in {shown}: {}. Use another surviving node, or restore the latest backup \
-                 with --audit and your latest audit export",
-                types::with_causes(&error)
-            ))
-        })?;
+        let salvaged = replay_log(dir)?;
 
         let state = &salvaged.state;
         let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?)

@@ -76,7 +76,12 @@ pub struct SnapshotVerify {
 #[derive(Debug, Args)]
 pub struct SnapshotRestore {
     /// The backup file; `-` is stdin
-    pub file: PathBuf,
+    #[arg(required_unless_present = "from_data")]
+    pub file: Option<PathBuf>,
+    /// Restore a stopped control node's data directory instead, which is not modified. If the node has lost history,
+    /// repeat the revocations that its edges have proved
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "signers", "trust_archive"])]
+    pub from_data: Option<PathBuf>,
     /// The new control node's configuration file. Its data directory must be empty or not exist
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,

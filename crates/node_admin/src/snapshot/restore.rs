@@ -26,6 +26,7 @@
 //! not start. After an interruption, remove the data directory and run the command again.
 
 mod epochs;
+mod source;
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +35,6 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use backup::{OpenedBackup, Origin};
 use cli_core::{Failure, Global, Output, SnapshotRestore, failed, misused};
 use consensus::{AuditLog, AuditOptions, AuditSink};
 use enrol::{Issuer, Layout, Peers};
@@ -54,6 +54,7 @@ use state::{
 };
 use types::{ClusterId, NodeId, Revision, UnixMillis};
 
+use self::source::Source;
 use super::{
     check_stdin_is_used_once, choose_origin, explain_rejection,
     later::read_exports,
@@ -93,7 +94,9 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     // Without a file, the recovery key comes from stdin, too.
     let key_file = arguments.recovery_key_file.as_deref().unwrap_or(Path::new("-"));
     let exports = arguments.audit.iter().chain(&arguments.supersede).map(PathBuf::as_path);
-    check_stdin_is_used_once([arguments.file.as_path(), &arguments.config, key_file].into_iter().chain(exports))?;
+    check_stdin_is_used_once(
+        arguments.file.as_deref().into_iter().chain([arguments.config.as_path(), key_file]).chain(exports),
+    )?;
 
     // Check the destination before reading the recovery key.
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
@@ -106,9 +109,9 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 
     // Decrypt and verify the backups.
     let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
-    let opened = open_verified(out, arguments, &recovery)?;
+    let opened = Source::open(out, arguments, &recovery)?;
 
-    let cluster = opened.checked.header.cluster;
+    let cluster = opened.cluster;
     let now = RealClock::new().wall();
     let superseded =
         arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, &recovery, &opened)).transpose()?;
@@ -134,7 +137,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 
     if arguments.dry_run {
         review.print(out)?;
-        print_warnings(out, arguments, known_until);
+        print_warnings(out, arguments, &opened, known_until);
         return Ok(());
     }
 
@@ -148,14 +151,14 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     })?;
 
     let restored = Restored {
-        cluster: opened.checked.header.cluster.to_string(),
+        cluster: opened.cluster.to_string(),
         node: new_node.node.get(),
         name: config.node.name.to_string(),
-        restored: opened.checked.header.position.to_string(),
+        restored: opened.state.position().to_string(),
         begins: new_node.generation.signed.statement.begins.to_string(),
         data: config.node.data_dir.display().to_string(),
         address: config.advertise().to_string(),
-        secrets: opened.contents.secrets,
+        secrets: opened.secrets,
         root_key: config.keys.root.exists().then(|| config.keys.root.display().to_string()),
         signers: new_node.generation.signed.statement.signer_set_hash.to_string(),
         new_cluster: arguments.new_cluster,
@@ -163,21 +166,11 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         review,
     };
     print_summary(out, &config, &restored, &new_node)?;
-    print_warnings(out, arguments, known_until);
+    print_warnings(out, arguments, &opened, known_until);
     print_next_steps(out, arguments, &opened, &restored, &new_node, now)
 }
 
-fn open_verified(out: Output, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<OpenedBackup, Failure> {
-    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
-    out.say("decrypting and verifying the backup");
-
-    let opened = backup::open(open_backup(&arguments.file)?, recovery.opening(), origin)
-        .map_err(|error| explain_rejection(&arguments.file, &error))?;
-    check_recovery_key(&opened.state, recovery).map_err(failed)?;
-    Ok(opened)
-}
-
-fn list_manual_checks(config: &ControlConfig, opened: &OpenedBackup, withdrawals: Withdrawals) -> Vec<String> {
+fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: Withdrawals) -> Vec<String> {
     let mut to_check = Vec::new();
     to_check.extend(describe_newer_backup(config, opened));
     to_check.extend(withdrawals.to_check);
@@ -223,13 +216,27 @@ fn print_summary(
     out.record(restored, &[&fields[..], &restored.review.summarize()].concat())
 }
 
-fn print_warnings(out: Output, arguments: &SnapshotRestore, known_until: UnixMillis) {
-    out.warn(&format!(
-        "this restore has no record of changes after {}. Edges, node keys, tokens, roles, bindings and scopes \
-         revoked since then are valid again. To keep them revoked, restore with a newer --audit export, \
-         --revoke or --revoke-token before you start the node",
-        runtime::date(known_until.get())
-    ));
+fn print_warnings(out: Output, arguments: &SnapshotRestore, opened: &Source, known_until: UnixMillis) {
+    if let Some(replica) = &opened.lost {
+        out.warn(&format!(
+            "revocations are repeated from an edge's copy at {}. An edge that is off may hold later ones. Edges do not \
+             hold operators' tokens, roles, login rules or read grants, so those cannot be checked: any that were \
+             revoked in the lost changes are valid again, unless you add --audit or --revoke-token",
+            replica.state.position()
+        ));
+    } else if arguments.from_data.is_some() {
+        out.warn(
+            "this directory holds no edge's copy. If it was rolled back, everything that was revoked in the lost \
+             changes is valid again, unless you add --audit, --revoke or --revoke-token",
+        );
+    } else {
+        out.warn(&format!(
+            "this restore has no record of changes after {}. Edges, node keys, tokens, roles, bindings and scopes \
+             revoked since then are valid again. To keep them revoked, restore with a newer --audit export, \
+             --revoke or --revoke-token before you start the node",
+            runtime::date(known_until.get())
+        ));
+    }
 
     if !arguments.new_cluster {
         out.warn(
@@ -243,18 +250,17 @@ fn print_warnings(out: Output, arguments: &SnapshotRestore, known_until: UnixMil
 fn print_next_steps(
     out: Output,
     arguments: &SnapshotRestore,
-    opened: &OpenedBackup,
+    opened: &Source,
     restored: &Restored,
     new_node: &RestoredNode,
     now: UnixMillis,
 ) -> Result<(), Failure> {
-    if opened.origin == Origin::Unproven {
+    if let Some(signers) = opened.unproven_signers {
         // Successful decryption does not prove the backup's origin, because anyone with the public recovery key can
         // forge a backup.
         out.say(&format!(
-            "this backup is not verified to be from your cluster. Its first signer set is {}: compare this with \
-             the hash printed by `cluster init` or `backup save`",
-            opened.anchor.first_signer_set
+            "this backup is not verified to be from your cluster. Its first signer set is {signers}: compare this \
+             with the hash printed by `cluster init` or `backup save`"
         ));
     }
 
@@ -298,15 +304,13 @@ fn open_superseded(
     file: &Path,
     arguments: &SnapshotRestore,
     recovery: &RecoveryKey,
-    restored: &OpenedBackup,
+    restored: &Source,
 ) -> Result<State, Failure> {
     let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
     let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
         .map_err(|error| explain_rejection(file, &error))?;
 
-    if opened.checked.header.cluster != restored.checked.header.cluster
-        || opened.state.position() <= restored.state.position()
-    {
+    if opened.checked.header.cluster != restored.cluster || opened.state.position() <= restored.state.position() {
         return Err(Failure::usage(format!(
             "--supersede: {} is not a later backup of the same cluster",
             file.display()
@@ -316,28 +320,28 @@ fn open_superseded(
 }
 
 /// Describes a scheduled backup of this node that is newer than the chosen one, if there is any.
-fn describe_newer_backup(config: &ControlConfig, opened: &OpenedBackup) -> Option<String> {
-    let header = &opened.checked.header;
-    let newer = control::find_newer_backup(&config.snapshots.folder, header.position, header.created)?;
+fn describe_newer_backup(config: &ControlConfig, opened: &Source) -> Option<String> {
+    let newer = control::find_newer_backup(&config.snapshots.folder, opened.state.position(), opened.created)?;
     Some(format!("{} is newer than this backup", newer.display()))
 }
 
 /// Collects the revocations and other withdrawals of access that the restore must apply again. Also returns the time up
 /// to which the backup and the audit exports cover the cluster's history.
-fn gather_withdrawals(
-    opened: &OpenedBackup,
-    arguments: &SnapshotRestore,
-) -> Result<(Withdrawals, UnixMillis), Failure> {
+fn gather_withdrawals(opened: &Source, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
     let state = &opened.state;
     let mut withdrawals = Withdrawals::default();
-    let later = read_exports(state, opened.checked.header.cluster, arguments)?;
+    let later = read_exports(state, opened.cluster, arguments)?;
     withdrawals.add_history(state, &later).map_err(failed)?;
+    if let Some(replica) = &opened.lost {
+        withdrawals.add_lost_history(state, replica).map_err(failed)?;
+    }
     withdrawals.add_nodes(state, &arguments.revoke).map_err(misused)?;
     withdrawals.add_tokens(state, &arguments.revoke_token).map_err(misused)?;
 
     if arguments.new_cluster {
         // A new cluster has none of the former nodes, so there are none to revoke.
         withdrawals.nodes.clear();
+        withdrawals.joined.clear();
     }
 
     Ok((withdrawals, later.until.unwrap_or(state.last_time())))
@@ -427,7 +431,7 @@ fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
 
 /// Creates the keys, the certificates and the initial state of the new generation. Writes nothing to disk except a
 /// missing root key.
-fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
+fn build_node(plan: &Plan<'_>, opened: &Source, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
     let state = &opened.state;
     let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the node registry")?;
     let node = next_id(&registry)?.max(next_id(&plan.followed.each_node().collect::<Result<Vec<_>, _>>()?)?);
@@ -486,7 +490,7 @@ fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdraw
     // Begin the generation, with the new node as its only voter and signer.
     let is_removed =
         |record: &NodeRecord| record.revoked.is_none() && (plan.new_cluster || record.role == NodeRole::Control);
-    let generation_plan = GenerationPlan {
+    let mut generation_plan = GenerationPlan {
         time: plan.now,
         above: Revision::new(plan.followed.position().revision.get().saturating_add(RESTORE_REVISION_GAP)),
         supersedes: plan.followed.generation(),
@@ -505,6 +509,10 @@ fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdraw
         threshold: 1,
         writes,
     };
+    for edge in withdrawals.joined.drain(..) {
+        generation_plan.nodes.push(edge.node);
+        generation_plan.writes.extend(edge.domains);
+    }
     let mut generation = state::begin_generation(state, &generation_plan, |bytes| plan.recovery.sign(bytes))
         .context("cannot begin a new generation")?;
 

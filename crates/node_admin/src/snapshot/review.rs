@@ -173,7 +173,7 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
     Ok(all)
 }
 
-fn list_keys(state: &State, keyspace: Keyspace) -> impl Iterator<Item = TypedKey> {
+pub(super) fn list_keys(state: &State, keyspace: Keyspace) -> impl Iterator<Item = TypedKey> {
     state.records().filter(move |(key, _)| key.keyspace() == Some(keyspace)).filter_map(|(key, _)| key.decode().ok())
 }
 

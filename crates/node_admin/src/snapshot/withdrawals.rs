@@ -8,6 +8,8 @@
 //! An audit entry has no values, and describes scopes only as text. Changes to either are
 //! listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
 
+mod lost_history;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
@@ -29,6 +31,8 @@ pub(super) struct Withdrawals {
     revoked: BTreeSet<NodeId>,
     /// The current public keys of each node that rotated its keys after the backup.
     pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
+    /// The edges and relays whose join the control plane has lost. They must follow it to receive revocations.
+    pub(super) joined: Vec<lost_history::JoinedEdge>,
     /// The commands that withdraw access, such as token revocations, in order. Node revocations are kept in `nodes`
     /// instead.
     commands: Vec<CommandBody>,

@@ -1,0 +1,101 @@
+//! Reads the state to restore, from a backup or from a stopped node's data directory.
+
+use std::path::Path;
+
+use backup::Origin;
+use cli_core::{Failure, Output, SnapshotRestore, failed};
+use control::LostHistory;
+use feed::SignedReplica;
+use state::{Keyspace, State};
+use types::{ClusterId, Hash, UnixMillis};
+
+use super::{RecoveryKey, check_recovery_key, choose_origin, explain_rejection, open_backup};
+use crate::{
+    snapshot::review::list_keys,
+    stopped::{lock_data_dir, replay_log},
+};
+
+pub(super) struct Source {
+    pub(super) cluster: ClusterId,
+    pub(super) state: State,
+    pub(super) created: UnixMillis,
+    pub(super) secrets: u64,
+    /// The hash of the first signer set, if nothing proves where the backup came from.
+    pub(super) unproven_signers: Option<Hash>,
+    /// An edge's replica with changes that `state` has lost.
+    pub(super) lost: Option<SignedReplica>,
+}
+
+impl Source {
+    pub(super) fn open(out: Output, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Self, Failure> {
+        let source = match (&arguments.file, &arguments.from_data) {
+            (Some(file), _) => {
+                out.say("decrypting and verifying the backup");
+                Self::read_backup(file, arguments, recovery)?
+            }
+            (None, Some(dir)) => Self::read_data(dir)?,
+            (None, None) => return Err(Failure::usage("name a backup file, or use --from-data")),
+        };
+        check_recovery_key(&source.state, recovery).map_err(failed)?;
+        Ok(source)
+    }
+
+    fn read_backup(file: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Self, Failure> {
+        let origin =
+            choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+        let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
+            .map_err(|error| explain_rejection(file, &error))?;
+
+        Ok(Self {
+            cluster: opened.checked.header.cluster,
+            state: opened.state,
+            created: opened.checked.header.created,
+            secrets: opened.contents.secrets,
+            unproven_signers: (opened.origin == Origin::Unproven).then_some(opened.anchor.first_signer_set),
+            lost: None,
+        })
+    }
+
+    fn read_data(dir: &Path) -> Result<Self, Failure> {
+        let _lock = lock_data_dir(dir)?;
+        let state = replay_log(dir)?.state;
+        let empty =
+            || Failure::failed(format!("{} has no state: the node was never added to its cluster", dir.display()));
+        let cluster = state.settings().map_err(failed)?.ok_or_else(empty)?.cluster;
+
+        Ok(Self {
+            cluster,
+            created: state.last_time(),
+            secrets: list_keys(&state, Keyspace::SecretName).count() as u64,
+            unproven_signers: None,
+            lost: read_lost_replica(dir, cluster, &state)?,
+            state,
+        })
+    }
+}
+
+fn read_lost_replica(dir: &Path, cluster: ClusterId, state: &State) -> Result<Option<SignedReplica>, Failure> {
+    let reject = |problem: String| {
+        Failure::failed(format!(
+            "the node in {} has lost history, but {problem}. To continue without the lost revocations, restore the \
+             file from `cinnabar backup save --from-data`",
+            dir.display()
+        ))
+    };
+    let lost =
+        LostHistory::read(dir, cluster).map_err(|error| reject(format!("lost-history/ cannot be read: {error}")))?;
+    let Some(lost) = lost else { return Ok(None) };
+
+    let highest = lost.position();
+    let Some(replica) = lost.replica.filter(|replica| replica.state.position() >= highest) else {
+        return Err(reject(format!(
+            "has no edge's copy of {highest}: run it until `cinnabar doctor` says that it has"
+        )));
+    };
+    let is_signed = feed::has_trusted_signer(state, &replica.signed)
+        && replica.checkpoint.is_none_or(|checkpoint| feed::has_trusted_signer(state, &checkpoint));
+    if !is_signed {
+        return Err(reject("none of its signers has signed the copy in lost-history/".to_owned()));
+    }
+    Ok(Some(replica))
+}

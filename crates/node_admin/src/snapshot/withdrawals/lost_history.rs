@@ -1,0 +1,228 @@
+//! Finds the withdrawals of access in changes that only an edge still holds, by comparing its replica with the state.
+//!
+//! Whatever the replica lacks was either withdrawn in the lost changes, or created after the rollback. The time in the
+//! replica's signed checkpoint tells the two apart. Without one, everything that it lacks counts as withdrawn.
+
+use anyhow::Result;
+use feed::SignedReplica;
+use state::{
+    CommandBody, Keyspace, NewNode, Propagated, State, TypedKey, Write,
+    record::{NodeRecord, NodeRole},
+};
+use types::{ConsumerRef, IssuerName, NodeId, SecretId, SecretScopes, StoreId, UnixMillis};
+
+use super::{AppEdit, Names, NodePublicKeys, Withdrawals, describe_join};
+
+pub(in crate::snapshot) struct JoinedEdge {
+    pub(in crate::snapshot) node: NewNode,
+    pub(in crate::snapshot) domains: Option<Write>,
+}
+
+struct Comparison<'a> {
+    state: &'a State,
+    replica: &'a Propagated,
+    /// The replica knows everything that was created up to this time.
+    known_until: UnixMillis,
+    found: &'a mut Withdrawals,
+}
+
+impl Withdrawals {
+    pub(in crate::snapshot) fn add_lost_history(&mut self, state: &State, replica: &SignedReplica) -> Result<()> {
+        let known_until = replica.checkpoint.map_or(UnixMillis::new(u64::MAX), |signed| signed.statement.time);
+        let mut comparison = Comparison { state, replica: &replica.state, known_until, found: self };
+
+        for (key, _) in state.propagated().records() {
+            comparison.compare_record(key.decode()?)?;
+        }
+        for (key, _) in replica.state.records() {
+            if matches!(key.keyspace(), Some(Keyspace::Node | Keyspace::Secret | Keyspace::ConsumerToken)) {
+                comparison.find_lost_record(key.decode()?)?;
+            }
+        }
+        self.note_deleted_apps(state)
+    }
+}
+
+impl Comparison<'_> {
+    fn compare_record(&mut self, key: TypedKey) -> Result<()> {
+        match key {
+            TypedKey::Node { node } => self.compare_node(node),
+            TypedKey::Store { store } => self.compare_store(store),
+            TypedKey::Secret { store, secret } => self.compare_secret(store, secret),
+            TypedKey::Consumer { consumer } => self.compare_consumer(consumer),
+            TypedKey::ConsumerToken { hash } => self.compare_token(hash),
+            TypedKey::Binding { consumer, name } => self.compare_binding(consumer, name),
+            TypedKey::Issuer { issuer } => self.compare_issuer(issuer),
+            _ => Ok(()),
+        }
+    }
+
+    fn withdraw_if_known(&mut self, created: UnixMillis, body: CommandBody) {
+        if created <= self.known_until {
+            self.found.commands.push(body);
+        }
+    }
+
+    fn compare_node(&mut self, node: NodeId) -> Result<()> {
+        let Some(own) = self.state.node(node)? else { return Ok(()) };
+        match self.replica.node(node)? {
+            // Each history has given this id to another node.
+            Some(later) if later.created != own.created => drop(self.found.to_check.insert(describe_join(node))),
+            Some(later) if later.revoked.is_some() => self.found.add_revoked_node(self.state, node)?,
+            Some(NodeRecord { public_key, envelope_key, .. }) if public_key != own.public_key => {
+                self.found.keys.insert(node, NodePublicKeys { public_key, envelope_key });
+            }
+            None if own.created <= self.known_until => self.found.add_revoked_node(self.state, node)?,
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+
+    fn compare_store(&mut self, store: StoreId) -> Result<()> {
+        let Some(own) = self.state.store(store)?.and(self.replica.store(store)?) else { return Ok(()) };
+        let scopes = self.state.store_scopes(store)?.unwrap_or_default();
+        let withdrawn = scopes.without(self.replica.store_scopes(store)?.unwrap_or_default());
+        if !withdrawn.is_empty() {
+            self.found.commands.push(CommandBody::EditStore {
+                account: own.account,
+                store,
+                scopes: scopes.without(withdrawn),
+            });
+            self.found.to_check.insert(format!("store {} keeps only the scopes that the edges allow", own.name));
+        }
+        Ok(())
+    }
+
+    fn compare_secret(&mut self, store: StoreId, secret: SecretId) -> Result<()> {
+        let Some(own) = self.state.secret(store, secret)?.filter(|own| own.created <= self.known_until) else {
+            return Ok(());
+        };
+        let later = self.replica.secret(store, secret)?.filter(|later| !later.deleting);
+        let name = Names(self.state).secret_or_store(store, Some(secret))?.unwrap_or_default();
+
+        // A restore destroys no data. So a deleted secret stays, but no service may read it.
+        let scopes = self.state.scopes_of(&own)?;
+        let allowed = later.as_ref().map(|later| self.replica.scopes_of(later)).transpose()?.unwrap_or_default();
+        let withdrawn = scopes.without(allowed);
+        let follows_store =
+            own.scopes == SecretScopes::OfStore && later.as_ref().is_some_and(|later| later.scopes == own.scopes);
+        if !withdrawn.is_empty() && !follows_store {
+            let scopes = Some(SecretScopes::Own(scopes.without(withdrawn)));
+            self.found.commands.push(CommandBody::EditSecret {
+                account: own.account,
+                store,
+                secret,
+                scopes,
+                comment: None,
+            });
+        }
+
+        let change = match later {
+            None => "was deleted, and is restored without scopes: delete it again",
+            Some(later) if later.current != own.current || later.versions != own.versions => {
+                "had other versions on the edges: write its value again, and destroy any that leaked"
+            }
+            Some(_) if !withdrawn.is_empty() && !follows_store => "keeps only the scopes that the edges allow",
+            Some(_) => return Ok(()),
+        };
+        self.found.secrets_to_check.insert(format!("{name} {change}"));
+        Ok(())
+    }
+
+    fn compare_consumer(&mut self, consumer: ConsumerRef) -> Result<()> {
+        let Some(own) = self.state.consumer(&consumer)? else { return Ok(()) };
+        if self.replica.consumer(&consumer)?.is_none() {
+            self.withdraw_if_known(own.created, CommandBody::DeleteConsumer { consumer });
+        } else if let Some((own, later)) = self.state.stored_app(&consumer)?.zip(self.replica.stored_app(&consumer)?) {
+            let edits: Vec<_> = own.allowed.difference(&later.allowed).cloned().map(AppEdit::Deny).collect();
+            if !edits.is_empty() {
+                self.found.commands.push(CommandBody::ChangeApp { consumer, edits });
+            }
+        }
+        Ok(())
+    }
+
+    /// A rolled token stays valid for a while, with an earlier expiry. It is revoked too.
+    fn compare_token(&mut self, hash: [u8; 32]) -> Result<()> {
+        let Some(own) = self.state.consumer_by_token(hash)? else { return Ok(()) };
+        let expires_sooner = |later: UnixMillis| own.expires.is_none_or(|own| later < own);
+        if self.replica.consumer_by_token(hash)?.is_none_or(|later| later.expires.is_some_and(expires_sooner)) {
+            self.withdraw_if_known(
+                own.created,
+                CommandBody::RevokeConsumerToken { consumer: own.consumer, token: own.token_id },
+            );
+        }
+        Ok(())
+    }
+
+    fn compare_binding(&mut self, consumer: ConsumerRef, name: types::BindingName) -> Result<()> {
+        let Some(own) = self.state.binding(&consumer, &name)? else { return Ok(()) };
+        if self.replica.binding(&consumer, &name)?.is_none_or(|later| later.target.bound_to() != own.target.bound_to())
+        {
+            self.withdraw_if_known(own.created, CommandBody::Unbind { consumer, name });
+        }
+        Ok(())
+    }
+
+    fn compare_issuer(&mut self, issuer: IssuerName) -> Result<()> {
+        let Some(own) = self.state.issuer(&issuer)? else { return Ok(()) };
+        let later_rules = self.replica.lookup_rules(&issuer)?;
+        for entry in self.state.lookup_rules(&issuer)?.into_iter().filter(|entry| !later_rules.contains(entry)) {
+            let (rule, record) = entry;
+            self.withdraw_if_known(record.created, CommandBody::DeleteRule { rule });
+        }
+
+        match self.replica.issuer(&issuer)? {
+            Some(later) if later == own => {}
+            None if own.modified <= self.known_until => self.found.commands.push(CommandBody::DeleteIssuer { issuer }),
+            _ => drop(
+                self.found
+                    .to_check
+                    .insert(format!("the issuer {issuer} was changed or deleted: check it and its keys")),
+            ),
+        }
+        Ok(())
+    }
+
+    /// Handles a record of the replica that the state may lack.
+    fn find_lost_record(&mut self, key: TypedKey) -> Result<()> {
+        match key {
+            TypedKey::Node { node } if self.state.node_even_former(node)?.is_none() => self.register_again(node)?,
+            TypedKey::Secret { store, secret } if self.state.secret(store, secret)?.is_none() => {
+                if let Some((store, secret)) = self.replica.store(store)?.zip(self.replica.secret(store, secret)?) {
+                    self.found
+                        .secrets_to_check
+                        .insert(format!("secret {}/{} exists only on the edges, and is lost", store.name, secret.name));
+                }
+            }
+            TypedKey::ConsumerToken { hash } if self.state.consumer_by_token(hash)?.is_none() => {
+                if let Some(token) = self.replica.consumer_by_token(hash)? {
+                    let name = Names(self.state).consumer(&token.consumer)?;
+                    self.found.to_check.insert(format!(
+                        "token {} of {name} exists only on the edges, and stops working",
+                        token.token_id
+                    ));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn register_again(&mut self, id: NodeId) -> Result<()> {
+        let Some(record) = self.replica.node(id)? else { return Ok(()) };
+        if record.revoked.is_some() || record.role == NodeRole::Control {
+            return Ok(());
+        }
+
+        let NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, .. } = record;
+        self.found.to_check.insert(format!("{name} joined in the lost changes, and is registered again"));
+        let key = TypedKey::NodeDomains { node: id }.encode();
+        let value = self.replica.get(&key).map(|content| content.bytes(&key)).transpose()?;
+        self.found.joined.push(JoinedEdge {
+            node: NewNode { id, name, role, public_key, envelope_key, labels, address, feature_level },
+            domains: value.is_some().then_some(Write { key, value }),
+        });
+        Ok(())
+    }
+}
