@@ -22,6 +22,7 @@ pub(crate) mod rotators;
 pub(crate) mod runners;
 pub(crate) mod scripts;
 pub(crate) mod subscribers;
+pub(crate) mod succession;
 pub(crate) mod unregistered;
 pub(crate) mod usage;
 pub(crate) mod usage_reports;

@@ -26,8 +26,8 @@ use crate::{
     audit::log::Audit,
     cluster::{
         doctor::memory::DoctorState, enrol::enrolment::Enrolment, lost_history::HistoryGuard, peers::Transport,
-        runners::Runners, scripts::Scripts, unregistered::Unregistered, usage_reports::UsageReports,
-        watermarks::PeerReports,
+        runners::Runners, scripts::Scripts, succession::Succession, unregistered::Unregistered,
+        usage_reports::UsageReports, watermarks::PeerReports,
     },
     node::{backups::Backups, lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
@@ -63,6 +63,7 @@ pub(crate) struct Parts {
     pub(crate) enrolment: Enrolment,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) history: Arc<HistoryGuard>,
+    pub(crate) succession: Succession,
     pub(crate) recent: Arc<RecentChanges>,
     /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when
     /// the node started.
@@ -190,7 +191,7 @@ impl Core {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.opened.is_cancelled()
+        self.opened.is_cancelled() && !self.succession.is_replaced()
     }
 
     /// Waits until the node serves the public API.

@@ -39,6 +39,9 @@ pub use api::rest::forms::{Form as RestForm, Read as RestRead, forms as rest_for
 pub use api::{need::Need, operation::Declaration, rpcs::rpcs};
 pub use audit::exported as exported_audit_entry;
 pub use cluster::bootstrap::BootstrapError;
-pub use cluster::lost_history::LostHistory;
+pub use cluster::{
+    lost_history::LostHistory,
+    succession::{FormerNode, write_former_nodes},
+};
 pub use node::options::{ControlObserver, ControlOptions};
 pub use node::{error::ControlError, server::Control, snapshots::find_newer_backup};

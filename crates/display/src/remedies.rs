@@ -69,6 +69,9 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::HistoryLost =>
             "Stop the control nodes, and run `cinnabar backup restore --from-data` with the recovery key. See \
              'Recover from a rollback' in the manual.",
+        FindingKind::FormerNodesRunning =>
+            "On each former node, run `systemctl disable --now cinnabar-control`. Then delete the file former-nodes in \
+             the restored node's data directory.",
         FindingKind::EdgeDiverged =>
             "If this lasts for a minute, continue in a new generation, which every edge follows. See 'Recover from a \
              rollback' in the manual.",

@@ -132,6 +132,43 @@ impl SignedGeneration {
     }
 }
 
+/// States that a restore has replaced one generation, whose control nodes must stop. Only the recovery key signs this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplacementStatement {
+    pub cluster: ClusterId,
+    pub replaced: Generation,
+    /// The hash of that generation's first signer set. Two restores of one backup differ in this, but not in number.
+    pub signer_set_hash: Hash,
+}
+
+impl ReplacementStatement {
+    /// Names the generation of `state`. Returns `None` if the state is empty.
+    pub fn naming(state: &Propagated) -> Result<Option<Self>, RecordError> {
+        let Some((settings, set)) = state.settings()?.zip(state.first_signer_set()?) else { return Ok(None) };
+        let cluster = settings.cluster;
+        Ok(Some(Self { cluster, replaced: state.generation(), signer_set_hash: set.hash(cluster) }))
+    }
+}
+
+impl Statement for ReplacementStatement {
+    const LABEL: &'static str = "cinnabar replacement v1";
+    const TYPE: u8 = 9;
+
+    fn fields(&self, field: &mut dyn FnMut(&[u8])) {
+        field(self.cluster.as_bytes());
+        field(&self.replaced.get().to_be_bytes());
+        field(self.signer_set_hash.as_bytes());
+    }
+
+    fn read(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self {
+            cluster: ClusterId::from_bytes(fields.take()?),
+            replaced: Generation::new(fields.u32()?),
+            signer_set_hash: Hash::from_bytes(fields.take()?),
+        })
+    }
+}
+
 impl SignerSetRecord {
     /// The hash that identifies this signer set: SHA-256 over [`SignerSetRecord::signing_bytes`].
     pub fn hash(&self, cluster: ClusterId) -> Hash {

@@ -78,8 +78,8 @@ pub use digest::{bucket_of, leaf as record_hash};
 pub use feature::Feature;
 pub use format::FormatError;
 pub use generation::{
-    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, RESTORE_REVISION_GAP, SignedGeneration,
-    begin_generation,
+    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, RESTORE_REVISION_GAP, ReplacementStatement,
+    SignedGeneration, begin_generation,
 };
 pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};
 pub use large::{LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};

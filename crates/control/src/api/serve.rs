@@ -17,7 +17,8 @@ use wire::{
     FEED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     internal::{
         enrol_server::EnrolServer, feed_server::FeedServer, history_server::HistoryServer, reads_server::ReadsServer,
-        runners_server::RunnersServer, scripts_server::ScriptsServer, usage_server::UsageServer,
+        runners_server::RunnersServer, scripts_server::ScriptsServer, succession_server::SuccessionServer,
+        usage_server::UsageServer,
     },
 };
 
@@ -105,6 +106,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readin
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
         // Evidence of an outdated history may come from a node that this one does not know.
         .add_service(HistoryServer::new(services()).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX))
+        .add_service(SuccessionServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
         // The Raft service is available before the node is up, because no quorum can form without it.
         .add_service(raft.into_server())
         .add_service(lookup_server::HealthService::build_server(service_names, readiness, core.tasks.token().clone()));

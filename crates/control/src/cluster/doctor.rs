@@ -207,6 +207,7 @@ impl ConditionSource {
                 has_write_failed,
             )),
             lost_history: super::lost_history::describe(&self.core).unwrap_or_default(),
+            former_nodes: self.core.succession.warning.lock().clone(),
             // A directory that cannot be listed counts as one corrupt file.
             corrupt_files: corrupt_files.map_or(1, |files| files.len() as u32),
             ..ControlCondition::default()

@@ -17,6 +17,12 @@ pub enum ControlError {
         #[source]
         source: io::Error,
     },
+    #[error(
+        "a restore has replaced this control plane, so this node has stopped and keeps its data: disable its service. \
+         If that was a mistake, stop the restored node, and delete {}",
+        marker.display()
+    )]
+    Replaced { marker: PathBuf },
     /// The environment limits the node to a feature level that does not exist.
     #[error("cannot limit the feature level")]
     Level(#[from] runtime::LevelMaxError),

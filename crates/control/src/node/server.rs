@@ -52,6 +52,7 @@ use crate::{
         peers::{RaftService, Registry, Transport},
         runners,
         scripts::{self, Scripts},
+        succession::{self, Succession},
         usage, usage_reports,
         watermarks::{self, Exchange, PeerReports, PeersService},
     },
@@ -123,6 +124,7 @@ impl Control {
         let data = &config.node.data_dir;
         let lock = lock_data_dir(&*disk, data)?;
         level_file::require_supported(data)?;
+        let succession = Succession::open(data)?;
 
         // Load the node's keys and identity.
         let node_keys = match keys {
@@ -219,6 +221,7 @@ impl Control {
             enrolment,
             publisher,
             history,
+            succession,
             recent,
             leader_confirmed_ms: to_millis(clock.monotonic()).into(),
             peer_reports: Arc::new(PeerReports::default()),
@@ -255,6 +258,7 @@ impl Control {
             lookups::open(&core, local_lookups, listeners, &config, tls.clone(), &readiness);
         }
         start_local_jobs(&core, &config, &readiness);
+        succession::start_job(&core, &config)?;
         let exchange = start_status_exchange(&core, tls.clone());
 
         if config.join.voter {
@@ -350,12 +354,13 @@ impl Control {
         self.core.consensus.local_state().position()
     }
 
-    /// Waits until Raft stops by itself or startup fails, and returns the reason. The process should then exit.
+    /// Waits until Raft stops, startup fails or a restore replaces the node, and returns the reason.
     pub async fn stopped(&self) -> String {
         let mut failed = self.failed.clone();
         tokio::select! {
             biased;
             reason = self.core.consensus.stopped() => reason.to_string(),
+            reason = self.core.succession.wait_until_replaced() => reason.to_string(),
             Ok(reason) = failed.wait_for(Option::is_some) => reason.clone().unwrap_or_default(),
         }
     }

@@ -1,4 +1,4 @@
-//! `History` receives signed evidence that this node is outdated.
+//! `History` and `Succession` receive signed evidence that this node is outdated.
 
 use std::time::Duration;
 
@@ -8,11 +8,18 @@ use state::Signed;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use wire::{
     ErrorKind,
-    internal::{Compared, ReplicaSaved, SignedPosition, SubscribeDown, history_server::History},
+    internal::{
+        Compared, Replaced, Replacement, ReplicaSaved, SignedPosition, SubscribeDown, history_server::History,
+        succession_server::Succession,
+    },
 };
 
 use super::Services;
-use crate::{cluster::lost_history, core::Core, error::ApiError};
+use crate::{
+    cluster::{lost_history, succession},
+    core::Core,
+    error::ApiError,
+};
 
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -40,6 +47,14 @@ impl History for Services {
             lost_history::keep_replica(core, replica).await?;
         }
         Ok(Response::new(ReplicaSaved {}))
+    }
+}
+
+#[async_trait]
+impl Succession for Services {
+    async fn replace(&self, request: Request<Replacement>) -> Result<Response<Replaced>, Status> {
+        succession::stop_if_replaced(&self.0, request.into_inner())?;
+        Ok(Response::new(Replaced {}))
     }
 }
 

@@ -154,6 +154,9 @@ pub(super) const KINDS: &[Kind] = &[
         "Tokens are not renewed automatically. Clients that use this token lose access when it expires."),
     warning(FindingKind::AuthorityExpires,
         "The CA is not rotated automatically. Clients such as curl reject an expired one."),
+    warning(FindingKind::FormerNodesRunning,
+        "The restore ran without --stop-former-nodes, or a former node runs 0.3.0 or older. A former control plane \
+         accepts revoked tokens, and acknowledges writes that reach no edge."),
     warning(FindingKind::SecretFileLeft,
         "No keeper protects this file, so any copy of the disk exposes it."),
     warning(FindingKind::DashboardCertificateExpires,

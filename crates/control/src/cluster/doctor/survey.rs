@@ -101,6 +101,7 @@ pub(super) struct Node {
     /// What is wrong with the node's data, if anything. Releases up to 0.2.0 report only `went_back`.
     pub(super) data_fault: Option<DataFault>,
     pub(super) corrupt_files: u32,
+    pub(super) former_nodes: String,
     pub(super) lost_history: String,
     /// Whether this edge or relay may have a divergent history.
     pub(super) is_diverged: bool,
@@ -294,6 +295,7 @@ impl Surveyor<'_> {
         node.setup = condition.as_ref().and_then(|condition| condition.setup.clone());
         node.corrupt_files = condition.as_ref().map_or(0, |condition| condition.corrupt_files);
         node.lost_history = condition.as_ref().map(|condition| condition.lost_history.clone()).unwrap_or_default();
+        node.former_nodes = condition.as_ref().map(|condition| condition.former_nodes.clone()).unwrap_or_default();
         node.resigned_because =
             condition.as_ref().map(|condition| condition.resigned_because.clone()).filter(|reason| !reason.is_empty());
         node.went_back = condition.as_ref().is_some_and(|condition| condition.went_back);

@@ -75,6 +75,9 @@ fn check_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
     if !node.lost_history.is_empty() {
         cases.add(FindingKind::HistoryLost, name, &node.lost_history);
     }
+    if !node.former_nodes.is_empty() {
+        cases.add(FindingKind::FormerNodesRunning, name, &node.former_nodes);
+    }
     if node.corrupt_files > 0 {
         cases.add(FindingKind::CorruptionFound, name, "has moved corrupt files to raft/corrupt/");
     }

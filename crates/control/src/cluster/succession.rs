@@ -1,0 +1,176 @@
+//! Stops the control nodes that a restore has replaced. They may return at any time, as after a power outage.
+//!
+//! With `--stop-former-nodes`, the recovery key signs a [`ReplacementStatement`], and the restored node keeps sending
+//! it to the former addresses. A former node tells its peers, exits, and does not start again. Without that option,
+//! nothing is signed and no address is dialled, so a rehearsal cannot stop production.
+//!
+//! ```text
+//! DATA/former-nodes   on the restored node, until the operator deletes it: a JSON list of `FormerNode`
+//! DATA/replaced       on a former node; only its existence matters
+//! ```
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use runtime::{
+    config::{ControlConfig, HostPort},
+    jobs::{Job, JobResult, Outcome, step},
+    tls::{ClientTls, Expect, channel_over},
+};
+use seams::timeout;
+use serde::{Deserialize, Serialize};
+use state::{ReplacementStatement, Statement as _};
+use tokio_util::sync::CancellationToken;
+use wire::{
+    ErrorKind,
+    internal::{Replacement, succession_client::SuccessionClient},
+};
+
+use super::lost_history::read_if_exists;
+use crate::{ControlError, core::Core, error::ApiError, keys::run_blocking};
+
+const FORMER_NODES_FILE: &str = "former-nodes";
+const REPLACED_FILE: &str = "replaced";
+/// Shorter than the election that former voters need before they can accept a write.
+const OFFER_INTERVAL: Duration = Duration::from_secs(1);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct FormerNode {
+    pub name: String,
+    pub address: String,
+    /// The recovery key's signature over the statement for this node's generation.
+    pub signature: Option<Vec<u8>>,
+}
+
+/// Saves the list in a restored node's data directory. Blocks.
+pub fn write_former_nodes(data: &Path, nodes: &[FormerNode]) -> io::Result<()> {
+    runtime::write_secret_file(&data.join(FORMER_NODES_FILE), &serde_json::to_vec(nodes)?).map_err(io::Error::other)
+}
+
+pub(crate) struct Succession {
+    marker: PathBuf,
+    is_replaced: AtomicBool,
+    /// Cancelled when this replaced node has told its peers, and should exit.
+    finished: CancellationToken,
+    /// What `doctor` says about the nodes that this one has replaced.
+    pub(crate) warning: Mutex<String>,
+}
+
+impl Succession {
+    /// Fails if this node was replaced.
+    pub(crate) fn open(data: &Path) -> Result<Self, ControlError> {
+        let marker = data.join(REPLACED_FILE);
+        if marker.exists() {
+            return Err(ControlError::Replaced { marker });
+        }
+        Ok(Self { marker, is_replaced: false.into(), finished: CancellationToken::new(), warning: Mutex::default() })
+    }
+
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::Relaxed)
+    }
+
+    pub(crate) async fn wait_until_replaced(&self) -> ControlError {
+        self.finished.cancelled().await;
+        ControlError::Replaced { marker: self.marker.clone() }
+    }
+}
+
+/// It needs no quorum, because the recovery key and the generation never change.
+pub(crate) fn stop_if_replaced(core: &Arc<Core>, replacement: Replacement) -> Result<(), ApiError> {
+    let state = core.consensus.local_state();
+    let is_signed = ReplacementStatement::naming(state.propagated())?.zip(state.recovery()?).is_some_and(
+        |(statement, recovery)| {
+            feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &replacement.signature)
+        },
+    );
+    if !is_signed {
+        let message = "the recovery key has not signed that this node's generation is replaced";
+        return Err(ApiError::new(ErrorKind::Unauthenticated, message));
+    }
+
+    if !core.succession.is_replaced.swap(true, Ordering::Relaxed) {
+        tracing::error!("a restore has replaced this control plane; stopping");
+        core.spawn("stop as replaced", finish(core.clone(), replacement));
+    }
+    Ok(())
+}
+
+async fn finish(core: Arc<Core>, replacement: Replacement) {
+    let disk = core.enrolment.disk.clone();
+    let marker = core.succession.marker.clone();
+    // An empty file usually fits on a full disk.
+    let saving = timeout(&*core.clock, OFFER_TIMEOUT, run_blocking(move || disk.replace(&marker, &[])));
+    // The restored node does not know the control nodes that joined after its backup.
+    let telling = core.forward_report(|channel| {
+        let replacement = replacement.clone();
+        async move { SuccessionClient::new(channel).replace(replacement).await.is_ok() }
+    });
+
+    if !matches!(futures::join!(saving, telling), (Some(Ok(Ok(()))), _)) {
+        tracing::error!("cannot record that this node was replaced: do not start it again");
+    }
+    core.succession.finished.cancel();
+}
+
+pub(crate) fn start_job(core: &Arc<Core>, config: &ControlConfig) -> Result<(), ControlError> {
+    let file = config.node.data_dir.join(FORMER_NODES_FILE);
+    if file.exists() {
+        // A former node would reject this node's certificate, and has one from a CA that is no longer trusted.
+        let tls = ClientTls::without_certificate(&config.tls.ca, Expect::unverified(core.cluster))?;
+        let successor = Successor { core: core.clone(), file, tls };
+        core.jobs.start(Job::new("stop_former_nodes", OFFER_INTERVAL), successor, |successor| step(successor.run()));
+    }
+    Ok(())
+}
+
+struct Successor {
+    core: Arc<Core>,
+    file: PathBuf,
+    tls: ClientTls,
+}
+
+impl Successor {
+    async fn run(&self) -> JobResult {
+        let file = self.file.clone();
+        let bytes = run_blocking(move || read_if_exists(&file)).await??;
+        let mut nodes: Vec<FormerNode> =
+            bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?.unwrap_or_default();
+
+        // Skip the addresses that this cluster has taken over.
+        let current = self.core.consensus.local_state().control_nodes()?;
+        nodes.retain(|node| current.iter().all(|(_, record)| record.address.as_ref() != Some(&node.address)));
+
+        let warnings = futures::future::join_all(nodes.iter().map(|node| self.check_node(node))).await;
+        *self.core.succession.warning.lock() = warnings.into_iter().flatten().collect::<Vec<_>>().join("; ");
+        Ok(Outcome::Done)
+    }
+
+    /// Tries to stop a node. Returns a warning if nothing will stop it.
+    async fn check_node(&self, FormerNode { name, address, signature }: &FormerNode) -> Option<String> {
+        let Some(signature) = signature.clone() else {
+            return Some(format!("replaces {name} at {address}, which may still run"));
+        };
+
+        let clock = &*self.core.clock;
+        let to: HostPort = address.parse().ok()?;
+        let stream = timeout(clock, OFFER_TIMEOUT, self.tls.connect(&to)).await?.ok()?;
+        let mut client = SuccessionClient::new(channel_over(stream, &to));
+        if let Some(Ok(_)) =
+            timeout(clock, OFFER_TIMEOUT, client.replace(Replacement { signature: signature.into() })).await
+        {
+            tracing::warn!(name, address, "a former control node was running, and is stopping");
+            return None;
+        }
+        Some(format!("replaces {name} at {address}, which responds and has not stopped"))
+    }
+}
