@@ -94,6 +94,9 @@ pub struct SnapshotRestore {
     /// Create an independent copy of the cluster, with a new CA and none of the old nodes
     #[arg(long)]
     pub new_cluster: bool,
+    /// Permanently stop the former control nodes whenever the restored one reaches them. Never use this in a rehearsal
+    #[arg(long, conflicts_with = "new_cluster")]
+    pub stop_former_nodes: bool,
     /// Take over the edges from an earlier restore. Pass a current backup of the control plane that they now follow
     #[arg(long, value_name = "BACKUP", conflicts_with = "new_cluster")]
     pub supersede: Option<PathBuf>,

@@ -37,6 +37,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use cli_core::{Failure, Global, Output, SnapshotRestore, failed, misused};
 use consensus::{AuditLog, AuditOptions, AuditSink};
+use control::FormerNode;
 use enrol::{Issuer, Layout, Peers};
 use keeper::KeyStore;
 use runtime::{
@@ -49,7 +50,7 @@ use seams::{Clock, Disk};
 use serde::Serialize;
 use state::{
     AccessItem, AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode,
-    RESTORE_REVISION_GAP, State, TypedKey, Write,
+    RESTORE_REVISION_GAP, ReplacementStatement, State, Statement as _, TypedKey, Write,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
 use types::{ClusterId, NodeId, Revision, UnixMillis};
@@ -123,6 +124,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         followed,
         recovery: &recovery,
         new_cluster: arguments.new_cluster,
+        stops_former_nodes: arguments.stop_former_nodes,
         is_dry_run: arguments.dry_run,
         cluster,
         now,
@@ -238,6 +240,9 @@ fn print_warnings(out: Output, arguments: &SnapshotRestore, opened: &Source, kno
         ));
     }
 
+    if arguments.stop_former_nodes {
+        out.warn("once it starts, the restored node permanently stops every former control node that it reaches");
+    }
     if !arguments.new_cluster {
         out.warn(
             "once edges have followed a restore, any later restore needs --supersede BACKUP. Create that \
@@ -355,6 +360,7 @@ struct Plan<'a> {
     followed: &'a State,
     recovery: &'a RecoveryKey,
     new_cluster: bool,
+    stops_former_nodes: bool,
     /// A dry run does not even create the root key file.
     is_dry_run: bool,
     cluster: ClusterId,
@@ -374,6 +380,7 @@ struct RestoredNode {
     /// The node's certificate, as PEM.
     certificate: String,
     recovery_token: RecoveryToken,
+    former_nodes: Vec<FormerNode>,
 }
 
 /// Rejects a non-empty data directory, which may hold data newer than the backup. Also fails if a node's keys or
@@ -525,7 +532,30 @@ fn build_node(plan: &Plan<'_>, opened: &Source, withdrawals: &mut Withdrawals) -
         authority: authority.certificate_pem(),
         certificate,
         recovery_token,
+        former_nodes: list_former_nodes(plan, opened)?,
     })
+}
+
+/// Lists the control nodes that the restore replaces, each with the signature that stops it if the operator chose so.
+fn list_former_nodes(plan: &Plan<'_>, opened: &Source) -> Result<Vec<FormerNode>> {
+    let mut nodes = Vec::new();
+    if plan.new_cluster {
+        return Ok(nodes);
+    }
+
+    let lost = opened.lost.as_ref().map(|replica| &replica.state);
+    for state in [opened.state.propagated(), plan.followed.propagated()].into_iter().chain(lost) {
+        let statement = ReplacementStatement::naming(state)?.context("the backup contains no cluster")?;
+        let signature = plan.stops_former_nodes.then(|| plan.recovery.sign(&statement.signing_bytes()).to_vec());
+        for signer in state.signer_set()?.into_iter().flat_map(|set| set.keys) {
+            let Some(NodeRecord { name, address: Some(address), .. }) = state.node(signer.node)? else { continue };
+            let node = FormerNode { name: name.to_string(), address, signature: signature.clone() };
+            if !nodes.contains(&node) {
+                nodes.push(node);
+            }
+        }
+    }
+    Ok(nodes)
 }
 
 /// Returns an id for the new node. It is far above every id in the backup, because nodes may have joined since then and
@@ -602,6 +632,7 @@ fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, new_nod
 
     block_on(store.open())?;
     new_node.recovery_token.write(data)?;
+    control::write_former_nodes(data, &new_node.former_nodes)?;
     write_checked_file(&layout.tls.ca, new_node.authority.as_bytes())?;
     write_checked_file(
         &layout.signers,
