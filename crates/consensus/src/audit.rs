@@ -56,6 +56,9 @@ pub trait AuditSink: Send + Sync + 'static {
     /// A disk error. The snapshot file is then not written, and the voter stops.
     fn sync(&self) -> io::Result<()>;
 
+    /// Returns the hash of an entry, if the sink still has it. Blocks.
+    fn find_hash(&self, sequence: u64) -> io::Result<Option<types::Hash>>;
+
     /// Syncs and closes the sink. This is the last call. Blocks.
     fn close(&self) -> io::Result<()>;
 }
@@ -280,6 +283,12 @@ impl AuditLog {
 }
 
 impl AuditSink for AuditLog {
+    fn find_hash(&self, sequence: u64) -> io::Result<Option<types::Hash>> {
+        self.flush_pending()?;
+        let entries = self.read(sequence..sequence.saturating_add(1), 0).map_err(io::Error::other)?;
+        Ok(entries.first().map(|(_, entry)| AuditEntry::hash_of(entry)))
+    }
+
     fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool> {
         self.check_not_failed()?;
 

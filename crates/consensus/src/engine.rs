@@ -108,6 +108,9 @@ pub trait Engine: Send + Sync + 'static {
     /// Whether [`Status::data_fault`] is `None`. Cheap enough to call for every message.
     fn is_intact(&self) -> bool;
 
+    /// Whether the voter has stopped only in order to repair itself at its next start.
+    fn needs_restart(&self) -> bool;
+
     /// Compares this node's log history with that of `member` now. Updates [`Status::peer_faults`] if the member
     /// responds.
     fn compare_history(&self, member: NodeId) -> BoxFuture<'_, ()>;
@@ -189,6 +192,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
                 PeerRpc::Progress => Ok(encode_forward(&self.local_overview())),
                 PeerRpc::Reach => Ok(encode_forward(&(self.reaches_quorum() && self.core.integrity.is_intact()))),
                 PeerRpc::Report => self.handle_report(request).await.map_err(malformed),
+                PeerRpc::HasChange => self.handle_change_query(request).await.map_err(malformed),
                 PeerRpc::Health => Ok(encode_forward(
                     &self.report_health(decode_forward("health request", request).map_err(malformed)?),
                 )),
@@ -300,6 +304,10 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
                 self.exchange_report(member, address).await;
             }
         })
+    }
+
+    fn needs_restart(&self) -> bool {
+        self.core.integrity.needs_restart.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     fn is_intact(&self) -> bool {

@@ -8,7 +8,8 @@
 //! | intact | | yes | yes |
 //! | fenced | the log is missing or corrupt (`store`), or a peer knows that it was longer (`reports`) | no | no |
 //! | catching up | the other voters have committed a new entry without this one (`repair`) | yes | no |
-//! | diverged | a quorum has another state (`hashes`) or another history (`reports`) | no | no |
+//! | outvoted | a quorum has another history (`reports`) | no | no |
+//! | diverged | a quorum has another state (`hashes`), or lacks a change of this node (`outvoted`) | no | no |
 //!
 //! **Invariants**
 //! 1. A restart never makes a node intact. The phase is stored outside the Raft directory (`marker`).
@@ -21,10 +22,11 @@
 pub(crate) mod exchange;
 pub(crate) mod hashes;
 pub(crate) mod marker;
+mod outvoted;
 mod repair;
 pub(crate) mod reports;
 
-use std::fmt;
+use std::{fmt, sync::atomic::AtomicBool};
 
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
@@ -68,6 +70,7 @@ pub(crate) enum Phase {
         cause: String,
         barrier: u64,
     },
+    Outvoted,
     Diverged {
         cause: String,
     },
@@ -81,6 +84,8 @@ pub(crate) struct Integrity {
     has_queried_peers: SetOnce<()>,
     /// Set once a peer reports that this node has diverged.
     is_divergence_known: SetOnce<()>,
+    /// Set if the voter has stopped only in order to repair itself at its next start.
+    pub(crate) needs_restart: AtomicBool,
     pub(crate) reports: Mutex<PeerReports>,
     pub(crate) hashes: Mutex<StateHashes>,
 }
@@ -94,6 +99,7 @@ impl Integrity {
         match self.phase.lock().clone() {
             Phase::Intact => None,
             Phase::Fenced { cause } | Phase::CatchingUp { cause, .. } => Some(DataFault::Lost(cause)),
+            Phase::Outvoted => Some(DataFault::Lost(outvoted::CAUSE.to_owned())),
             Phase::Diverged { cause } => Some(DataFault::Diverged(cause)),
         }
     }
@@ -124,7 +130,8 @@ impl Integrity {
     /// Stops this node from voting and replicating, because its disk may have lost a vote or a log entry.
     pub(crate) fn fence(&self, cause: String) {
         let mut phase = self.phase.lock();
-        if matches!(*phase, Phase::Fenced { .. } | Phase::Diverged { .. }) || mutation::is_on(Mutation::DataLossIgnored)
+        if matches!(*phase, Phase::Fenced { .. } | Phase::Outvoted | Phase::Diverged { .. })
+            || mutation::is_on(Mutation::DataLossIgnored)
         {
             return;
         }
@@ -138,9 +145,13 @@ impl Integrity {
     }
 
     pub(crate) fn mark_diverged(&self, cause: String) {
+        self.leave_cluster(Phase::Diverged { cause });
+    }
+
+    fn leave_cluster(&self, next: Phase) {
         let mut phase = self.phase.lock();
-        if !matches!(*phase, Phase::Diverged { .. }) {
-            *phase = Phase::Diverged { cause };
+        if !matches!(*phase, Phase::Outvoted | Phase::Diverged { .. }) {
+            *phase = next;
             self.phase_changed.notify_one();
         }
     }

@@ -44,6 +44,8 @@ pub enum PeerRpc {
     Health,
     /// A part of a large request. Releases up to 0.2.0 reject it.
     Upload,
+    /// Asks whether the node's audit chain includes an entry. Releases up to 0.3.0 reject it.
+    HasChange,
 }
 
 impl PeerRpc {
@@ -65,6 +67,7 @@ impl PeerRpc {
             Self::Report => "report",
             Self::Health => "health",
             Self::Upload => "upload",
+            Self::HasChange => "has_change",
         }
     }
 }

@@ -185,6 +185,15 @@ fn open_store(
     }
 
     let store = new_store();
+    if let Some(Marker::Outvoted(cause)) = recorded {
+        return Ok(Opened {
+            store,
+            marker,
+            position: LogPosition::default(),
+            state: State::empty(),
+            loss: Some(cause),
+        });
+    }
     let cause = match store.open(expects_log) {
         Ok((position, state)) => {
             let end = store.reader.next_index().max(position.next_index());

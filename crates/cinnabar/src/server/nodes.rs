@@ -56,46 +56,55 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
         );
     }
 
-    let options = ControlOptions { keys: Some(keys), ..ControlOptions::new(config.clone(), metrics) };
-    let control = Box::pin(Control::start(options)).await.map_err(failed)?;
+    loop {
+        let options =
+            ControlOptions { keys: Some(keys.clone()), ..ControlOptions::new(config.clone(), metrics.clone()) };
+        let control = Box::pin(Control::start(options)).await.map_err(failed)?;
 
-    let log_failure = |error| {
-        tracing::error!(error = types::with_causes(&error), "cannot start the dashboard; continuing without it")
-    };
-    let listener = match &config.dashboard {
-        Some(settings) => dashboard::Listener::bind(settings).await.map_err(log_failure).ok(),
-        None => None,
-    };
-    let dashboard = listener.map(|listener| {
-        let operations = control.open_to_dashboard(listener.origin());
-        listener.serve(operations, &config.connections)
-    });
+        let log_failure = |error| {
+            tracing::error!(error = types::with_causes(&error), "cannot start the dashboard; continuing without it")
+        };
+        let listener = match &config.dashboard {
+            Some(settings) => dashboard::Listener::bind(settings).await.map_err(log_failure).ok(),
+            None => None,
+        };
+        let dashboard = listener.map(|listener| {
+            let operations = control.open_to_dashboard(listener.origin());
+            listener.serve(operations, &config.connections)
+        });
 
-    process::notify_ready(&format!("serving at {}", control.address()));
-    let stopped = loop {
-        tokio::select! {
-            biased;
-            () = signals.cancelled() => break None,
-            reason = control.stopped() => break Some(reason),
-            () = hangups.wait() => {
-                config::reload(&arguments.server.config, &config, |new| control.rules().replace(&new.peer, &[]))
+        process::notify_ready(&format!("serving at {}", control.address()));
+        let stopped = loop {
+            tokio::select! {
+                biased;
+                () = signals.cancelled() => break None,
+                reason = control.stopped() => break Some(reason),
+                () = hangups.wait() => {
+                    config::reload(&arguments.server.config, &config, |new| control.rules().replace(&new.peer, &[]))
+                }
             }
+        };
+
+        let restarts = stopped.is_some() && control.needs_restart();
+        if !restarts {
+            process::notify_stopping();
         }
-    };
+        if let Some(dashboard) = dashboard {
+            dashboard.shutdown().await;
+        }
+        let drained = control.shutdown(deadline).await;
 
-    process::notify_stopping();
-    if let Some(dashboard) = dashboard {
-        dashboard.shutdown().await;
-    }
-    let drained = control.shutdown(deadline).await;
-
-    match stopped {
-        Some(reason) => Err(Failure::failed(reason)),
-        None if drained => Ok(()),
-        None => Err(Failure::failed(format!(
-            "shutdown timed out after {}; unacknowledged writes may be lost",
-            humantime::format_duration(deadline)
-        ))),
+        if restarts && drained {
+            continue;
+        }
+        return match stopped {
+            Some(reason) => Err(Failure::failed(reason)),
+            None if drained => Ok(()),
+            None => Err(Failure::failed(format!(
+                "shutdown timed out after {}; unacknowledged writes may be lost",
+                humantime::format_duration(deadline)
+            ))),
+        };
     }
 }
 

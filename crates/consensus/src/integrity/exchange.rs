@@ -181,7 +181,7 @@ impl<R: Runtime> Voter<R> {
 
         let opponents = integrity.reports.lock().list_united_opponents();
         if self.is_quorum(&opponents) {
-            integrity.mark_diverged("a quorum has committed different log entries".to_owned());
+            integrity.leave_cluster(super::Phase::Outvoted);
         }
 
         if let Comparison::Different(theirs) = comparison {

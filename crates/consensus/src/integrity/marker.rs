@@ -1,7 +1,7 @@
 //! A file outside the Raft directory that records that this node has taken part in Raft. An empty Raft directory means
 //! data loss if the file exists, and a first join otherwise.
 //!
-//! The file has one line: `member: LOG_END`, `lost: CAUSE` or `diverged: CAUSE`.
+//! The file has one line: `member: LOG_END`, `lost: CAUSE`, `outvoted: CAUSE` or `diverged: CAUSE`.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -18,6 +18,8 @@ pub(crate) enum Marker {
         log_end: u64,
     },
     Lost(String),
+    /// The log is intact, but must be moved aside like a lost one.
+    Outvoted(String),
     Diverged(String),
 }
 
@@ -26,6 +28,7 @@ impl Marker {
         match line.split_once(": ") {
             Some(("member", end)) => Some(Self::Member { log_end: end.parse().ok()? }),
             Some(("lost", cause)) => Some(Self::Lost(cause.to_owned())),
+            Some(("outvoted", cause)) => Some(Self::Outvoted(cause.to_owned())),
             Some(("diverged", cause)) => Some(Self::Diverged(cause.to_owned())),
             _ => None,
         }
@@ -35,6 +38,7 @@ impl Marker {
         match self {
             Self::Member { log_end } => format!("member: {log_end}\n"),
             Self::Lost(cause) => format!("lost: {cause}\n"),
+            Self::Outvoted(cause) => format!("outvoted: {cause}\n"),
             Self::Diverged(cause) => format!("diverged: {cause}\n"),
         }
     }

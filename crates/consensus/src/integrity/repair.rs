@@ -10,7 +10,7 @@
 //!
 //! No step depends on timing, and the leader needs only RPCs that every release has.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, sync::atomic::Ordering, time::Duration};
 
 use openraft::{Instant as _, raft::VoteRequest};
 use serde::de::DeserializeOwned;
@@ -78,8 +78,12 @@ impl<R: Runtime> Voter<R> {
                 }
                 Phase::Fenced { cause } => self.begin_repair(&phase, cause).await,
                 Phase::CatchingUp { barrier, .. } => self.finish_repair(&phase, *barrier).await,
+                Phase::Outvoted => self.restart_or_diverge().await,
                 Phase::Diverged { cause } => return self.stop_diverged(cause).await,
             };
+            if self.core.integrity.needs_restart.load(Ordering::Relaxed) {
+                return self.core.stop(StopReason("this node must restart to repair its Raft log".to_owned()));
+            }
             if let Err(error) = outcome {
                 return self.core.stop(StopReason(format!("cannot repair this node: {}", types::with_causes(&error))));
             }
@@ -154,7 +158,7 @@ impl<R: Runtime> Voter<R> {
         self.core.stop(StopReason(StartError::Diverged { cause: cause.to_owned() }.to_string()));
     }
 
-    async fn store_marker(&self, marker: Marker) -> io::Result<()> {
+    pub(super) async fn store_marker(&self, marker: Marker) -> io::Result<()> {
         let file = self.marker.clone();
         self.offload.run(move || file.store(marker)).await
     }

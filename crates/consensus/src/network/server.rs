@@ -107,6 +107,7 @@ impl<R: Runtime> Server<R> {
             | PeerRpc::Reach
             | PeerRpc::Health
             | PeerRpc::Upload
+            | PeerRpc::HasChange
             | PeerRpc::Report => Err(PeerError::Malformed { rpc, detail: "not a Raft protocol request".to_owned() }),
         }
     }

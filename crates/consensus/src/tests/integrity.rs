@@ -385,12 +385,39 @@ fn voter_with_forked_history_stops_despite_newer_log() {
         cluster.start_node(holder).await;
         cluster.until(|| cluster.has_stopped(holder)).await;
         assert!(cluster.has_write(holder, 19) && !cluster.has_write(holder, 20));
+        assert!(!cluster.voters[holder].needs_restart());
 
         cluster.write_all(21..22).await;
         for index in [rolled_back, lagging] {
             cluster.until_intact_with(index, 21).await;
             assert!(!cluster.has_write(index, 19));
         }
+    });
+}
+
+#[test]
+fn voter_that_differs_only_by_ticks_repairs_itself() {
+    simulate(1, async {
+        let mut cluster = Cluster::with_voters(3).await;
+        let images = [0, 1].map(|index| copy_disk(&cluster.fixtures[index].disk));
+        SimRuntime::sleep(Duration::from_secs(7)).await;
+        for index in 0..3 {
+            cluster.stop_node(index).await;
+        }
+
+        for (index, image) in images.into_iter().enumerate() {
+            cluster.fixtures[index].disk = image;
+            cluster.start_node(index).await;
+        }
+        cluster.write_all(3..4).await;
+
+        cluster.start_node(2).await;
+        cluster.until(|| cluster.has_stopped(2)).await;
+        assert!(cluster.voters[2].needs_restart());
+
+        cluster.stop_node(2).await;
+        cluster.start_node(2).await;
+        cluster.until_intact_with(2, 3).await;
     });
 }
 

@@ -123,6 +123,10 @@ async fn log_keeps_entries_needed_by_fallback_snapshot() {
 struct NoAudit;
 
 impl crate::AuditSink for NoAudit {
+    fn find_hash(&self, _sequence: u64) -> std::io::Result<Option<types::Hash>> {
+        Ok(None)
+    }
+
     fn emit(&self, _entries: Vec<state::AuditEntry>, _now: types::UnixMillis) -> std::io::Result<bool> {
         Ok(false)
     }

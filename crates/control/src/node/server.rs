@@ -365,6 +365,11 @@ impl Control {
         }
     }
 
+    /// Whether the node has [stopped](Control::stopped) only in order to repair itself at its next start.
+    pub fn needs_restart(&self) -> bool {
+        self.core.consensus.needs_restart()
+    }
+
     /// Waits until the node serves.
     ///
     /// # Errors

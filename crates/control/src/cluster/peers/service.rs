@@ -122,6 +122,7 @@ const fn is_catch_up_rpc(rpc: PeerRpc) -> bool {
         | PeerRpc::Clock
         | PeerRpc::Reach
         | PeerRpc::Health
+        | PeerRpc::HasChange
         | PeerRpc::Report => false,
     }
 }
@@ -144,6 +145,7 @@ fn parse_rpc(call: RaftCall) -> Result<PeerRpc, Status> {
         RaftCall::Report => PeerRpc::Report,
         RaftCall::Health => PeerRpc::Health,
         RaftCall::Upload => PeerRpc::Upload,
+        RaftCall::HasChange => PeerRpc::HasChange,
     })
 }
 

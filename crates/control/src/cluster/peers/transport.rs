@@ -57,7 +57,9 @@ const fn choose_lane(rpc: PeerRpc) -> Lane {
         | PeerRpc::Reach
         | PeerRpc::Health
         | PeerRpc::Report => Lane::Heartbeats,
-        PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress => Lane::Forwarded,
+        PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress | PeerRpc::HasChange => {
+            Lane::Forwarded
+        }
         PeerRpc::Snapshot | PeerRpc::Upload => Lane::Files,
     }
 }
@@ -79,6 +81,7 @@ const fn to_raft_call(rpc: PeerRpc) -> RaftCall {
         PeerRpc::Report => RaftCall::Report,
         PeerRpc::Health => RaftCall::Health,
         PeerRpc::Upload => RaftCall::Upload,
+        PeerRpc::HasChange => RaftCall::HasChange,
     }
 }
 
