@@ -308,6 +308,7 @@ fn leader_rewrites_a_corrupt_snapshot_even_without_a_quorum() {
     });
 }
 
+/// openraft's contract forbids the empty read that this relies on. The test fails if openraft stops tolerating it.
 #[test]
 fn leader_sends_a_snapshot_in_place_of_corrupt_entries() {
     simulate(1, async {

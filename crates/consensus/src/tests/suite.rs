@@ -95,6 +95,28 @@ pub(super) async fn openraft_storage_suite_passes_on_simulated_disk() {
 }
 
 #[tokio::test]
+async fn unreadable_entries_are_an_empty_read_only_if_they_are_applied() {
+    use openraft::{RaftLogReader, storage::RaftLogStorage};
+
+    let disk = Arc::new(SimDisk::new());
+    let (mut log, _) = storage(disk.clone(), "voter".as_ref(), Drive::Inline);
+    let entry =
+        |index| crate::raft::Entry { log_id: crate::raft::log_id(1, index), payload: openraft::EntryPayload::Blank };
+    log.append((0..10).map(entry), openraft::storage::IOFlushed::noop()).await.unwrap();
+    drop(log);
+
+    // After a restart, entries are read from the disk. The empty state counts entry 0 as applied.
+    let (mut log, _) = storage(disk.clone(), "voter".as_ref(), Drive::Inline);
+    let segment = disk.files().into_iter().find(|path| path.starts_with("voter/log")).unwrap();
+    for offset in 512..1024 {
+        disk.corrupt(&segment, offset, 1).unwrap();
+    }
+
+    assert!(log.limited_get_log_entries(0, 10).await.unwrap().is_empty());
+    assert!(log.limited_get_log_entries(1, 10).await.is_err());
+}
+
+#[tokio::test]
 async fn log_keeps_entries_needed_by_fallback_snapshot() {
     use openraft::storage::RaftLogStorage;
 
