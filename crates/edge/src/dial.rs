@@ -141,7 +141,13 @@ impl FeedDial {
             grpc::subscribe(stream, to)
         };
 
-        let receiver = UpstreamReceiver { receiver: link.receiver, upstreams: self.upstreams.clone(), peer, server };
+        let receiver = UpstreamReceiver {
+            receiver: link.receiver,
+            upstreams: self.upstreams.clone(),
+            peer,
+            server,
+            is_welcomed: false,
+        };
         Ok(Link { receiver: Box::new(receiver), ..link })
     }
 
@@ -197,6 +203,8 @@ struct UpstreamReceiver {
     peer: usize,
     /// The node that the server's certificate names.
     server: Option<NodeId>,
+    /// False while this is a spare stream.
+    is_welcomed: bool,
 }
 
 impl RecvHalf<SubscribeDown> for UpstreamReceiver {
@@ -219,8 +227,13 @@ impl RecvHalf<SubscribeDown> for UpstreamReceiver {
                         ),
                     });
                 }
-                Some(Message::Welcome(_)) => self.upstreams.probe().is_wanted.store(true, Ordering::Relaxed),
-                Some(Message::Checkpoint(_)) => self.upstreams.0.active.store(self.peer, Ordering::Relaxed),
+                Some(Message::Welcome(_)) => {
+                    self.is_welcomed = true;
+                    self.upstreams.probe().is_wanted.store(true, Ordering::Relaxed);
+                }
+                Some(Message::Checkpoint(_)) if self.is_welcomed => {
+                    self.upstreams.0.active.store(self.peer, Ordering::Relaxed)
+                }
                 Some(Message::Refused(rejected))
                     if matches!(rejected.kind(), RefusedKind::Expired | RefusedKind::NotRegistered) =>
                 {

@@ -20,6 +20,7 @@ mod recovery;
 mod run;
 mod sender;
 mod snapshots;
+mod spare;
 mod standby;
 mod status;
 mod stream;

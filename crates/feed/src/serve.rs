@@ -13,6 +13,7 @@ mod keys;
 mod sender;
 mod session;
 mod source;
+mod spare;
 mod up;
 
 use std::{convert::Infallible, time::Duration};
@@ -105,7 +106,14 @@ async fn serve(
     let _permit =
         fanout.acquire_permit().ok_or_else(|| reject(RefusedKind::Busy, "replication stream limit reached"))?;
 
-    let hello = admit::receive_hello(receiver, fanout, session).await?;
+    let mut hello = admit::receive_hello(receiver, fanout, session).await?;
+    if hello.spare_for != 0 {
+        hello = tokio::select! {
+            biased;
+            never = source.pace() => match never {},
+            second = Box::pin(spare::serve_spare(sender, receiver, source, session, &hello)) => second?,
+        };
+    }
     let greeting = Greeting::read(&hello)?;
 
     // Start watching the node registry before checking the subscriber, so that a revocation right after the check is

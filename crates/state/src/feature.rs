@@ -186,6 +186,8 @@ features! {
     RemovalsOutdateBackups: level 11;
     /// A command carries a list of edits to a store's options.
     StoreEditLists: level 11;
+    /// A relay keeps a second stream open, which older control nodes would take for a clone.
+    SpareStreams: level 11;
 }
 
 impl Feature {

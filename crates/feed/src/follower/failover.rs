@@ -93,7 +93,7 @@ pub(super) struct Failover {
     pub(super) pace: Pace,
     /// How long the stream may lag before the follower switches to an upstream that has newer data.
     pub(super) lag_timeout: Duration,
-    current_peer: usize,
+    pub(super) current_peer: usize,
     goal: Option<ProbeGoal>,
     in_flight: FuturesUnordered<BoxFuture<'static, ProbeResponse>>,
     /// The start times and peers of this round's remaining probes.

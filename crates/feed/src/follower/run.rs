@@ -21,6 +21,7 @@ use super::{
     FollowerCore, FollowerStatus, KeyReceiver, StreamHook, SyncState,
     failover::Leave,
     pace::Offset,
+    spare::Spare,
     upstreams::{StreamRecord, UpstreamSelector},
     upward::Upward,
 };
@@ -86,6 +87,7 @@ pub struct Follower {
     pub(super) hooks: Vec<Box<dyn StreamHook>>,
     pub(super) upstreams: UpstreamSelector,
     pub(super) offset: Offset,
+    pub(super) spare: Spare,
     revocation: CancellationToken,
 }
 
@@ -124,6 +126,7 @@ impl Follower {
             hooks: Vec::new(),
             upstreams: UpstreamSelector::new(parts.dial.peers(), parts.dial.relays(), parts.entropy.number()),
             offset: Offset::new(parts.clock.monotonic(), parts.clock.wall()),
+            spare: Spare::default(),
             revocation: CancellationToken::new(),
             options,
             parts,
@@ -221,13 +224,17 @@ impl Follower {
                 StreamEnd::Failed(error) => error,
                 // The disk works again, so the standby is about to be stopped.
                 StreamEnd::Displaced if self.core.is_standby() => return std::future::pending().await,
-                StreamEnd::Displaced => continue,
+                StreamEnd::Displaced => {
+                    // The spare stream was not read while the disk hung.
+                    self.spare = Spare::default();
+                    continue;
+                }
                 StreamEnd::Left(name, Leave::Silent(silent)) => {
                     FeedError::Silent { peer: name, silent_ms: to_millis(silent) }
                 }
                 StreamEnd::Left(name, Leave::Overtaken(better)) => {
                     metrics::counter!("cinnabar_feed_upstream_changes_total", "reason" => "behind").increment(1);
-                    chosen = Some(better);
+                    chosen = self.spare.find_peer_ahead().or(Some(better));
                     FeedError::Behind { peer: name }
                 }
                 StreamEnd::Left(name, Leave::Return(preferred)) => {
@@ -243,7 +250,11 @@ impl Follower {
             self.report_loss(&error);
             let now = self.parts.clock.monotonic();
             let failures = self.upstreams.record_end(peer, &error, record, now, self.parts.entropy.number());
+            if matches!(error, FeedError::Closed { .. }) {
+                chosen = self.spare.find_open_peer();
+            }
             if chosen.is_none() {
+                self.spare = Spare::default();
                 let delay = self.backoff(failures).max(self.upstreams.requested_wait(now));
                 if let Err(error) = self.pause(now + delay).await {
                     return error;
@@ -254,7 +265,10 @@ impl Follower {
 
     /// Runs one stream, from dialling to its end.
     async fn run_stream(&mut self, peer: usize) -> (StreamEnd, StreamRecord) {
-        let dialled = timeout(&*self.parts.clock, self.options.silence_max, self.parts.dial.dial(peer)).await;
+        let dialled = match self.spare.take_link(peer, self.core.held.state.position()) {
+            Some(link) => Some(Ok(link)),
+            None => timeout(&*self.parts.clock, self.options.silence_max, self.parts.dial.dial(peer)).await,
+        };
         let timed_out = || Err(DialError { peer: format!("upstream {}", peer + 1), source: "no response".into() });
         match dialled.unwrap_or_else(timed_out) {
             Ok(link) => {

@@ -17,6 +17,7 @@ use super::{
     pace::{Offset, Pace, Progress},
     probe::ProbeResponse,
     run::StreamEnd,
+    spare::SpareEvent,
     upstreams::StreamRecord,
 };
 use crate::FeedError;
@@ -30,7 +31,7 @@ const MESSAGE_BYTES_MIN: usize = 256;
 /// The maximum number of acknowledgement and report messages sent per iteration.
 const REPORT_MESSAGES_MAX: usize = 8;
 
-type UpstreamLink = Link<SubscribeUp, SubscribeDown>;
+pub(super) type UpstreamLink = Link<SubscribeUp, SubscribeDown>;
 
 enum Event {
     Message(Result<SubscribeDown, LinkClosed>),
@@ -39,6 +40,7 @@ enum Event {
     Reports,
     Response(ProbeResponse),
     Snapshot(Result<Position, FeedError>),
+    Spare(SpareEvent),
     Timer,
 }
 
@@ -111,7 +113,7 @@ impl Follower {
 
         let mut timer = self.parts.clock.sleep(Duration::ZERO);
         let mut timer_at = Duration::MAX;
-        let mut counted_bytes = 0;
+        let mut counted_bytes = link.receiver.count_received_bytes();
         loop {
             if self.upward.reporter.is_displaced() {
                 return Err(StreamEnd::Displaced);
@@ -130,6 +132,8 @@ impl Follower {
                 timer_at = due;
             }
 
+            self.maintain_spare(failover.current_peer, now);
+
             // Wait for the next event.
             let snapshot = async {
                 match &mut self.snapshot {
@@ -146,6 +150,7 @@ impl Follower {
                 message = link.receiver.recv() => Event::Message(message),
                 () = &mut timer => Event::Timer,
                 () = self.upward.reporter.until_due() => Event::Reports,
+                event = self.spare.next_event() => Event::Spare(event),
             };
 
             if self.upward.reporter.is_displaced() && !matches!(event, Event::Snapshot(_)) {
@@ -171,6 +176,7 @@ impl Follower {
                         .map_err(|reason| StreamEnd::Left(link.peer.clone(), reason))?;
                 }
                 Event::Snapshot(written) => self.finish_snapshot(written)?,
+                Event::Spare(event) => self.spare.handle_event(event, self.parts.clock.monotonic()),
                 Event::Timer => timer_at = Duration::MAX,
             }
             self.core.write_mark_if_due()?;

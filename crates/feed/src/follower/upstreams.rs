@@ -99,6 +99,11 @@ impl UpstreamSelector {
         self.ranked().min_by_key(drawbacks).unwrap_or_default()
     }
 
+    /// Returns the first control node after the peer `after`, round-robin, other than `current`.
+    pub(super) fn find_next_control(&self, after: usize, current: usize) -> Option<usize> {
+        (self.relays..self.peers.len()).filter(|peer| *peer != current).min_by_key(|peer| *peer <= after)
+    }
+
     pub(super) fn is_penalised(&self, peer: usize, now: Duration) -> bool {
         self.peers[peer].penalised_until > now
     }
