@@ -67,12 +67,10 @@ pub(super) fn reject_fork(position: Position) -> ServeEnd {
 /// Returns how many milliseconds a rejected subscriber should wait before it reconnects to this node.
 pub(super) const fn retry_after(kind: RefusedKind) -> u64 {
     match kind {
-        RefusedKind::Revoked
-        | RefusedKind::Fork
-        | RefusedKind::Generation
-        | RefusedKind::WrongCluster
-        | RefusedKind::UnknownChain => 60_000,
-        RefusedKind::NotRegistered | RefusedKind::FeatureLevel | RefusedKind::Duplicate => 10_000,
+        RefusedKind::Revoked | RefusedKind::Generation | RefusedKind::WrongCluster | RefusedKind::UnknownChain => {
+            60_000
+        }
+        RefusedKind::Fork | RefusedKind::NotRegistered | RefusedKind::FeatureLevel | RefusedKind::Duplicate => 10_000,
         _ => 0,
     }
 }

@@ -232,7 +232,7 @@ async fn edge_leaves_upstream_partitioned_from_quorum() {
 }
 
 #[tokio::test]
-async fn edge_avoids_forked_upstream_for_a_minute() {
+async fn edge_avoids_forked_upstream_for_ten_seconds() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let good = cluster.publisher.clone();
@@ -251,9 +251,9 @@ async fn edge_avoids_forked_upstream_for_a_minute() {
     assert!(waited < Duration::from_millis(300), "after {waited:?}");
     assert_eq!((running.status.borrow().faults, running.status.borrow().last_fault), (1, Some("fork")));
 
-    // The edge does not redial the forked node within a minute, even if the good one goes down.
+    // The edge does not redial the forked node in that time, even if the good one goes down.
     nodes.stop_node("good");
-    for _ in 0..45 {
+    for _ in 0..7 {
         settle().await;
         cluster.clock.advance(Duration::from_secs(1));
     }
