@@ -25,6 +25,7 @@ pub mod remote;
 pub mod rendering;
 pub mod repair;
 pub mod restarts;
+pub mod restores;
 pub mod rollouts;
 pub mod shell;
 pub mod stalls;

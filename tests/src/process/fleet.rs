@@ -534,6 +534,20 @@ impl Fleet {
         self.promote(new).await;
     }
 
+    /// Gives a stopped control node another address, and writes it into the configurations that named the old one.
+    pub async fn change_address(&mut self, name: &str) {
+        let old = format!("\"{}\"", self.nodes[name].advertised);
+        self.register_node(name, Role::Control).await;
+        self.configure(name, None);
+
+        let new = format!("\"{}\"", self.nodes[name].advertised);
+        let configs = self.names(Role::Edge).into_iter().map(|edge| self.config(&edge));
+        for file in configs.chain([self.dir.path().join("cli/contexts.toml")]) {
+            let text = fs::read_to_string(&file).expect("a configuration");
+            fs::write(file, text.replace(&old, &new)).expect("the configuration can be written");
+        }
+    }
+
     /// Revokes a lost edge, and puts a new one at the same address.
     pub async fn replace_edge(&mut self, lost: &str, new: &str) {
         let node = self.nodes.remove(lost).expect("the node is known");

@@ -14,6 +14,8 @@ mod relays;
 mod repair;
 mod restore;
 mod revocation;
+mod revocation_paths;
+mod rollback;
 mod rollouts;
 mod stalls;
 mod storage;

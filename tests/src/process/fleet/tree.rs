@@ -18,10 +18,15 @@ impl Fleet {
     /// Adds a node that joins and replicates through `relays`, or through the control nodes if `relays` is empty, and
     /// waits until it is ready. [`Fleet::role`] reports every tier as an edge.
     pub async fn add_to_tree(&mut self, name: &str, tier: Tier, relays: &[&str]) {
+        self.add_to_tree_with(name, tier, relays, &[]).await;
+    }
+
+    /// Like [`Fleet::add_to_tree`], with options for the join token.
+    pub async fn add_to_tree_with(&mut self, name: &str, tier: Tier, relays: &[&str], options: &[&str]) {
         self.register_node(name, Role::Edge).await;
         let token = self.dir().join(format!("{name}.token")).display().to_string();
         let role = if tier == Tier::Relay { "relay" } else { "edge" };
-        self.cli.ok(&["node", "token", "create", role, "--name", name, "--out", &token]).await;
+        self.cli.ok(&[&["node", "token", "create", role, "--name", name, "--out", &token], options].concat()).await;
 
         let topology = EdgeTopology {
             controls: if relays.is_empty() { self.list_controls_except(name) } else { Vec::new() },

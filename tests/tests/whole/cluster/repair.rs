@@ -270,6 +270,7 @@ async fn voter_stops_when_its_log_has_diverged() {
     assert_eq!(read_version(&fleet, &holder).await, 2);
 
     // No running node knows of the write, so the other two continue without it.
+    fleet.stop("edge-1").await;
     fleet.kill(&rolled_back);
     fleet.stop(&holder).await;
     restore_disk_image(&mut fleet, &rolled_back);
@@ -279,25 +280,21 @@ async fn voter_stops_when_its_log_has_diverged() {
 
     fleet.launch(&holder);
     assert_eq!(fleet.server(&holder).until_exit().await.code(), Some(1));
-    until_diagnosed(&fleet, &[("control_diverged", &holder), ("edge_diverged", "edge-1")]).await;
-    let waited = fleet.cli.pipe(b"three", &["secret", "set", "default/DB", "--wait", "--timeout", "3s"]).await;
-    assert!(waited.code != 0 && waited.stderr.contains("edge-1"), "{waited:?}");
+
+    // The edge has the write too, so both remaining voters stop.
+    fleet.launch("edge-1");
+    until_diagnosed(
+        &fleet,
+        &[("control_diverged", &holder), ("history_lost", &rolled_back), ("history_lost", &lagging)],
+    )
+    .await;
+    for node in [&rolled_back, &lagging] {
+        tests::support::fleet::until_not_ready(&mut fleet, node, "an edge's copy is saved").await;
+    }
 
     let backup = save_from_data(&fleet, &holder).await;
     assert_eq!(
         fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
         lost_position.to_string()
     );
-
-    fleet.stop("edge-1").await;
-    for name in ["feed", "table", "values", "keks"] {
-        let dir = fleet.data("edge-1").join(name);
-        if dir.exists() {
-            fs::remove_dir_all(dir).unwrap();
-        }
-    }
-    fleet.start_node("edge-1").await;
-    fleet.replace_voter(&holder, "control-4").await;
-    until_served_fresh(&fleet, "edge-1", b"three").await;
-    until_healthy(&fleet).await;
 }

@@ -1,0 +1,60 @@
+//! Restores a control node of a [`Fleet`].
+
+use std::fs;
+
+use crate::{
+    process::{Fleet, Run, until},
+    support::fleet::{contexts, text},
+};
+
+/// Kills `node`, moves its data to `NODE.old`, and starts it from a restore with these arguments.
+pub async fn restore_node(fleet: &mut Fleet, node: &str, arguments: &[&str]) -> Run {
+    fleet.kill(node);
+    let old = fleet.data(node).with_extension("old");
+    if old.exists() {
+        fs::remove_dir_all(&old).unwrap();
+    }
+    fs::rename(fleet.data(node), old).unwrap();
+
+    let [config, key] = [fleet.config(node), fleet.recovery_key()].map(|path| text(&path));
+    let run = fleet
+        .cli
+        .ok(&[&["backup", "restore", "--config", &config, "--recovery-key-file", &key], arguments].concat())
+        .await;
+    fleet.start_node(node).await;
+    run
+}
+
+/// Continues in a new generation from `node`'s own data, as the guide on rollbacks does.
+pub async fn restore_from_data(fleet: &mut Fleet, node: &str) -> Run {
+    let old = text(&fleet.data(node).with_extension("old"));
+    restore_node(fleet, node, &["--from-data", &old, "--stop-former-nodes"]).await
+}
+
+/// Waits until `node` issues with the CA of this number, drops all others, and makes the operator trust it.
+pub async fn drop_former_authorities(fleet: &Fleet, node: &str, number: u64) {
+    until("only the new CA to be trusted", async || {
+        let mut stored = cli_core::Contexts::load(&contexts(fleet)).unwrap();
+        let bundle = fs::read_to_string(fleet.data(node).join("identity/ca.pem")).unwrap();
+        for context in stored.contexts.values_mut() {
+            context.ca.clone_from(&bundle);
+        }
+        stored.save(&contexts(fleet)).unwrap();
+
+        let run = async |arguments: &[&str]| {
+            fleet.cli.try_run(&[&["--format", "json", "cluster", "ca"], arguments].concat()).await
+        };
+        let shown = run(&["show"]).await;
+        if shown.code != 0 || shown.json()["authorities"][0]["number"] != number {
+            return Err(format!("{shown:?}"));
+        }
+        if shown.json()["authorities"][1].is_null() {
+            let current = fleet.cli.try_run(&["cluster", "ca", "export"]).await;
+            let is_in_use = current.stdout.matches("BEGIN").count() == bundle.matches("BEGIN").count()
+                && bundle.contains(current.stdout.trim());
+            return if is_in_use { Ok(()) } else { Err(format!("{current:?}, but the node has {bundle}")) };
+        }
+        Err(format!("{:?}", run(&["finish", "--force", "--yes"]).await))
+    })
+    .await;
+}

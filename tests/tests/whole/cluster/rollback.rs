@@ -1,0 +1,244 @@
+//! A control plane stops on signed proof that it has lost history or was replaced, and on nothing else.
+
+use std::fs;
+
+use feed::SigningKey;
+use runtime::config::{self, EdgeConfig};
+use state::BatchStatement;
+use tests::{
+    process::{Fleet, FleetOptions, Ports, Server, raw, until},
+    support::{
+        fleet::{
+            client_without_retries, find_observation, hash_files, metric, other_controls, restore_disk_image,
+            save_disk_image, text, until_diagnosed, until_healthy, until_not_ready, until_served_fresh,
+        },
+        repair::{start_cluster, until_logged},
+        restores::{drop_former_authorities, restore_from_data},
+        stalls::until_denied,
+    },
+};
+use types::{ChainId, Generation, Hash, NodeId, Position, Revision};
+use wire::{
+    ErrorKind,
+    internal::{Replacement, SignedPosition, history_client::HistoryClient, succession_client::SuccessionClient},
+    v1,
+};
+
+const CONTROL: &str = "control-1";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forked_control_plane_stops_and_continues_with_the_lost_withdrawals() {
+    let control = format!(
+        "[lookups]\nunix = {{ path = \"{{socket}}\" }}\n\
+         [[peer]]\nuid = {}\naccount = \"{}\"\nconsumers = [\"worker/*\"]\n",
+        rustix::process::getuid().as_raw(),
+        Fleet::ACCOUNT
+    );
+    let mut fleet = Fleet::start_with(1, 2, FleetOptions { control, ..FleetOptions::default() }).await;
+    let operator = fleet.operator();
+    for name in ["DB", "UNBOUND", "DELETED", "UNSCOPED"] {
+        operator.create_bound(name, b"one").await;
+    }
+    fleet.stop(CONTROL).await;
+    save_disk_image(&fleet, CONTROL);
+    fleet.start_node(CONTROL).await;
+
+    // These changes will be lost.
+    operator.unbind("UNBOUND").await;
+    operator.delete("DELETED").await;
+    fleet.cli.ok(&["secret", "edit", "default/UNSCOPED", "--scope", "access"]).await;
+    fleet.kill("edge-2");
+    fleet.cli.ok(&["node", "revoke", "edge-2", "--yes"]).await;
+    fleet.add_edge("edge-3").await;
+    let (_, lost) = operator.set("DB", b"lost").await;
+    for edge in ["edge-1", "edge-3"] {
+        until_served_fresh(&fleet, edge, b"lost").await;
+        fleet.stop(edge).await;
+    }
+
+    // Other writes pass the edges' position before one returns.
+    restore_disk_image(&mut fleet, CONTROL);
+    fleet.start_node(CONTROL).await;
+    operator.create_bound("LATER", b"kept").await;
+    for round in 0..lost.revision.get() {
+        operator.set("DB", round.to_string().as_bytes()).await;
+    }
+    assert!(operator.set("DB", b"other").await.1 > lost);
+    fleet.launch("edge-3");
+    until_not_ready(&mut fleet, CONTROL, "an edge's copy is saved").await;
+
+    // The stop survives a restart without the edge.
+    fleet.stop("edge-3").await;
+    fleet.stop(CONTROL).await;
+    fleet.launch(CONTROL);
+    let report = until_diagnosed(&fleet, &[("history_lost", CONTROL)]).await;
+    assert_eq!(find_observation(&report, "edge_diverged", "edge-3"), None);
+    assert_rejects_writes(&fleet).await;
+    until_denied(&fleet, CONTROL, "UNBOUND", ErrorKind::Unavailable).await;
+    fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("a.cbsnap"))]).await;
+
+    let restored = restore_from_data(&mut fleet, CONTROL).await;
+    assert!(
+        restored.stderr.contains("cannot be checked") && restored.stdout.contains("1 edge (edge-2)"),
+        "{restored:?}"
+    );
+    drop_former_authorities(&fleet, CONTROL, 2).await;
+    for edge in ["edge-1", "edge-3"] {
+        fleet.launch(edge);
+        until_served_fresh(&fleet, edge, b"other").await;
+
+        let reader = fleet.reader(edge);
+        assert_eq!(reader.get("LATER").await.unwrap().value, b"kept");
+        assert_eq!(reader.get("UNBOUND").await.unwrap_err().kind(), ErrorKind::NotBound);
+        assert_eq!(reader.get("UNSCOPED").await.unwrap_err().kind(), ErrorKind::ScopeNotAllowed);
+        assert!(reader.get("DELETED").await.is_err());
+        assert_eq!(hash_files(&fleet.data(edge).join("feed/before-restore")).len(), 1);
+    }
+}
+
+async fn assert_rejects_writes(fleet: &Fleet) {
+    let request = v1::CreateAccountRequest { name: "other".to_owned(), ..Default::default() };
+    let error = client_without_retries(fleet, CONTROL, None).create_account(request).await.unwrap_err();
+    assert!(error.error.message.contains("has lost changes"), "{error:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lying_edge_cannot_stop_the_control_plane() {
+    let fleet = start_cluster(1, 1, "").await;
+    let edge: EdgeConfig = config::load(&fleet.config("edge-1")).unwrap();
+    let channel = raw::connect(fleet.address(CONTROL), &fleet.credentials().0, Some(&edge.tls));
+    let compare = async |key: &SigningKey, statement: BatchStatement| {
+        let seal_encoded = key.sign(statement, NodeId::new(1), 1).encode();
+        HistoryClient::new(channel.clone())
+            .compare(SignedPosition { seal_encoded })
+            .await
+            .unwrap()
+            .get_ref()
+            .wants_replica
+    };
+
+    let key_file = fs::read(fleet.data(CONTROL).join("identity/signing.key")).unwrap();
+    let signer = SigningKey::from_file_bytes(&key_file).unwrap();
+    let liar = SigningKey::generate(&runtime::OsEntropy);
+    let ahead = BatchStatement {
+        cluster: runtime::tls::PeerCertificate::read_pem(&edge.tls.cert).unwrap().identity.cluster(),
+        chain: ChainId::new(0),
+        position: Position::new(Generation::new(1), Revision::new(1000)),
+        chain_hash: Hash::ZERO,
+        state_root: Hash::ZERO,
+    };
+    let elsewhere = BatchStatement { position: Position { generation: Generation::new(2), ..ahead.position }, ..ahead };
+
+    assert!(!compare(&liar, ahead).await);
+    assert!(!compare(&signer, elsewhere).await);
+    let replacement = Replacement { signature: liar.sign_bytes(b"replaced").to_vec().into() };
+    SuccessionClient::new(channel.clone()).replace(replacement).await.unwrap_err();
+    fleet.operator().set("DB", b"still writable").await;
+
+    assert!(compare(&signer, ahead).await, "only the signature was wrong");
+    assert_rejects_writes(&fleet).await;
+}
+
+/// Restores the backup at other addresses while the fleet runs.
+async fn restore_beside(fleet: &Fleet, ports: &mut Ports, name: &str, options: &[&str]) -> (Server, String) {
+    let [grpc, health] = [(); 2].map(|()| ports.claim().unwrap());
+    let settings = format!(
+        "[node]\nname = {name:?}\ndata_dir = {:?}\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n",
+        fleet.data(name)
+    );
+    fs::write(fleet.config(name), settings).unwrap();
+
+    let [backup, config, key] =
+        [fleet.dir().join("a.cbsnap"), fleet.config(name), fleet.recovery_key()].map(|path| text(&path));
+    fleet
+        .cli
+        .ok(&[&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key], options].concat())
+        .await;
+    let log = fleet.logs().join(format!("{name}.log"));
+    (Server::start(name, &["server", "control", "--config", &config], &[], &log, Some(health)), grpc.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_stops_production_only_on_request_and_reversibly() {
+    let mut fleet = start_cluster(1, 1, "").await;
+    let mut ports = Ports::default();
+    fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("a.cbsnap"))]).await;
+    fleet.add_voter("control-2").await;
+
+    let contexts = tests::support::fleet::contexts(&fleet);
+    let production = fs::read(&contexts).unwrap();
+    let (rehearsal, address) = restore_beside(&fleet, &mut ports, "rehearsal", &[]).await;
+    let mut at_copy = cli_core::Contexts::load(&contexts).unwrap();
+    for context in at_copy.contexts.values_mut() {
+        context.control.clone_from(&address);
+        context.members.clear();
+    }
+    at_copy.save(&contexts).unwrap();
+    until("a warning", async || {
+        let run = fleet.cli.try_run(&["doctor"]).await;
+        if run.stdout.contains("may still run") { Ok(()) } else { Err(format!("{run:?}")) }
+    })
+    .await;
+    fs::write(&contexts, production).unwrap();
+    fleet.operator().set("DB", b"two").await;
+    until_served_fresh(&fleet, "edge-1", b"two").await;
+    rehearsal.kill();
+
+    // The second voter is not in the backup.
+    let voters = [CONTROL, "control-2"];
+    let (mistake, _) = restore_beside(&fleet, &mut ports, "mistake", &["--stop-former-nodes"]).await;
+    for node in voters {
+        assert_eq!(fleet.server(node).until_exit().await.code(), Some(1));
+    }
+    mistake.kill();
+    fleet.launch(CONTROL);
+    assert_eq!(fleet.server(CONTROL).until_exit().await.code(), Some(1));
+
+    for node in voters {
+        fs::remove_file(fleet.data(node).join("replaced")).unwrap();
+        fleet.launch(node);
+    }
+    fleet.until_health(CONTROL, "/readyz", 200).await;
+    assert_eq!(fleet.operator().set("DB", b"three").await.0, 3);
+    until_served_fresh(&fleet, "edge-1", b"three").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_repairs_itself_after_its_peers_lose_only_ticks() {
+    let mut fleet = start_cluster(3, 0, "").await;
+    // The images must hold the audit notes on earlier reads. A restart writes those at once.
+    for node in [CONTROL, "control-2", "control-3"] {
+        fleet.stop(node).await;
+        fleet.start_node(node).await;
+    }
+    until_entries_applied(&fleet, CONTROL, 6.0).await;
+
+    let newest = fleet.leader().await;
+    let older = other_controls(&fleet, &newest);
+    for node in &older {
+        fleet.stop(node).await;
+        save_disk_image(&fleet, node);
+        fleet.start_node(node).await;
+    }
+    until_entries_applied(&fleet, &newest, 3.0).await;
+
+    for node in older.iter().chain([&newest]) {
+        fleet.kill(node);
+    }
+    for node in &older {
+        restore_disk_image(&mut fleet, node);
+        fleet.launch(node);
+    }
+    fleet.until_health(&older[0], "/readyz", 200).await;
+    fleet.operator().set("DB", b"two").await;
+
+    fleet.launch(&newest);
+    until_logged(&fleet, &newest, "has repaired itself").await;
+    until_healthy(&fleet).await;
+}
+
+async fn until_entries_applied(fleet: &Fleet, node: &str, count: f64) {
+    let read = || metric(fleet, node, "cinnabar_consensus_applied_index").unwrap();
+    let wanted = read() + count;
+    until("more log entries", async || if read() >= wanted { Ok(()) } else { Err(read().to_string()) }).await;
+}
