@@ -222,8 +222,11 @@ impl Follower {
             let error = match end {
                 StreamEnd::Failed(error) if !error.retryable() => return error,
                 StreamEnd::Failed(error) => error,
-                // The disk works again, so the standby is about to be stopped.
-                StreamEnd::Displaced if self.core.is_standby() => return std::future::pending().await,
+                // The disk works again, so the standby is normally stopped during this pause.
+                StreamEnd::Displaced if self.core.is_standby() => {
+                    self.parts.clock.sleep(super::DISK_STALLED_AFTER).await;
+                    continue;
+                }
                 StreamEnd::Displaced => {
                     // The spare stream was not read while the disk hung.
                     self.spare = Spare::default();

@@ -114,6 +114,17 @@ impl FollowerCore {
         })
     }
 
+    /// The regular follower may have resumed and acknowledged more. Presenting less would look like a lost disk.
+    pub(super) fn catch_up_standby(&mut self) {
+        if self.is_standby()
+            && let Some(newest) = self.handoff.as_ref().and_then(|handoff| handoff.newest.lock().clone())
+            && newest.verified.state.position() > self.held.state.position()
+        {
+            self.builder = None;
+            self.enforce_in_memory(StagedChanges::new(newest.verified));
+        }
+    }
+
     pub(super) fn is_standby(&self) -> bool {
         self.files.is_none()
     }

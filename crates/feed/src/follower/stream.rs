@@ -59,6 +59,7 @@ impl Event {
 impl Follower {
     /// Follows the upstream at index `peer` until its stream closes.
     pub(super) async fn follow_link(&mut self, mut link: UpstreamLink, peer: usize) -> (StreamEnd, StreamRecord) {
+        self.core.catch_up_standby();
         let began = self.parts.clock.monotonic();
         let lenience = self.upstreams.lenience();
         let options = &self.options;
