@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use seams::{Clock, timeout};
-use state::{BatchStatement, Signed};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, transport::Channel};
 use wire::internal::{SignedPosition, SubscribeDown, history_client::HistoryClient};
@@ -16,23 +15,30 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 pub async fn offer_history<I: Iterator<Item = SubscribeDown>>(
     clock: &dyn Clock,
     channel: Channel,
-    position: Signed<BatchStatement>,
+    position: SignedPosition,
     read_replica: impl FnOnce() -> I + Send + 'static,
 ) -> Result<(), Status> {
-    let timed_out = || Status::deadline_exceeded("the control node did not respond in time");
-    let mut client = HistoryClient::new(channel);
-
-    let comparing = client.compare(SignedPosition { seal_encoded: position.encode() });
-    match timeout(clock, COMPARE_TIMEOUT, comparing).await.ok_or_else(timed_out)? {
-        Ok(compared) if compared.get_ref().wants_replica => {}
-        Ok(_) => return Ok(()),
-        // Releases up to 0.3.0 lack the service, and do not allow it on connections for node calls.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => return Ok(()),
-        Err(status) => return Err(status),
+    if !is_replica_wanted(clock, channel.clone(), position).await? {
+        return Ok(());
     }
 
+    let mut client = HistoryClient::new(channel);
     let (sender, mut messages) = mpsc::channel(4);
     tokio::task::spawn_blocking(move || read_replica().all(|message| sender.blocking_send(message).is_ok()));
     let sending = client.send_replica(futures::stream::poll_fn(move |context| messages.poll_recv(context)));
     timeout(clock, UPLOAD_TIMEOUT, sending).await.ok_or_else(timed_out)?.map(drop)
+}
+
+/// Presents only the position, which is not secret.
+pub async fn is_replica_wanted(clock: &dyn Clock, channel: Channel, position: SignedPosition) -> Result<bool, Status> {
+    match timeout(clock, COMPARE_TIMEOUT, HistoryClient::new(channel).compare(position)).await.ok_or_else(timed_out)? {
+        Ok(compared) => Ok(compared.get_ref().wants_replica),
+        // Releases up to 0.3.0 lack the service, and do not allow it on connections for node calls.
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(false),
+        Err(status) => Err(status),
+    }
+}
+
+fn timed_out() -> Status {
+    Status::deadline_exceeded("the control node did not respond in time")
 }

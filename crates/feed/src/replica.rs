@@ -8,11 +8,11 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use state::{BatchStatement, CheckpointStatement, Propagated, Signed, Statement};
+use state::{BatchStatement, CheckpointStatement, Propagated, Signed, Statement, record::SignerSetRecord};
 use types::{ClusterId, UnixMillis};
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
-use crate::{Cut, SnapshotBuilder, VerifyError, is_valid_signature, sign::is_revoked};
+use crate::{Cut, SnapshotBuilder, VerifyError, is_valid_signature, sign::is_revoked, verify_successor};
 
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -25,6 +25,15 @@ pub struct SignedReplica {
 }
 
 impl SignedReplica {
+    pub fn to_signed_position(&self) -> proto::SignedPosition {
+        let sets = (1..=crate::sign::set_in_force(&self.state))
+            .filter_map(|version| self.state.signer_set_by_version(version).ok()?);
+        proto::SignedPosition {
+            seal_encoded: self.signed.encode(),
+            signer_sets_encoded: sets.map(|set| set.encode()).collect(),
+        }
+    }
+
     /// It may block on the disk. If a value cannot be read, chunks are missing, which the receiver notices.
     pub fn to_messages(&self) -> impl Iterator<Item = SubscribeDown> + use<> {
         let cut = Cut::new(self.state.clone(), self.signed.encode(), None, CHUNK_BYTES);
@@ -98,9 +107,21 @@ impl ReplicaReader {
     }
 }
 
-/// Whether a node that may sign at `state` has signed this with its current key, under any version of the signer set.
-pub fn has_trusted_signer<T: Statement>(state: &Propagated, signed: &Signed<T>) -> bool {
-    let Ok(Some(set)) = state.signer_set() else { return false };
-    let is_valid = |key| is_valid_signature(key, &signed.statement.signing_bytes(), &signed.signature);
-    !is_revoked(state, signed.signer) && set.key_of(signed.signer).is_some_and(is_valid)
+/// Whether a node that may sign at `state` has signed this with its current key, or a member of a signer set that
+/// descends from that of `state`. `sets` are untrusted, encoded signer sets in ascending order.
+pub fn has_trusted_signer<T: Statement>(state: &Propagated, sets: &[Bytes], signed: &Signed<T>) -> bool {
+    let (Ok(Some(mut set)), Ok(Some(settings))) = (state.signer_set(), state.settings()) else { return false };
+    let is_valid = |key: &[u8; 32]| is_valid_signature(key, &signed.statement.signing_bytes(), &signed.signature);
+    let mut sets = sets.iter().filter_map(|set| SignerSetRecord::decode(set).ok());
+
+    while !set.key_of(signed.signer).is_some_and(is_valid) {
+        let Some(mut next) = sets.find(|next| next.version > set.version) else { return false };
+        next.signatures.truncate(state::limits::SIGNERS_MAX);
+        next.signatures.retain(|signature| !is_revoked(state, signature.signer));
+        if verify_successor(settings.cluster, &set, &next).is_err() {
+            return false;
+        }
+        set = next;
+    }
+    !is_revoked(state, signed.signer)
 }

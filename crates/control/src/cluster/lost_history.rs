@@ -5,12 +5,12 @@
 //! signs no checkpoints. It saves the edge's replica, from which `backup restore --from-data` repeats the revocations.
 //!
 //! ```text
-//! DATA/lost-history/position   an encoded signed statement: the highest lost position
+//! DATA/lost-history/position   a `SignedPosition` message: the highest lost position
 //! DATA/lost-history/replica    a `feed::SignedReplica`, once an edge has sent it
 //! ```
 //!
 //! **Invariants**
-//! 1. Only a signature by a current, unrevoked signer is proof. Each node checks that itself.
+//! 1. Only a signature by a current, unrevoked signer or its successor is proof. Each node checks that itself.
 //! 2. A position is compared with a state that a quorum has just confirmed, so lagging is never taken for a loss.
 //! 3. Stopping waits for no disk, and a restart does not undo it.
 
@@ -21,8 +21,10 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use feed::{SignedReplica, has_trusted_signer};
 use parking_lot::Mutex;
+use prost::Message as _;
 use runtime::{
     health::{Check, Readiness},
     jobs::{Job, JobResult, Outcome, step},
@@ -30,7 +32,7 @@ use runtime::{
 use state::{BatchStatement, CommandKind, Signed, Statement};
 use tokio::sync::Semaphore;
 use types::{ClusterId, Position};
-use wire::ErrorKind;
+use wire::{ErrorKind, internal::SignedPosition};
 
 use crate::{core::Core, error::ApiError, keys::run_blocking};
 
@@ -48,7 +50,9 @@ const ALLOWED: [CommandKind; 3] = [CommandKind::NoteBackup, CommandKind::NoteCer
 /// What a control node knows about the history that it has lost.
 #[derive(Clone)]
 pub struct LostHistory {
-    pub highest: Signed<BatchStatement>,
+    highest: Signed<BatchStatement>,
+    /// The signer sets that lead to the signer of `highest`.
+    signer_sets: Vec<Bytes>,
     /// The newest replica that has arrived. Its checkpoint, if any, is from after the two histories parted.
     pub replica: Option<SignedReplica>,
 }
@@ -57,11 +61,13 @@ impl LostHistory {
     /// Reads the evidence in a control node's data directory, if there is any. Blocks.
     pub fn read(data: &Path, cluster: ClusterId) -> io::Result<Option<Self>> {
         let Some(highest) = read_if_exists(&data.join(DIR).join(POSITION_FILE))? else { return Ok(None) };
+        let highest = SignedPosition::decode(&highest[..])?;
         let replica = read_if_exists(&data.join(DIR).join(REPLICA_FILE))?;
         let replica = replica.map(|bytes| SignedReplica::decode(cluster, bytes.into()));
 
         Ok(Some(Self {
-            highest: Signed::decode(&highest).map_err(io::Error::other)?,
+            highest: Signed::decode(&highest.seal_encoded).map_err(io::Error::other)?,
+            signer_sets: highest.signer_sets_encoded,
             replica: replica.transpose().map_err(io::Error::other)?,
         }))
     }
@@ -74,13 +80,17 @@ impl LostHistory {
         self.replica.as_ref().map(|replica| replica.state.position())
     }
 
+    fn to_signed_position(&self) -> SignedPosition {
+        SignedPosition { seal_encoded: self.highest.encode(), signer_sets_encoded: self.signer_sets.clone() }
+    }
+
     fn measure_extent(&self) -> Extent {
         Extent { position: self.position(), replica: self.replica_position() }
     }
 
     fn write(&self, disk: &dyn seams::Disk, dir: &Path) -> io::Result<()> {
         disk.create_dir_all(dir)?;
-        disk.replace(&dir.join(POSITION_FILE), &self.highest.encode())?;
+        disk.replace(&dir.join(POSITION_FILE), &self.to_signed_position().encode_to_vec())?;
         self.replica.as_ref().map_or(Ok(()), |replica| disk.replace(&dir.join(REPLICA_FILE), &replica.encode()))
     }
 }
@@ -120,6 +130,10 @@ impl HistoryGuard {
         self.lost.lock().is_some()
     }
 
+    pub(crate) fn list_signer_sets(&self) -> Vec<Bytes> {
+        self.lost.lock().as_ref().map(|lost| lost.signer_sets.clone()).unwrap_or_default()
+    }
+
     pub(crate) fn check_write(&self, kind: CommandKind) -> Result<(), ApiError> {
         if !self.is_lost() || ALLOWED.contains(&kind) {
             return Ok(());
@@ -147,29 +161,31 @@ pub(crate) fn describe(core: &Core) -> Option<String> {
 /// Whether `signed`, which attests `batch`, proves that this node's cluster has lost history.
 async fn is_proof<T: Statement + Sync>(
     core: &Core,
+    sets: &[Bytes],
     signed: &Signed<T>,
     batch: BatchStatement,
 ) -> Result<bool, ApiError> {
     let state = core.newest_state().await?;
     let is_ours = batch.cluster == core.cluster
         && batch.position.generation == state.generation()
-        && has_trusted_signer(state.propagated(), signed);
+        && has_trusted_signer(state.propagated(), sets, signed);
 
     Ok(is_ours && (batch.position > state.position() || core.publisher.contradicts(batch.position, batch.chain_hash)))
 }
 
 /// Stops this node if `signed` proves a loss. Returns true if the replica at that position is needed.
-pub(crate) async fn compare(core: &Core, signed: Signed<BatchStatement>) -> Result<bool, ApiError> {
+pub(crate) async fn compare(core: &Core, signed: Signed<BatchStatement>, sets: Vec<Bytes>) -> Result<bool, ApiError> {
     let position = signed.statement.position;
     let has_replica = core.history.lost.lock().as_ref().is_some_and(|lost| lost.replica_position() >= Some(position));
-    if has_replica || !is_proof(core, &signed, signed.statement).await? {
+    if has_replica || !is_proof(core, &sets, &signed, signed.statement).await? {
         return Ok(false);
     }
 
     let mut lost = core.history.lost.lock();
-    let lost = lost.get_or_insert(LostHistory { highest: signed, replica: None });
+    let lost = lost.get_or_insert(LostHistory { highest: signed, signer_sets: sets.clone(), replica: None });
     if position > lost.position() {
         lost.highest = signed;
+        lost.signer_sets = sets;
     }
     suspend_lookups(core);
     Ok(true)
@@ -179,7 +195,7 @@ pub(crate) async fn compare(core: &Core, signed: Signed<BatchStatement>) -> Resu
 pub(crate) async fn keep_replica(core: &Core, mut replica: SignedReplica) -> Result<(), ApiError> {
     // A restore spares what is newer than the checkpoint. With an old one, an edge could hide revocations.
     if let Some(checkpoint) = &replica.checkpoint
-        && !is_proof(core, checkpoint, checkpoint.statement.batch()).await?
+        && !is_proof(core, &core.history.list_signer_sets(), checkpoint, checkpoint.statement.batch()).await?
     {
         replica.checkpoint = None;
     }
@@ -235,7 +251,7 @@ async fn save_if_changed(core: &Core) -> JobResult {
 /// Keeps telling every member, because one may return at any time.
 async fn tell_peers(core: &Core) -> JobResult {
     let Some(lost) = core.history.lost.lock().clone() else { return Ok(Outcome::Done) };
-    let position = lost.replica.as_ref().map_or(lost.highest, |replica| replica.signed);
+    let position = lost.replica.as_ref().map_or_else(|| lost.to_signed_position(), SignedReplica::to_signed_position);
 
     let members = core.consensus.membership();
     let mut offers = Vec::new();
@@ -245,7 +261,7 @@ async fn tell_peers(core: &Core) -> JobResult {
         offers.push(enrol::offer_history(
             &*core.clock,
             core.transport.channel(node, &address)?,
-            position,
+            position.clone(),
             read_replica,
         ));
     }

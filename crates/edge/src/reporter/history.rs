@@ -22,7 +22,11 @@ async fn offer_if_disputed(reporter: &Reporter, handoff: &Handoff) -> JobResult 
     for to in reporter.upstreams.list_for_calls() {
         let replica = replica.clone();
         let channel = reporter.tls.channel(&to);
-        match enrol::offer_history(&*reporter.clock, channel, replica.signed, move || replica.to_messages()).await {
+        match enrol::offer_history(&*reporter.clock, channel, replica.to_signed_position(), move || {
+            replica.to_messages()
+        })
+        .await
+        {
             Ok(()) => return Ok(Outcome::RunAgainIn(REPEAT_AFTER)),
             Err(status) => error = format!("{to}: {}", wire::PublicError::from_status(&status)),
         }

@@ -110,7 +110,7 @@ async fn lying_edge_cannot_stop_the_control_plane() {
     let compare = async |key: &SigningKey, statement: BatchStatement| {
         let seal_encoded = key.sign(statement, NodeId::new(1), 1).encode();
         HistoryClient::new(channel.clone())
-            .compare(SignedPosition { seal_encoded })
+            .compare(SignedPosition { seal_encoded, signer_sets_encoded: Vec::new() })
             .await
             .unwrap()
             .get_ref()

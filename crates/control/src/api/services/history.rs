@@ -28,7 +28,8 @@ impl History for Services {
     async fn compare(&self, request: Request<SignedPosition>) -> Result<Response<Compared>, Status> {
         require_node(&self.0, request.extensions().get())?;
         let signed = Signed::decode(&request.get_ref().seal_encoded).map_err(reject_evidence)?;
-        Ok(Response::new(Compared { wants_replica: lost_history::compare(&self.0, signed).await? }))
+        let sets = request.into_inner().signer_sets_encoded;
+        Ok(Response::new(Compared { wants_replica: lost_history::compare(&self.0, signed, sets).await? }))
     }
 
     async fn send_replica(&self, request: Request<Streaming<SubscribeDown>>) -> Result<Response<ReplicaSaved>, Status> {
@@ -38,7 +39,7 @@ impl History for Services {
 
         let mut reader =
             ReplicaReader::begin(core.cluster, receive(core, &mut messages).await?).map_err(reject_evidence)?;
-        if lost_history::compare(core, reader.signed).await? {
+        if lost_history::compare(core, reader.signed, core.history.list_signer_sets()).await? {
             let busy = |_| ApiError::new(ErrorKind::Unavailable, "other nodes are sending their replicas");
             let _permit = core.history.uploads.try_acquire().map_err(busy)?;
             while reader.add(receive(core, &mut messages).await?).map_err(reject_evidence)? {}

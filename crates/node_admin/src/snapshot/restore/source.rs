@@ -92,8 +92,9 @@ fn read_lost_replica(dir: &Path, cluster: ClusterId, state: &State) -> Result<Op
             "has no edge's copy of {highest}: run it until `cinnabar doctor` says that it has"
         )));
     };
-    let is_signed = feed::has_trusted_signer(state, &replica.signed)
-        && replica.checkpoint.is_none_or(|checkpoint| feed::has_trusted_signer(state, &checkpoint));
+    let sets = replica.to_signed_position().signer_sets_encoded;
+    let is_signed = feed::has_trusted_signer(state, &sets, &replica.signed)
+        && replica.checkpoint.is_none_or(|checkpoint| feed::has_trusted_signer(state, &sets, &checkpoint));
     if !is_signed {
         return Err(reject("none of its signers has signed the copy in lost-history/".to_owned()));
     }
