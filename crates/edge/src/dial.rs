@@ -46,6 +46,8 @@ struct UpstreamList {
     active: AtomicUsize,
     /// Set when a connection shows that this edge's certificate or CA list is outdated.
     renewal_wanted: Arc<AtomicBool>,
+    /// Set when a server presents a key that the registry has replaced or revoked.
+    saw_former_key: Arc<AtomicBool>,
     probe: Probe,
 }
 
@@ -69,6 +71,7 @@ impl Upstreams {
             relays: relay_count,
             active: AtomicUsize::new(0),
             renewal_wanted: Arc::default(),
+            saw_former_key: Arc::default(),
             probe: Probe::default(),
         }))
     }
@@ -91,6 +94,10 @@ impl Upstreams {
             up_to_active.rotate_right(1);
         }
         addresses
+    }
+
+    pub(crate) fn saw_former_key(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0.saw_former_key)
     }
 
     pub(crate) fn probe(&self) -> &Probe {

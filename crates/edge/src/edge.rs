@@ -229,8 +229,14 @@ impl Edge {
         // Recover the replica from disk, then start the jobs that read it.
         let follower = supervisor.open().await?;
         startup.start_discovery(&jobs);
-        let witness = Reporter { tls: tls.catch_up.clone(), ..reporter.clone() };
-        history::start(&jobs, witness, Arc::clone(&supervisor.handoff));
+        let witness = history::Witness {
+            reporter: Reporter { tls: tls.catch_up.clone(), ..reporter.clone() },
+            unverified: tls.unverified.clone(),
+            handoff: Arc::clone(&supervisor.handoff),
+            file: data.join("feed/replica"),
+            saved: None,
+        };
+        witness.start(&jobs);
         let access_log = startup.start_reports(&jobs, &reporter);
 
         // Start relaying and replicating.

@@ -36,16 +36,25 @@ pub(crate) struct UpstreamVerifier {
     allow_any_role: bool,
     /// Set when neither a server nor its CA is known. A renewal fetches today's CAs, with a proof.
     renewal_wanted: Arc<AtomicBool>,
+    saw_former_key: Arc<AtomicBool>,
 }
 
 impl UpstreamVerifier {
     /// Verifies control nodes.
     pub(crate) fn control(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { cluster, serving, peers, allow_expired: false, allow_any_role: false, renewal_wanted: Arc::default() }
+        Self {
+            cluster,
+            serving,
+            peers,
+            allow_expired: false,
+            allow_any_role: false,
+            renewal_wanted: Arc::default(),
+            saw_former_key: Arc::default(),
+        }
     }
 
-    pub(crate) fn reporting_to(self, renewal_wanted: Arc<AtomicBool>) -> Self {
-        Self { renewal_wanted, ..self }
+    pub(crate) fn reporting_to(self, upstreams: &crate::Upstreams) -> Self {
+        Self { renewal_wanted: upstreams.renewal_wanted(), saw_former_key: upstreams.saw_former_key(), ..self }
     }
 
     /// Verifies servers that relay the feed.
@@ -102,6 +111,10 @@ impl UpstreamVerifier {
         initial_peer: Option<&Peer>,
         expired: bool,
     ) -> Result<(), String> {
+        if record.is_some_and(|record| record.revoked.is_some() || !server.continues(&record.public_key)) {
+            self.saw_former_key.store(true, Ordering::Relaxed);
+        }
+
         let known_key = match (record, initial_peer) {
             (Some(record), _) if record.role != NodeRole::Control && !self.allow_any_role => {
                 return Err(format!("the server is node {node}, which is not a control node. {RELAY_ADVICE}"));

@@ -47,7 +47,7 @@ pub use self::{
     run::{Follower, FollowerOptions, FollowerParts},
     sender::SnapshotProgress,
     snapshots::SnapshotJob,
-    standby::Handoff,
+    standby::{Handoff, Stranded},
     status::{FollowerStatus, SyncState},
     stream_hook::StreamHook,
     supervisor::{DISK_STALLED_AFTER, FollowerHealth, FollowerHost, Supervisor},

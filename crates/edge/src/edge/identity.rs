@@ -44,7 +44,7 @@ pub(super) struct PeerTls {
     pub(super) control: ClientTls,
     pub(super) relay: ClientTls,
     pub(super) catch_up: ClientTls,
-    /// Only for [`enrol::UnverifiedRemote`].
+    /// Accepts any server, so only for requests that hold nothing secret.
     pub(super) unverified: ClientTls,
     /// Set if this node relays.
     pub(super) relay_listener: Option<ServerTls>,
@@ -59,8 +59,8 @@ impl PeerTls {
         upstreams: &crate::Upstreams,
     ) -> Result<Self, EdgeError> {
         let load_client = |new_verifier: fn(ClusterId, Arc<Serving>, Peers) -> UpstreamVerifier| {
-            let verifier = new_verifier(identity.cluster, Arc::clone(serving), identity.peers.clone())
-                .reporting_to(upstreams.renewal_wanted());
+            let verifier =
+                new_verifier(identity.cluster, Arc::clone(serving), identity.peers.clone()).reporting_to(upstreams);
             ClientTls::load(&identity.tls, Expect::AcceptedBy(Arc::new(verifier))).map(ClientTls::for_node_calls)
         };
         let control = load_client(UpstreamVerifier::control)?;

@@ -416,7 +416,7 @@ impl FollowerCore {
                     relay.fanout.add_checkpoint(&checkpoint);
                 }
                 staged.checkpoint = Some(checkpoint);
-                self.set_disputed(false);
+                self.clear_stranded();
                 outcome.fresh = true;
             }
             // After a failover, the new upstream may be a checkpoint behind the previous one. So skip an old checkpoint

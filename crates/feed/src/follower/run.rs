@@ -328,8 +328,8 @@ impl Follower {
 
     fn report_loss(&self, error: &FeedError) {
         self.status.send_modify(|status| status.record_loss(&self.core, error));
-        if error.disputes_history() {
-            self.core.set_disputed(true);
+        if error.disputes_history() || matches!(error, FeedError::Dial(_)) {
+            self.core.mark_stranded(error.disputes_history());
         }
         if matches!(error, FeedError::Revoked { .. }) {
             self.revocation.cancel();

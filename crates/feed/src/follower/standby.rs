@@ -33,8 +33,16 @@ pub struct Handoff {
     pub disk: IoTimer,
     pub(super) streams: StreamHistory,
     newest: Mutex<Option<NewestState>>,
-    /// The replica, from when an upstream did not know its position until the next checkpoint.
-    disputed: Mutex<Option<SignedReplica>>,
+    /// Set from a failed subscription until the next checkpoint.
+    stranded: Mutex<Option<Stranded>>,
+}
+
+/// A replica that no upstream continues.
+#[derive(Clone)]
+pub struct Stranded {
+    pub replica: SignedReplica,
+    /// Whether an upstream lacks the replica's position. Otherwise none could be dialled.
+    pub is_disputed: bool,
 }
 
 #[derive(Clone)]
@@ -51,13 +59,12 @@ impl Handoff {
             disk: IoTimer::new(clock),
             streams: StreamHistory::default(),
             newest: Mutex::default(),
-            disputed: Mutex::default(),
+            stranded: Mutex::default(),
         })
     }
 
-    /// Returns the replica if an upstream has rejected its position, and no other has accepted it since.
-    pub fn read_disputed(&self) -> Option<SignedReplica> {
-        self.disputed.lock().clone()
+    pub fn read_stranded(&self) -> Option<Stranded> {
+        self.stranded.lock().clone()
     }
 
     /// Returns the statement of `proof` if its signer descends from those that this node trusts.
@@ -145,14 +152,19 @@ impl FollowerCore {
         }
     }
 
-    pub(super) fn set_disputed(&self, is_disputed: bool) {
-        let Some(handoff) = &self.handoff else { return };
-        *handoff.disputed.lock() = match self.held.signed {
-            Some(signed) if is_disputed => {
-                Some(SignedReplica { state: self.held.state.clone(), signed, checkpoint: self.checkpoint })
-            }
-            _ => None,
-        };
+    pub(super) fn mark_stranded(&self, is_disputed: bool) {
+        let (Some(handoff), Some(signed)) = (&self.handoff, self.held.signed) else { return };
+        let replica = SignedReplica { state: self.held.state.clone(), signed, checkpoint: self.checkpoint };
+
+        let mut stranded = handoff.stranded.lock();
+        let is_disputed = is_disputed || stranded.as_ref().is_some_and(|before| before.is_disputed);
+        *stranded = Some(Stranded { replica, is_disputed });
+    }
+
+    pub(super) fn clear_stranded(&self) {
+        if let Some(handoff) = &self.handoff {
+            *handoff.stranded.lock() = None;
+        }
     }
 
     /// Applies verified changes in memory only. Revocations among them take effect, but new values and permissions are

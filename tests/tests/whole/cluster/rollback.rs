@@ -96,6 +96,35 @@ async fn forked_control_plane_stops_and_continues_with_the_lost_withdrawals() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_to_before_a_key_rotation_is_noticed() {
+    let mut fleet = start_cluster(1, 1, "").await;
+    fleet.operator().create_bound("UNBOUND", b"one").await;
+    fleet.stop(CONTROL).await;
+    save_disk_image(&fleet, CONTROL);
+    fleet.start_node(CONTROL).await;
+
+    fleet.cli.ok(&["key", "rotate", "node", CONTROL]).await;
+    until_logged(&fleet, CONTROL, "Register").await;
+    fleet.operator().unbind("UNBOUND").await;
+    until_denied(&fleet, "edge-1", "UNBOUND", ErrorKind::NotBound).await;
+
+    restore_disk_image(&mut fleet, CONTROL);
+    fleet.launch(CONTROL);
+    until_logged(&fleet, "edge-1", "with a former key has lost history").await;
+    assert_rejects_writes(&fleet).await;
+
+    let evidence = fleet.data(CONTROL).join("lost-history");
+    until("the saved position", async || fs::metadata(evidence.join("position")).map_err(|error| error.to_string()))
+        .await;
+    fs::copy(fleet.data("edge-1").join("feed/replica"), evidence.join("replica")).unwrap();
+    let restored = restore_from_data(&mut fleet, CONTROL).await;
+    assert!(
+        restored.stdout.lines().any(|line| line.starts_with("withdrawn") && line.ends_with("1 binding")),
+        "{restored:?}"
+    );
+}
+
 async fn assert_rejects_writes(fleet: &Fleet) {
     let request = v1::CreateAccountRequest { name: "other".to_owned(), ..Default::default() };
     let error = client_without_retries(fleet, CONTROL, None).create_account(request).await.unwrap_err();
