@@ -7,11 +7,11 @@ use anyhow::Result;
 use feed::SignedReplica;
 use state::{
     CommandBody, Keyspace, NewNode, Propagated, State, TypedKey, Write,
-    record::{NodeRecord, NodeRole},
+    record::{NodeRecord, NodeRole, SecretRecord},
 };
-use types::{ConsumerRef, IssuerName, NodeId, SecretId, SecretScopes, StoreId, UnixMillis};
+use types::{ConsumerRef, IssuerName, KeyDomain, NodeId, SecretId, SecretScopes, StoreId, UnixMillis};
 
-use super::{AppEdit, Names, NodePublicKeys, Withdrawals, describe_join};
+use super::{AppEdit, Names, NodePublicKeys, Principal, RolloutAction, Withdrawals};
 
 pub(in crate::snapshot) struct JoinedEdge {
     pub(in crate::snapshot) node: NewNode,
@@ -35,7 +35,10 @@ impl Withdrawals {
             comparison.compare_record(key.decode()?)?;
         }
         for (key, _) in replica.state.records() {
-            if matches!(key.keyspace(), Some(Keyspace::Node | Keyspace::Secret | Keyspace::ConsumerToken)) {
+            if matches!(
+                key.keyspace(),
+                Some(Keyspace::Node | Keyspace::KekEpoch | Keyspace::Secret | Keyspace::ConsumerToken)
+            ) {
                 comparison.find_lost_record(key.decode()?)?;
             }
         }
@@ -67,13 +70,30 @@ impl Comparison<'_> {
         let Some(own) = self.state.node(node)? else { return Ok(()) };
         match self.replica.node(node)? {
             // Each history has given this id to another node.
-            Some(later) if later.created != own.created => drop(self.found.to_check.insert(describe_join(node))),
+            Some(later) if later.created != own.created => {
+                self.found.to_check.insert(format!(
+                    "{} joined in the lost changes, but {} now has its id: it gets no revocations until you rejoin it",
+                    later.name, own.name
+                ));
+            }
             Some(later) if later.revoked.is_some() => self.found.add_revoked_node(self.state, node)?,
             Some(NodeRecord { public_key, envelope_key, .. }) if public_key != own.public_key => {
-                self.found.keys.insert(node, NodePublicKeys { public_key, envelope_key });
+                self.keep_newer_keys(node, own.public_key, NodePublicKeys { public_key, envelope_key })?;
             }
             None if own.created <= self.known_until => self.found.add_revoked_node(self.state, node)?,
             Some(_) | None => {}
+        }
+        Ok(())
+    }
+
+    /// Either history may have the newer keys. The state rejects keys that it has already replaced.
+    fn keep_newer_keys(&mut self, node: NodeId, replaces: Vec<u8>, keys: NodePublicKeys) -> Result<()> {
+        let Some((control, _)) = self.state.control_nodes()?.pop() else { return Ok(()) };
+        let NodePublicKeys { public_key, envelope_key } = keys.clone();
+        let body = CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set: None };
+
+        if self.state.dry_run_body(Principal::Node { node: control }, &body, self.state.last_time())?.is_ok() {
+            self.found.keys.insert(node, keys);
         }
         Ok(())
     }
@@ -100,6 +120,18 @@ impl Comparison<'_> {
         let later = self.replica.secret(store, secret)?.filter(|later| !later.deleting);
         let name = Names(self.state).secret_or_store(store, Some(secret))?.unwrap_or_default();
 
+        if let Some(staged) = self.state.staged(secret)?
+            && self.replica.dropped(secret, staged.version)?.is_some()
+        {
+            self.found.commands.push(CommandBody::SteerRollout {
+                account: own.account,
+                store,
+                rollout: staged.rollout,
+                action: RolloutAction::Abort,
+                note: "repeated by a restore".to_owned(),
+            });
+        }
+
         // A restore destroys no data. So a deleted secret stays, but no service may read it.
         let scopes = self.state.scopes_of(&own)?;
         let allowed = later.as_ref().map(|later| self.replica.scopes_of(later)).transpose()?.unwrap_or_default();
@@ -115,6 +147,14 @@ impl Comparison<'_> {
                 scopes,
                 comment: None,
             });
+        }
+
+        if let Some(later) = &later
+            && let Some(domain) = find_domain(self.replica, secret, later)?
+            && domain != self.state.domain_of_store(store)?
+            && let Some(store) = Names(self.state).secret_or_store(store, None)?
+        {
+            self.found.to_check.insert(format!("{store} is in the key domain {domain} on the edges: move it again"));
         }
 
         let change = match later {
@@ -188,6 +228,11 @@ impl Comparison<'_> {
     fn find_lost_record(&mut self, key: TypedKey) -> Result<()> {
         match key {
             TypedKey::Node { node } if self.state.node_even_former(node)?.is_none() => self.register_again(node)?,
+            TypedKey::KekEpoch { domain, .. } if self.state.active_kek_epoch(&domain)?.is_none() => {
+                self.found
+                    .to_check
+                    .insert(format!("the key domain {domain} is lost: create it again, and rejoin its edges"));
+            }
             TypedKey::Secret { store, secret } if self.state.secret(store, secret)?.is_none() => {
                 if let Some((store, secret)) = self.replica.store(store)?.zip(self.replica.secret(store, secret)?) {
                     self.found
@@ -225,4 +270,10 @@ impl Comparison<'_> {
         });
         Ok(())
     }
+}
+
+/// Edges know a store's key domain only from its values.
+fn find_domain(replica: &Propagated, id: SecretId, secret: &SecretRecord) -> Result<Option<KeyDomain>> {
+    let Some(entry) = secret.current_entry() else { return Ok(None) };
+    Ok(replica.value(id, entry.value_id)?.map(|value| value.domain))
 }
