@@ -72,9 +72,11 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::FormerNodesRunning =>
             "On each former node, run `systemctl disable --now cinnabar-control`. Then delete the file former-nodes in \
              the restored node's data directory.",
+        FindingKind::RevocationUndone =>
+            "Run `cinnabar consumer token revoke CONSUMER ID` for each, and look for other lost revocations.",
         FindingKind::EdgeDiverged =>
-            "If this lasts for a minute, continue in a new generation, which every edge follows. See 'Recover from a \
-             rollback' in the manual.",
+            "If this lasts for a minute, rejoin the node. If many are affected, see 'Recover from corruption or \
+             divergence' in the manual.",
         FindingKind::CorruptionFound =>
             "On the node, check the disk with `journalctl -k -p err`. Once doctor reports no faults, delete \
              raft/corrupt/ in its data directory.",

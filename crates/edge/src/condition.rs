@@ -14,6 +14,7 @@ use wire::internal::NodeCondition;
 
 use crate::{
     Upstreams,
+    revived::RevivedTokens,
     status::{EdgeStatus, StatusSource},
 };
 
@@ -31,6 +32,7 @@ pub(crate) struct ConditionWatch {
     pub(crate) join: Join,
     pub(crate) upstreams: Upstreams,
     pub(crate) tls: ServerTls,
+    pub(crate) revived: Arc<RevivedTokens>,
     pub(crate) jobs: Jobs,
     pub(crate) index_bytes_max: u64,
 }
@@ -42,6 +44,7 @@ impl ConditionWatch {
         let listeners = &self.source.listener_health;
 
         NodeCondition {
+            revived_tokens: served.as_ref().map(|served| self.revived.describe(&served.state)).unwrap_or_default(),
             index_bytes: served.map_or(0, |served| served.state.bytes()),
             index_bytes_max: self.index_bytes_max,
             index_full: status.index_full,

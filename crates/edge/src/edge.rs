@@ -148,6 +148,7 @@ impl Edge {
             keys: Arc::clone(&keys),
             revocation_flag: Arc::clone(&revocation_flag),
             revoked: revoked.clone(),
+            revived: Arc::default(),
             observer,
         };
         if revocation_flag.is_set()? {
@@ -194,7 +195,7 @@ impl Edge {
         // Start monitoring background jobs and the machine.
         let jobs = Jobs::new(config.node.name.to_string(), tasks.clone(), Arc::clone(&clock), Arc::clone(&entropy));
         jobs.watch_for_hangs(readiness.clone());
-        let condition = startup.start_condition_watch(&jobs);
+        let condition = startup.start_condition_watch(&jobs, &publisher);
 
         // Prepare replication and the calls to the control plane.
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
@@ -446,9 +447,10 @@ impl Startup<'_> {
     }
 
     /// Returns a channel with the latest condition of this machine.
-    fn start_condition_watch(&self, jobs: &Jobs) -> watch::Receiver<NodeCondition> {
+    fn start_condition_watch(&self, jobs: &Jobs, publisher: &StatePublisher) -> watch::Receiver<NodeCondition> {
         let condition_watch = ConditionWatch {
             index_bytes_max: self.config.limits.index_bytes_max.bytes(),
+            revived: Arc::clone(&publisher.revived),
             jobs: jobs.clone(),
             source: Arc::clone(self.source),
             data: self.config.node.data_dir.clone(),

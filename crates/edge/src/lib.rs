@@ -38,6 +38,7 @@ mod probe;
 mod publish;
 mod relay;
 mod reporter;
+mod revived;
 mod revoked;
 mod status;
 mod table;

@@ -8,7 +8,7 @@ use state::ServedState;
 use tokio_util::sync::CancellationToken;
 use types::{NodeId, Position};
 
-use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationFlag};
+use crate::{EdgeObserver, keys::EdgeKeys, revived::RevivedTokens, revoked::RevocationFlag};
 
 /// Passes each state that the follower has verified to the key ring and to lookups.
 #[derive(Clone)]
@@ -18,6 +18,7 @@ pub(crate) struct StatePublisher {
     pub(crate) keys: Arc<EdgeKeys>,
     pub(crate) revocation_flag: Arc<RevocationFlag>,
     pub(crate) revoked: CancellationToken,
+    pub(crate) revived: Arc<RevivedTokens>,
     pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
 
@@ -76,6 +77,13 @@ impl Publish for StatePublisher {
             }
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "cannot read this node's record: the replica is corrupt"),
+        }
+
+        if let Some(before) = self.serving.served_state()
+            && before.state.generation() < served.state.generation()
+        {
+            let known_until = before.state.head().time.max(self.serving.checkpoint_time().unwrap_or_default());
+            self.revived.compare(&before.state, known_until, &served.state);
         }
 
         // Make the state visible to lookups.

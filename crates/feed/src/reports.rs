@@ -171,6 +171,7 @@ pub(crate) fn truncate_condition(mut condition: NodeCondition) -> NodeCondition 
     truncate_text(&mut condition.version, VERSION_BYTES_MAX);
     truncate_text(&mut condition.unready, UNREADY_BYTES_MAX);
     truncate_text(&mut condition.failing_jobs, FAILING_JOBS_BYTES_MAX);
+    truncate_text(&mut condition.revived_tokens, FAILING_JOBS_BYTES_MAX);
     condition
 }
 

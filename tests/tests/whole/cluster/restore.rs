@@ -4,7 +4,10 @@ use std::fs;
 
 use tests::{
     process::{Fleet, until},
-    support::fleet::{contexts, join_tokens, position_of, text},
+    support::{
+        fleet::{contexts, find_observation, join_tokens, position_of, text, until_reported},
+        restores::{drop_former_authorities, restore_node},
+    },
 };
 use types::Generation;
 
@@ -138,4 +141,24 @@ async fn second_restore_preserves_earlier_revocations() {
         assert_eq!(fleet.reader("edge-1").get_at("DB", changed).await.unwrap().value, b"changed");
         fleet.cli.ok(&["snapshot", "save", &first, "--force"]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_a_token_whose_revocation_a_restore_has_undone() {
+    let mut fleet = Fleet::start(1, 1).await;
+    let (id, _) = fleet.operator().consumer_token().await;
+    let file = text(&fleet.dir().join("a.cbsnap"));
+    fleet.cli.ok(&["backup", "save", &file]).await;
+    let revoke = ["consumer", "token", "revoke", "worker/web", &id, "--wait"];
+    fleet.cli.ok(&revoke).await;
+
+    restore_node(&mut fleet, "control-1", &[&file]).await;
+    drop_former_authorities(&fleet, "control-1", 2).await;
+    let is_named = |report: &serde_json::Value| {
+        find_observation(report, "revocation_undone", "edge-1").is_some_and(|seen| seen.contains(&id))
+    };
+    until_reported(&fleet, "the token", is_named).await;
+
+    fleet.cli.ok(&revoke).await;
+    until_reported(&fleet, "no token", |report| !is_named(report)).await;
 }

@@ -154,6 +154,8 @@ pub(super) const KINDS: &[Kind] = &[
         "Tokens are not renewed automatically. Clients that use this token lose access when it expires."),
     warning(FindingKind::AuthorityExpires,
         "The CA is not rotated automatically. Clients such as curl reject an expired one."),
+    warning(FindingKind::RevocationUndone,
+        "The token was revoked after the backup, and the restore had no record of that."),
     warning(FindingKind::FormerNodesRunning,
         "The restore ran without --stop-former-nodes, or a former node runs 0.3.0 or older. A former control plane \
          accepts revoked tokens, and acknowledges writes that reach no edge."),

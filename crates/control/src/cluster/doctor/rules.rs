@@ -72,8 +72,10 @@ pub(super) fn list_findings(survey: &Survey) -> Vec<v1::Finding> {
     nodes::check_nodes(survey, &mut cases);
     if cases.0.contains_key(&FindingKind::HistoryLost) {
         // These follow from the loss, and their remedies would destroy the evidence on the edges.
-        use FindingKind::{EdgeBehind, EdgeDiverged, EdgeSilent, EdgeStale, RelaySilent};
-        cases.0.retain(|kind, _| ![EdgeBehind, EdgeDiverged, EdgeSilent, EdgeStale, RelaySilent].contains(kind));
+        use FindingKind::{EdgeBehind, EdgeDiverged, EdgeSilent, EdgeStale, NodeUnregistered, RelaySilent};
+        cases.0.retain(|kind, _| {
+            ![EdgeBehind, EdgeDiverged, EdgeSilent, EdgeStale, NodeUnregistered, RelaySilent].contains(kind)
+        });
     }
     check_storage(survey, &mut cases);
     check_setup(survey, &mut cases);

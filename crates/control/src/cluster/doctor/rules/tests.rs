@@ -66,6 +66,7 @@ fn each_injected_problem_produces_the_expected_findings() {
         (|survey| survey.nodes[1].corrupt_files = 1, "corruption_found:n1"),
         (|survey| survey.nodes[1].lost_history = "x".to_owned(), "history_lost:n1"),
         (|survey| survey.nodes[1].former_nodes = "x".to_owned(), "former_nodes_running:n1"),
+        (|survey| survey.nodes[3].machine.revived_tokens = "x".to_owned(), "revocation_undone:n3"),
         (|survey| survey.nodes[3].is_diverged = true, "edge_diverged:n3"),
         (|survey| survey.storage = Some(StorageUse { bytes: 79, max: 100 }), ""),
         (|survey| survey.storage = Some(StorageUse { bytes: 80, max: 100 }), "storage_low:"),
