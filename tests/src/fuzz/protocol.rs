@@ -128,6 +128,7 @@ messages! {
     },
     Hello => |message| describe(parse::HelloTarget::try_from(&message)),
     SubscribeDown, ReadsReport, ReadsReported, TrialsReport,
+    SignedPosition, Compared, ReplicaSaved, FormerAddresses, Replacements, Replacement, Replaced,
     JoinRequest, JoinReply, RenewRequest, RenewReply, LeaveRequest, LeaveReply,
     DescribeJoinRequest, DescribeJoinReply, BecomeMemberRequest, BecomeMemberReply,
     RegisterKeysRequest, RegisterKeysReply, ReadAuditRequest, ReadAuditReply,

@@ -42,7 +42,7 @@ const STREAMS: [&str; 3] = [
 const SIGN_IN: [&str; 3] =
     ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
 /// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
-const NODE_SERVICES: [&str; 7] = ["Enrol", "Feed", "History", "Reads", "Runners", "Scripts", "Usage"];
+const NODE_SERVICES: [&str; 8] = ["Enrol", "Feed", "History", "Reads", "Runners", "Scripts", "Succession", "Usage"];
 
 const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
 

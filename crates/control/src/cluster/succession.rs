@@ -2,7 +2,8 @@
 //!
 //! With `--stop-former-nodes`, the recovery key signs a [`ReplacementStatement`], and the restored node keeps sending
 //! it to the former addresses. A former node tells its peers, exits, and does not start again. Without that option,
-//! nothing is signed and no address is dialled, so a rehearsal cannot stop production.
+//! nothing is signed and no address is dialled, so a rehearsal cannot stop production. Edges that follow the restore
+//! add the addresses that the backup lacks.
 //!
 //! ```text
 //! DATA/former-nodes   on the restored node, until the operator deletes it: a JSON list of `FormerNode`
@@ -10,6 +11,7 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::{
@@ -42,6 +44,8 @@ const REPLACED_FILE: &str = "replaced";
 /// Shorter than the election that former voters need before they can accept a write.
 const OFFER_INTERVAL: Duration = Duration::from_secs(1);
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bounds the connections that a lying edge can cause.
+const FORMER_NODES_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct FormerNode {
@@ -56,7 +60,14 @@ pub fn write_former_nodes(data: &Path, nodes: &[FormerNode]) -> io::Result<()> {
     runtime::write_secret_file(&data.join(FORMER_NODES_FILE), &serde_json::to_vec(nodes)?).map_err(io::Error::other)
 }
 
+fn read_former_nodes(data: &Path) -> io::Result<Vec<FormerNode>> {
+    let bytes = read_if_exists(&data.join(FORMER_NODES_FILE))?;
+    Ok(bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?.unwrap_or_default())
+}
+
 pub(crate) struct Succession {
+    /// The data directory. Locked while the list of former nodes is read or changed.
+    data: Mutex<PathBuf>,
     marker: PathBuf,
     is_replaced: AtomicBool,
     /// Cancelled when this replaced node has told its peers, and should exit.
@@ -72,7 +83,35 @@ impl Succession {
         if marker.exists() {
             return Err(ControlError::Replaced { marker });
         }
-        Ok(Self { marker, is_replaced: false.into(), finished: CancellationToken::new(), warning: Mutex::default() })
+        Ok(Self {
+            data: data.to_owned().into(),
+            marker,
+            is_replaced: false.into(),
+            finished: CancellationToken::new(),
+            warning: Mutex::default(),
+        })
+    }
+
+    /// Extends the list of former nodes, if this node has one. Returns the signatures in it. Blocks.
+    pub(crate) fn add_addresses(&self, addresses: &[String]) -> io::Result<Vec<Replacement>> {
+        let data = self.data.lock();
+        let mut nodes = read_former_nodes(&data)?;
+        let known = nodes.len();
+        let signatures: BTreeSet<_> = nodes.iter().map(|node| node.signature.clone()).collect();
+
+        for address in addresses.iter().filter(|address| address.parse::<HostPort>().is_ok()) {
+            if nodes.len() < FORMER_NODES_MAX && nodes.iter().all(|node| node.address != *address) {
+                nodes.extend(signatures.iter().map(|signature| FormerNode {
+                    name: "a control node".to_owned(),
+                    address: address.clone(),
+                    signature: signature.clone(),
+                }));
+            }
+        }
+        if nodes.len() > known {
+            write_former_nodes(&data, &nodes)?;
+        }
+        Ok(signatures.into_iter().flatten().map(|signature| Replacement { signature: signature.into() }).collect())
     }
 
     pub(crate) fn is_replaced(&self) -> bool {
@@ -123,11 +162,10 @@ async fn finish(core: Arc<Core>, replacement: Replacement) {
 }
 
 pub(crate) fn start_job(core: &Arc<Core>, config: &ControlConfig) -> Result<(), ControlError> {
-    let file = config.node.data_dir.join(FORMER_NODES_FILE);
-    if file.exists() {
+    if config.node.data_dir.join(FORMER_NODES_FILE).exists() {
         // A former node would reject this node's certificate, and has one from a CA that is no longer trusted.
         let tls = ClientTls::without_certificate(&config.tls.ca, Expect::unverified(core.cluster))?;
-        let successor = Successor { core: core.clone(), file, tls };
+        let successor = Successor { core: core.clone(), tls };
         core.jobs.start(Job::new("stop_former_nodes", OFFER_INTERVAL), successor, |successor| step(successor.run()));
     }
     Ok(())
@@ -135,16 +173,13 @@ pub(crate) fn start_job(core: &Arc<Core>, config: &ControlConfig) -> Result<(), 
 
 struct Successor {
     core: Arc<Core>,
-    file: PathBuf,
     tls: ClientTls,
 }
 
 impl Successor {
     async fn run(&self) -> JobResult {
-        let file = self.file.clone();
-        let bytes = run_blocking(move || read_if_exists(&file)).await??;
-        let mut nodes: Vec<FormerNode> =
-            bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?.unwrap_or_default();
+        let core = self.core.clone();
+        let mut nodes = run_blocking(move || read_former_nodes(&core.succession.data.lock())).await??;
 
         // Skip the addresses that this cluster has taken over.
         let current = self.core.consensus.local_state().control_nodes()?;

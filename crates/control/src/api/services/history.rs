@@ -9,8 +9,8 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use wire::{
     ErrorKind,
     internal::{
-        Compared, Replaced, Replacement, ReplicaSaved, SignedPosition, SubscribeDown, history_server::History,
-        succession_server::Succession,
+        Compared, FormerAddresses, Replaced, Replacement, Replacements, ReplicaSaved, SignedPosition, SubscribeDown,
+        history_server::History, succession_server::Succession,
     },
 };
 
@@ -48,6 +48,14 @@ impl History for Services {
             lost_history::keep_replica(core, replica).await?;
         }
         Ok(Response::new(ReplicaSaved {}))
+    }
+
+    async fn report_former_nodes(&self, request: Request<FormerAddresses>) -> Result<Response<Replacements>, Status> {
+        require_node(&self.0, request.extensions().get())?;
+        let core = self.0.clone();
+        let adding = crate::keys::run_blocking(move || core.succession.add_addresses(&request.get_ref().addresses));
+        let failed = |error| ApiError::new(ErrorKind::Unavailable, format!("cannot update the former nodes: {error}"));
+        Ok(Response::new(Replacements { replacements: adding.await?.map_err(failed)? }))
     }
 }
 
