@@ -40,7 +40,9 @@ use crate::{
     probe::probe_tunnel,
     publish::StatePublisher,
     relay::{self, RelayListener},
-    reporter::{Reporter, history, reads, rollout_health, runners::RunnerReports, unknown_keys},
+    reporter::{
+        Reporter, history, reads, rollout_health, runners::RunnerReports, succession::Succession, unknown_keys,
+    },
     revoked::RevocationFlag,
     status::{self, Checks, StatusService, StatusSource},
     workers::Workers,
@@ -142,6 +144,7 @@ impl Edge {
         // If the data directory marks this node as revoked, disable lookups before any state is published.
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
         let revoked = CancellationToken::new();
+        let succession = Succession { former: Arc::default(), file: data.join("feed/replacements") };
         let publisher = StatePublisher {
             node,
             serving,
@@ -149,6 +152,7 @@ impl Edge {
             revocation_flag: Arc::clone(&revocation_flag),
             revoked: revoked.clone(),
             revived: Arc::default(),
+            former_nodes: Arc::clone(&succession.former),
             observer,
         };
         if revocation_flag.is_set()? {
@@ -234,6 +238,7 @@ impl Edge {
             reporter: Reporter { tls: tls.catch_up.clone(), ..reporter.clone() },
             unverified: tls.unverified.clone(),
             handoff: Arc::clone(&supervisor.handoff),
+            succession,
             file: data.join("feed/replica"),
             saved: None,
         };

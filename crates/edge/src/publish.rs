@@ -8,7 +8,9 @@ use state::ServedState;
 use tokio_util::sync::CancellationToken;
 use types::{NodeId, Position};
 
-use crate::{EdgeObserver, keys::EdgeKeys, revived::RevivedTokens, revoked::RevocationFlag};
+use crate::{
+    EdgeObserver, keys::EdgeKeys, reporter::succession::FormerNodes, revived::RevivedTokens, revoked::RevocationFlag,
+};
 
 /// Passes each state that the follower has verified to the key ring and to lookups.
 #[derive(Clone)]
@@ -19,6 +21,7 @@ pub(crate) struct StatePublisher {
     pub(crate) revocation_flag: Arc<RevocationFlag>,
     pub(crate) revoked: CancellationToken,
     pub(crate) revived: Arc<RevivedTokens>,
+    pub(crate) former_nodes: Arc<FormerNodes>,
     pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
 
@@ -84,6 +87,7 @@ impl Publish for StatePublisher {
         {
             let known_until = before.state.head().time.max(self.serving.checkpoint_time().unwrap_or_default());
             self.revived.compare(&before.state, known_until, &served.state);
+            self.former_nodes.add(&before.state);
         }
 
         // Make the state visible to lookups.

@@ -6,6 +6,7 @@ pub(crate) mod history;
 pub(crate) mod reads;
 pub(crate) mod rollout_health;
 pub(crate) mod runners;
+pub(crate) mod succession;
 pub(crate) mod unknown_keys;
 
 use std::{sync::Arc, time::Duration};

@@ -16,7 +16,7 @@ use runtime::{
 };
 use types::Position;
 
-use super::Reporter;
+use super::{Reporter, succession::Succession};
 
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
@@ -24,6 +24,7 @@ pub(crate) struct Witness {
     pub(crate) reporter: Reporter,
     pub(crate) unverified: ClientTls,
     pub(crate) handoff: Arc<Handoff>,
+    pub(crate) succession: Succession,
     pub(crate) file: PathBuf,
     /// The position of the replica in `file`.
     pub(crate) saved: Option<Position>,
@@ -31,15 +32,16 @@ pub(crate) struct Witness {
 
 impl Witness {
     pub(crate) fn start(self, jobs: &Jobs) {
-        jobs.start(Job::new("offer_history", Duration::from_secs(1)), self, |witness| {
-            step(witness.offer_if_stranded())
-        });
+        jobs.start(Job::new("offer_history", Duration::from_secs(1)), self, |witness| step(witness.run()));
     }
 
-    async fn offer_if_stranded(&mut self) -> JobResult {
-        let Some(Stranded { replica, is_disputed }) = self.handoff.read_stranded() else { return Ok(Outcome::Done) };
+    async fn run(&mut self) -> JobResult {
+        let Some(Stranded { replica, is_disputed }) = self.handoff.read_stranded() else {
+            return self.succession.report_former_nodes(&self.reporter).await;
+        };
         if self.reporter.upstreams.saw_former_key().swap(false, Ordering::Relaxed) {
             self.offer_position(&replica).await?;
+            self.succession.stop_former_upstreams(&self.reporter, &self.unverified).await?;
         }
         if is_disputed { self.offer_replica(&replica).await } else { Ok(Outcome::Done) }
     }

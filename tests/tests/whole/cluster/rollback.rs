@@ -13,7 +13,7 @@ use tests::{
             save_disk_image, text, until_diagnosed, until_healthy, until_not_ready, until_served_fresh,
         },
         repair::{start_cluster, until_logged},
-        restores::{drop_former_authorities, restore_from_data},
+        restores::{drop_former_authorities, restore_from_data, restore_node},
         stalls::until_denied,
     },
 };
@@ -230,6 +230,33 @@ async fn restore_stops_production_only_on_request_and_reversibly() {
     fleet.until_health(CONTROL, "/readyz", 200).await;
     assert_eq!(fleet.operator().set("DB", b"three").await.0, 3);
     until_served_fresh(&fleet, "edge-1", b"three").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edges_help_to_stop_former_nodes_that_the_restored_one_cannot_know() {
+    let mut fleet = start_cluster(1, 1, "").await;
+    let backup = text(&fleet.dir().join("a.cbsnap"));
+    fleet.cli.ok(&["backup", "save", &backup]).await;
+    fleet.add_voter("control-2").await;
+    fleet.operator().set("DB", b"two").await;
+    until_served_fresh(&fleet, "edge-1", b"two").await;
+    fleet.kill("control-2");
+    fleet.kill(CONTROL);
+    save_disk_image(&fleet, CONTROL);
+
+    restore_node(&mut fleet, CONTROL, &[&backup, "--stop-former-nodes"]).await;
+    let kept = fleet.data("edge-1").join("feed/replacements");
+    until("the edge to keep the signature", async || fs::metadata(&kept).map_err(|error| error.to_string())).await;
+    assert_stops_as_replaced(&mut fleet, "control-2").await;
+
+    restore_disk_image(&mut fleet, CONTROL);
+    assert_stops_as_replaced(&mut fleet, CONTROL).await;
+}
+
+async fn assert_stops_as_replaced(fleet: &mut Fleet, node: &str) {
+    fleet.launch(node);
+    assert_eq!(fleet.server(node).until_exit().await.code(), Some(1));
+    assert!(fleet.data(node).join("replaced").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
