@@ -2,10 +2,14 @@
 
 use std::{fs, process::Command, time::Duration};
 
+use runtime::config::EdgeConfig;
 use tests::{
-    process::{Fleet, Ports, Server, Tier, until},
+    process::{Fleet, Ports, Role, Server, Tier, until},
     support::{
-        fleet::{client_without_retries, config_value, log, text, until_diagnosed, until_healthy, until_not_ready},
+        fleet::{
+            client_without_retries, config_value, log, metric, text, until_diagnosed, until_healthy, until_not_ready,
+            until_served_fresh,
+        },
         stalls::{HUNG, stall_quorum, start_cluster, until_denied, write_eventually},
     },
 };
@@ -93,8 +97,10 @@ async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server 
 
     let mut config =
         fs::read_to_string(fleet.config(edge)).unwrap().replace(&text(&fleet.data(edge)), &text(&fleet.data(&name)));
-    for listener in ["grpc", "health"] {
-        config = config.replace(&config_value(fleet, edge, listener), &ports.claim().unwrap().to_string());
+    let settings: EdgeConfig = runtime::config::load(&fleet.config(edge)).unwrap();
+    let relay = settings.relay.map(|relay| relay.listen.to_string());
+    for address in ["grpc", "health"].map(|key| config_value(fleet, edge, key)).into_iter().chain(relay) {
+        config = config.replace(&address, &ports.claim().unwrap().to_string());
     }
     fs::write(fleet.config(&name), config).unwrap();
 
@@ -120,4 +126,29 @@ async fn cloned_edges_cannot_confirm_receipts() {
     assert_eq!(report["summary"]["edges_up_to_date"], 0);
     assert!(fleet.cli.ok(&["fleet"]).await.stdout.contains("cloned"));
     assert_unconfirmed(&fleet).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_fails_over_to_its_spare_stream_and_only_its_copy_counts_as_a_clone() {
+    let mut fleet = start_cluster(3, 0).await;
+    fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    fleet.add_to_tree("edge-1", Tier::Edge, &["relay"]).await;
+
+    // The spare stream opens in the background, so the first kill of the relay's upstream may come too early.
+    let mut controls = fleet.names(Role::Control).into_iter().cycle().take(9).enumerate();
+    while metric(&fleet, "relay", r#"cinnabar_feed_upstream_changes_total{reason="spare"}"#).is_none() {
+        let (round, node) = controls.next().expect("a failover to the spare stream");
+        until_healthy(&fleet).await;
+        fleet.kill(&node);
+        fleet.start_node(&node).await;
+
+        let value = round.to_string();
+        fleet.operator().set("DB", value.as_bytes()).await;
+        until_served_fresh(&fleet, "edge-1", value.as_bytes()).await;
+    }
+    until_healthy(&fleet).await;
+
+    let mut ports = Ports::default();
+    let _clone = clone_edge(&mut fleet, "relay", &mut ports).await;
+    until_diagnosed(&fleet, &[("edge_cloned", "relay")]).await;
 }
