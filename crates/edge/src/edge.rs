@@ -144,7 +144,7 @@ impl Edge {
         // If the data directory marks this node as revoked, disable lookups before any state is published.
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
         let revoked = CancellationToken::new();
-        let succession = Succession { former: Arc::default(), file: data.join("feed/replacements") };
+        let succession = Succession::new(&data.join("feed"));
         let publisher = StatePublisher {
             node,
             serving,
