@@ -180,12 +180,16 @@ impl Successor {
     async fn run(&self) -> JobResult {
         let core = self.core.clone();
         let mut nodes = run_blocking(move || read_former_nodes(&core.succession.data.lock())).await??;
+        let is_full = nodes.len() >= FORMER_NODES_MAX;
 
         // Skip the addresses that this cluster has taken over.
         let current = self.core.consensus.local_state().control_nodes()?;
         nodes.retain(|node| current.iter().all(|(_, record)| record.address.as_ref() != Some(&node.address)));
 
-        let warnings = futures::future::join_all(nodes.iter().map(|node| self.check_node(node))).await;
+        let mut warnings = futures::future::join_all(nodes.iter().map(|node| self.check_node(node))).await;
+        if is_full {
+            warnings.push(Some(format!("tracks only {FORMER_NODES_MAX} former nodes, so others may still run")));
+        }
         *self.core.succession.warning.lock() = warnings.into_iter().flatten().collect::<Vec<_>>().join("; ");
         Ok(Outcome::Done)
     }
