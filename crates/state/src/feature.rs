@@ -188,6 +188,8 @@ features! {
     StoreEditLists: level 11;
     /// A relay keeps a second stream open, which older control nodes would take for a clone.
     SpareStreams: level 11;
+    /// A secret records its last change, and a write can require that it has had no later one.
+    Etags: level 11;
 }
 
 impl Feature {

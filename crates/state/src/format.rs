@@ -29,6 +29,8 @@ const BUFFER_BYTES: usize = 768;
 /// The size of the stack buffer for encoding a record. Most records fit, even a secret with all its versions. A longer
 /// record is encoded a second time, on the heap.
 const STACK_BYTES: usize = 2560;
+/// Room for the optional fields of most records.
+const TAIL_BYTES: usize = 32;
 
 /// The output buffer for postcard. It replaces postcard's own vector, which is slower because it starts empty and
 /// checks its capacity for every byte.
@@ -57,17 +59,28 @@ impl Flavor for Buffer {
 /// Encodes a format byte and a postcard body. The result has no spare capacity, because `Bytes` would need a second
 /// allocation for that.
 pub(crate) fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
+    encode_with_tail(format, value, &[])
+}
+
+fn encode_with_tail<T: Serialize>(format: u8, value: &T, tail: &[u8]) -> Bytes {
     let mut short = [format; STACK_BYTES];
-    match postcard::to_slice(value, &mut short[1..]).map(|body| body.len()) {
-        Ok(len) => Bytes::copy_from_slice(&short[..=len]),
-        Err(_) => encode_with_header(&[format], value).into_boxed_slice().into(),
+    if let Ok(len) = postcard::to_slice(value, &mut short[1..]).map(|body| body.len()) {
+        return [&short[..=len], tail].concat().into();
     }
+
+    let mut long = encode_with_header(&[format], value);
+    long.extend_from_slice(tail);
+    long.into_boxed_slice().into()
 }
 
 /// Returns `header` followed by the value as postcard.
 pub(crate) fn encode_with_header<T: Serialize>(header: &[u8], value: &T) -> Vec<u8> {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     buffer.extend_from_slice(header);
+    append(buffer, value)
+}
+
+pub(crate) fn append<T: Serialize>(buffer: Vec<u8>, value: &T) -> Vec<u8> {
     // Postcard fails here only for sequences of unknown length, and none of our types has one.
     postcard::serialize_with_flavor(value, Buffer(buffer)).unwrap_or_default()
 }
@@ -130,10 +143,9 @@ pub(crate) trait Stored: Serialize + DeserializeOwned {
     }
 
     fn to_stored(&self) -> Bytes {
-        let bytes = encode(Self::FORMAT, self);
-        match self.optional() {
-            Some(fields) => fields.append_to(bytes.into()).into_boxed_slice().into(),
-            None => bytes,
+        match self.optional().filter(|fields| fields.level().is_some()) {
+            Some(fields) => encode_with_tail(Self::FORMAT, self, &fields.append_to(Vec::with_capacity(TAIL_BYTES))),
+            None => encode(Self::FORMAT, self),
         }
     }
 

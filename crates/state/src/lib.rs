@@ -35,6 +35,7 @@ mod change_set;
 mod command;
 mod content;
 mod digest;
+mod etag;
 mod feature;
 mod format;
 mod generation;
@@ -75,6 +76,7 @@ pub use command::{
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
+pub use etag::Etag;
 pub use feature::Feature;
 pub use format::FormatError;
 pub use generation::{

@@ -63,7 +63,8 @@ macro_rules! optional_fields {
 
             fn append_to(&self, mut bytes: Vec<u8>) -> Vec<u8> {
                 $($(#[$field_doc])* if let Some(value) = &self.$field {
-                    bytes.extend($crate::format::encode_with_header(&[$tag], value));
+                    bytes.push($tag);
+                    bytes = $crate::format::append(bytes, value);
                 })*
                 bytes
             }

@@ -58,8 +58,8 @@ pub use rotator_details::{RecipeEvidence, RotatorDetails, RotatorOptions, UserAc
 pub use rotator_rules::{RotatorRules, UserWait};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};
 pub use secrets::{
-    AccountRecord, AuthorsRecord, JsonObjectRecord, PreviousDek, SecretRecord, StoreOptions, StoreRecord, ValueRecord,
-    VaultMountsRecord, VersionEntry,
+    AccountRecord, AuthorsRecord, ChangeStamp, JsonObjectRecord, PreviousDek, SecretExtras, SecretRecord, StoreOptions,
+    StoreRecord, ValueRecord, VaultMountsRecord, VersionEntry,
 };
 pub use sessions::{SessionRecord, SessionStage};
 pub use storage::{DestroyedRecord, OverdraftRecord, StorageLimitsRecord};

@@ -205,6 +205,18 @@ impl List {
     pub fn first(items: &[impl fmt::Display], max: usize) -> (Self, Optional<usize>) {
         (Self::new(items.iter().take(max)), Optional(items.len().checked_sub(max).filter(|more| *more > 0)))
     }
+
+    /// Like [`List::first`], with as many names as fit into the details of an error.
+    pub fn fit_names(names: &[types::SecretName]) -> (Self, Optional<usize>) {
+        const BYTES_MAX: usize = 800;
+
+        let mut bytes = 0;
+        let fitting = names.iter().take_while(|name| {
+            bytes += name.as_str().len() + ", ".len();
+            bytes <= BYTES_MAX
+        });
+        Self::first(names, fitting.count())
+    }
 }
 
 impl fmt::Display for List {

@@ -35,7 +35,7 @@ use crate::{
     Feature, Modifier, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput, SecretEdit,
     Stage, key,
     limits::ITEMS_MAX,
-    record::{RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
+    record::{SecretExtras, RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
 };
 
 /// Creates secrets, each with its reminder.
@@ -119,7 +119,7 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
 
     store_value(view, at, &item.value)?;
     let version = raise_version(view, item.id, Version::new(1));
-    let record = SecretRecord {
+    let mut record = SecretRecord {
         account,
         store,
         name: item.name.clone(),
@@ -133,9 +133,10 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
         previous: None,
         candidate: None,
         deleting: false,
+extras: SecretExtras::default(),
     };
 
-    view.put(at.key(), &record);
+    view.put_secret(at.secret, &mut record)?;
     view.put(by_name, &item.id);
     variables::mark_if_declared(view, item);
     json_objects::mark_if_declared(view, at, &item.name)?;
@@ -386,7 +387,7 @@ pub(crate) fn set_value(
 
     versions::evict_after_write(view, at, &mut record, replaced)?;
     authors::note_newest(view, at.secret, &record)?;
-    view.put(at.key(), &record);
+    view.put_secret(at.secret, &mut record)?;
     reminders::update_due_time(view, at, &record)?;
     Ok(version)
 }
@@ -418,7 +419,7 @@ pub(crate) fn end_candidate(
     }
 
     record.modified = view.time;
-    view.put(at.key(), &record);
+    view.put_secret(at.secret, &mut record)?;
     reminders::update_due_time(view, at, &record)?;
     Ok(())
 }
@@ -489,7 +490,7 @@ pub(crate) fn move_pointer(
         ReplyBody::PointersMoved { current: record.current, previous: record.previous, candidate: record.candidate };
     if view.read(at.key())?.as_ref() != Some(&record) {
         record.modified = view.time;
-        view.put(at.key(), &record);
+        view.put_secret(at.secret, &mut record)?;
         reminders::update_due_time(view, at, &record)?;
     }
     Ok(moved)
@@ -512,6 +513,6 @@ pub(crate) fn reseal(
     entry.value_id = value.value_id;
     store_value(view, at, value)?;
     view.delete(key::Value { secret: at.secret, value: replaces });
-    view.put(at.key(), &record);
+    view.put_secret(at.secret, &mut record)?;
     Ok(ReplyBody::ValueResealed { version })
 }

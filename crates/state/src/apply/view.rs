@@ -17,7 +17,7 @@ use crate::{
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
-    record::{
+    record::{ChangeStamp, 
         AccountRecord, AuthorityRecord, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord, StoreRecord,
         TotalsRecord, UsageRecord,
     },
@@ -87,6 +87,25 @@ impl<'a> View<'a> {
             self.level_of_fields = self.level_of_fields.max(fields.level());
         }
         self.overlay.insert(key.encode(), Some(record.to_stored()));
+    }
+
+    /// Writes a secret's record, which gives the secret a new etag.
+    pub(crate) fn put_secret(&mut self, secret: SecretId, record: &mut SecretRecord) -> Result<(), Halt> {
+        record.extras.changed = self.make_stamp()?;
+        self.put(key::Secret { store: record.store, secret }, record);
+        Ok(())
+    }
+
+    /// Returns the stamp for the secrets that this command changes, if the feature level has stamps.
+    pub(crate) fn make_stamp(&self) -> Result<Option<ChangeStamp>, Halt> {
+        let stamp = ChangeStamp { revision: self.next_position()?.revision, time: self.time };
+        Ok(self.state.supports(Feature::Etags)?.then_some(stamp))
+    }
+
+    /// Whether this command has created, changed or deleted the record.
+    pub(crate) fn has_changed(&self, key: impl Into<TypedKey>) -> bool {
+        let key = key.into().encode();
+        self.overlay.get(&key).is_some_and(|written| written.as_deref() != self.state.stored(&key))
     }
 
     /// Changes a record, which starts from its default if it does not exist yet.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use types::{FeatureLevel, PrincipalName, SecretId, SecretName, Version};
 
 use super::access::{IssuerEdit, RuleMatch};
-use crate::{Feature, StorageEdit};
+use crate::{Etag, Feature, StorageEdit};
 
 /// An option or precondition attached to a command. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +45,11 @@ pub enum Modifier {
     VersionsFrom(BTreeMap<SecretId, u32>),
     /// Further limits that an `EditLimits` changes.
     EditStorage(StorageEdit),
+    /// The etags that the target's [existing secrets](crate::target::Secrets::existing) must have, in their order. If
+    /// the target is a rollout, one of its secrets must have the only etag.
+    ExpectEtags(Vec<Option<Etag>>),
+    /// The version that a pointer move expects to be the candidate.
+    ExpectCandidate(Version),
 }
 
 impl Modifier {
@@ -60,6 +65,7 @@ impl Modifier {
             Self::Replace | Self::ExpectEffects(_) => Feature::Previews.level(),
             Self::JsonObjects(_) | Self::MergedFrom(_) => Feature::JsonObjects.level(),
             Self::VersionsFrom(_) => Feature::VaultImports.level(),
+            Self::ExpectEtags(_) | Self::ExpectCandidate(_) => Feature::Etags.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

@@ -23,7 +23,7 @@ pub struct DeletedRecord {
     /// The total size of its stored values.
     pub bytes: u64,
 }
-stored!(DeletedRecord, "a deleted secret record");
+stored!(DeletedRecord, "a deleted secret record", optional secret.extras);
 
 /// A deleted store, stored under its account and id. It is kept as long as one of its secrets can be undeleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, AccountName, Comment, DekId, KeyDomain, PrincipalName, SealedValue, SecretId, SecretName, SecretScopes,
-    StoreId, StoreName, UnixMillis, ValueId, Version, vault_path::KvVersion,
+    AccountId, AccountName, Comment, DekId, KeyDomain, PrincipalName, Revision, SealedValue, SecretId, SecretName,
+    SecretScopes, StoreId, StoreName, UnixMillis, ValueId, Version, vault_path::KvVersion,
 };
 
 use crate::{format::stored, optional::optional_fields};
@@ -87,10 +87,31 @@ pub struct SecretRecord {
     pub candidate: Option<Version>,
     /// True while the secret is being deleted. Readers treat it as gone.
     pub deleting: bool,
+    #[serde(skip)]
+    pub extras: SecretExtras,
 }
-stored!(SecretRecord, "a secret record");
+stored!(SecretRecord, "a secret record", optional extras);
+
+optional_fields! {
+    SecretExtras {
+        /// Absent if the secret has not changed since the cluster reached feature level 11.
+        1 => changed: ChangeStamp, level 11;
+    }
+}
+
+/// Identifies the last change to a secret's versions or settings. Its [`Etag`](crate::Etag) is derived from this.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeStamp {
+    pub revision: Revision,
+    /// Tells changes apart even if a cluster reuses revisions, as it does after starting from an old disk image.
+    pub time: UnixMillis,
+}
 
 impl SecretRecord {
+    pub fn stamp(&self) -> ChangeStamp {
+        self.extras.changed.unwrap_or_default()
+    }
+
     /// Finds a retained version.
     pub fn version(&self, version: Version) -> Option<&VersionEntry> {
         let index = self.versions.binary_search_by_key(&version, |entry| entry.version).ok()?;

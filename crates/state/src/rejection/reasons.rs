@@ -226,6 +226,10 @@ reasons! {
         "version {staged} of {secret} is being rolled out, and this write would ship its changes in another way";
     247 FieldWriteBesideCandidate { secret: SecretName, candidate: Version, current: Version }: Precondition,
         "{secret} has the candidate version {candidate}, whose promotion would undo this change to version {current}";
+    248 ConditionFailed { secrets: List, more: Optional<usize> }: Precondition,
+        "the precondition failed for {secrets}[ and {more} more], so nothing was changed; read again, then decide";
+    249 CandidateNotExpected { secret: SecretName, expected: Version }: Precondition,
+        "version {expected} of {secret} is not its candidate";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";

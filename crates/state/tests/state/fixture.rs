@@ -217,10 +217,24 @@ impl Fixture {
         if let Some(set) = &applied.change_set {
             let sent = ChangeSet::decode(set.encoded().clone()).unwrap();
             self.follower.accept(&sent).unwrap();
+            self.assert_secrets_are_stamped(set);
             self.sets.push(set.clone());
         }
         self.assert_follower_matches();
         applied
+    }
+
+    /// A change that kept a secret's stamp would let a stale etag pass.
+    fn assert_secrets_are_stamped(&self, set: &ChangeSet) {
+        if !self.state.supports(state::Feature::Etags).unwrap_or(false) {
+            return;
+        }
+        for change in &set.changes {
+            if let (Ok(state::TypedKey::Secret { .. }), Some(bytes)) = (change.key.decode(), &change.value) {
+                let record = state::record::SecretRecord::decode(bytes).unwrap();
+                assert_eq!(record.stamp().revision, set.position().revision, "{:?}", self.log.last());
+            }
+        }
     }
 
     pub(crate) fn root(&mut self, body: CommandBody) -> Applied {

@@ -91,7 +91,7 @@ pub(crate) fn retry(
         record.candidate = Some(version);
         secrets::json_objects::check_served_versions(view, at, &record)?;
         record.modified = view.time;
-        view.put(at.key(), &record);
+        view.put_secret(at.secret, &mut record)?;
         view.delete(key::Dropped { secret, version });
     }
 
@@ -105,7 +105,7 @@ pub(crate) fn purge(view: &mut View<'_>) -> Verdict<ReplyBody> {
         view.delete(key::Dropped { secret, version });
         let Some(mut record) = view.read(key::Secret { store, secret })? else { continue };
         secrets::versions::destroy(view, secret, &mut record, version)?;
-        view.put(key::Secret { store, secret }, &record);
+        view.put_secret(secret, &mut record)?;
     }
     Ok(ReplyBody::Stepped { done: expired.len() <= PURGED_PER_COMMAND_MAX })
 }

@@ -69,7 +69,7 @@ pub(crate) fn delete_secrets(
         }
 
         release_secret(view, at, &record, Some(&mut trash))?;
-        view.put(key::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
+        view.put_secret(secret, &mut SecretRecord { deleting: true, modified: view.time, ..record })?;
     }
 
     let job = begin_job(view, JobRecord { account, kind: JobKind::ClearSecrets { store, secrets: secrets.to_vec() } })?;
@@ -83,10 +83,7 @@ pub(crate) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, Secr
     let kind = JobKind::ClearSecrets { store, secrets: secrets.iter().map(|(at, _)| at.secret).collect() };
     for (at, record) in secrets {
         release_secret(view, at, &record, None)?;
-        view.put(
-            key::Secret { store, secret: at.secret },
-            &SecretRecord { deleting: true, modified: view.time, ..record },
-        );
+        view.put_secret(at.secret, &mut SecretRecord { deleting: true, modified: view.time, ..record })?;
     }
 
     let job = JobId::new(view.index);
@@ -283,6 +280,7 @@ fn release_secret(
     readers::forget(view, at);
 
     let mut copy = record.clone();
+    copy.extras.changed = view.make_stamp()?;
     if rollouts::preempt(view, at, RolloutEnd::Deleted)?
         && let Some(candidate) = copy.candidate.take()
         && !dropped::retain(view, at, candidate)?

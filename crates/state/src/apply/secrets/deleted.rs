@@ -238,10 +238,9 @@ fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef
 pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody> {
     let record = find_deleted(view, at)?;
     let SecretRef { account, store, secret } = at;
-    let key = key::Secret { store, secret };
     let name = record.secret.name.clone();
 
-    if view.has(key.clone()) {
+    if view.has(at.key()) {
         return reject(Reason::SecretBeingCleared { secret: name.clone() });
     }
     let by_name = key::SecretName { store, name: name.clone() };
@@ -264,7 +263,7 @@ pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
         versions::evict_above_limit(view, secret, &mut restored)?;
     }
     view.put(by_name, &secret);
-    view.put(key, &restored);
+    view.put_secret(secret, &mut restored)?;
     destroy(view, store, secret)?;
     reminders::put(view, at, &restored, record.reminder);
     Ok(ReplyBody::SecretUndeleted { current: restored.current })
@@ -303,6 +302,6 @@ pub(crate) fn destroy_secret_or_version(
     record.previous = record.previous.filter(|previous| *previous != version);
     record.candidate = record.candidate.filter(|candidate| *candidate != version);
     record.modified = view.time;
-    view.put(key::Secret { store: at.store, secret: at.secret }, &record);
+    view.put_secret(at.secret, &mut record)?;
     Ok(ReplyBody::SecretDestroyed)
 }

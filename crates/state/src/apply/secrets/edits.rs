@@ -19,9 +19,18 @@ pub(crate) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> 
     // Edges get every record that is written, so do not write one that has not changed.
     if record != before {
         record.modified = view.time;
-        view.put(at.key(), &record);
+        view.put_secret(at.secret, &mut record)?;
+    } else if has_changed_settings(view, at) {
+        view.put_secret(at.secret, &mut record)?;
     }
     Ok(ReplyBody::SecretEdited)
+}
+
+/// Whether a setting has changed that is stored beside the secret's record.
+fn has_changed_settings(view: &View<'_>, SecretRef { store, secret, .. }: SecretRef) -> bool {
+    view.has_changed(key::Reminder { store, secret })
+        || view.has_changed(key::PlanExempt { secret })
+        || view.has_changed(key::JsonObject { store, secret })
 }
 
 /// Applies edits to `record`, which the caller must then store. Reminder edits are stored here, because a reminder has

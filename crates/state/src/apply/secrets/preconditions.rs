@@ -1,11 +1,11 @@
-//! Rejects a command whose effect differs from the preview that a person has confirmed.
+//! Rejects a command if the state is not what its caller has read, or has confirmed in a preview.
 
 use std::collections::BTreeSet;
 
-use types::{ScopeSet, SecretId, StoreId};
+use types::{SecretName, mutation::{self, Mutation}, ScopeSet, SecretId, StoreId};
 
 use super::{SecretRef, find_secret};
-use crate::{
+use crate::{Etag, List, target::Target, 
     CommandBody, Modifier, Prefix, Reason, State,
     apply::{Verdict, View, reject},
     digest::hash_parts,
@@ -45,8 +45,59 @@ fn check_modifier(view: &View<'_>, modifier: &Modifier, body: &CommandBody) -> V
             }
             Ok(())
         }
+        (Modifier::ExpectEtags(etags), _) => check_etags(view, body.target(), etags),
+        (&Modifier::ExpectCandidate(expected), &CommandBody::MovePointer { account, store, secret, .. }) => {
+            let record = find_secret(view, SecretRef { account, store, secret })?;
+            if record.candidate != Some(expected) {
+                return reject(Reason::CandidateNotExpected { secret: record.name, expected });
+            }
+            Ok(())
+        }
         _ => Ok(()),
     }
+}
+
+fn check_etags(view: &View<'_>, target: Target<'_>, etags: &[Option<Etag>]) -> Verdict<()> {
+    let mut failed = Vec::new();
+    match target {
+        Target::Secrets(secrets) => {
+            for (secret, expected) in secrets.existing().zip(etags) {
+                let Some(expected) = expected else { continue };
+                let at = SecretRef { account: secrets.account, store: secrets.store, secret };
+                failed.extend(find_mismatch(view, at, *expected)?);
+            }
+            if failed.is_empty() {
+                return Ok(());
+            }
+        }
+        Target::Rollout(account, Some(store), rollout) if let [Some(expected)] = etags => {
+            let record = view.require(key::Rollout { account, rollout }, || Reason::RolloutNotRunning { rollout })?;
+            for (secret, _) in record.secrets {
+                let Some(name) = find_mismatch(view, SecretRef { account, store, secret }, *expected)? else {
+                    return Ok(());
+                };
+                failed.push(name);
+            }
+        }
+        // Nothing else has an etag.
+        _ => {}
+    }
+
+    let (secrets, more) = List::fit_names(&failed);
+    reject(Reason::ConditionFailed { secrets, more })
+}
+
+/// Returns the name of a live or deleted secret, unless it has this etag.
+fn find_mismatch(view: &View<'_>, at: SecretRef, expected: Etag) -> Verdict<Option<SecretName>> {
+    view.store(at.account, at.store)?;
+    let record = match view.read(key::Deleted { store: at.store, secret: at.secret })? {
+        Some(deleted) => deleted.secret,
+        None => find_secret(view, at)?,
+    };
+
+    let is_match = view.state.compute_etag(at.secret, record.stamp()) == expected
+        || mutation::is_on(Mutation::ExpectationIgnored);
+    Ok((!is_match).then_some(record.name))
 }
 
 fn check_lost_access(view: &View<'_>, store: StoreId, removed: &[(SecretId, ScopeSet)], expected: u64) -> Verdict<()> {

@@ -43,7 +43,7 @@ pub(super) fn trim_store(
         if let Some(mut record) = view.live_secret(store, secret)? {
             let evicted = evict_above_limit(view, secret, &mut record)?;
             if evicted > 0 {
-                view.put(key::Secret { store, secret }, &record);
+                view.put_secret(secret, &mut record)?;
             }
             work += evicted;
         }

@@ -172,7 +172,7 @@ pub(crate) fn remove_unused(
 
         match (named.get(&(store, secret)), is_shared) {
             (Some(_), true) => {}
-            (Some(versions), false) => drop_values(view, secret_ref, record, versions, &mut budget),
+            (Some(versions), false) => drop_values(view, secret_ref, record, versions, &mut budget)?,
             (None, true) => {
                 view.delete(key::SecretOwner { secret });
                 view.update(key::Usage { account: at.account }, |usage| usage.secrets += 1)?;
@@ -197,20 +197,23 @@ fn drop_values(
     mut record: SecretRecord,
     named: &BTreeSet<Version>,
     budget: &mut usize,
-) {
+) -> Result<(), Halt> {
     let pointed = [Some(record.current), record.previous, record.candidate];
     let is_unused = |version: &Version| {
         Some(version) < named.last() && !named.contains(version) && !pointed.contains(&Some(*version))
     };
     let unused: Vec<_> =
         record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*budget).copied().collect();
+    if unused.is_empty() {
+        return Ok(());
+    }
     *budget -= unused.len();
 
     for entry in &unused {
         view.delete(key::Value { secret: at.secret, value: entry.value_id });
     }
     record.versions.retain(|entry| !unused.contains(entry));
-    view.put(key::Secret { store: at.store, secret: at.secret }, &record);
+    view.put_secret(at.secret, &mut record)
 }
 
 /// Sums the stored bytes of the per-Worker secret values that the worker versions in `kept` use.
