@@ -316,6 +316,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::SetValuesByPlan { account, store, values, create, new_dek, plan } => {
             secrets::set_values(view, *account, *store, values, create, new_dek.as_ref(), Some(plan))
         }
+        CommandBody::WriteSecrets(write) => secrets::store_write::write(view, write),
         CommandBody::SetDefaultPlan { account, store, plan } => rollouts::set_default(view, *account, *store, plan),
         CommandBody::SteerRollout { account, store, rollout, action, note } => {
             rollouts::steer(view, key::Rollout { account: *account, rollout: *rollout }, *store, *action, note)

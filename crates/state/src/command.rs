@@ -53,7 +53,9 @@ pub use nodes::{
 pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
 pub use rotators::{RotatorChange, RotatorStep, UserSurvey, UserWatch};
 pub use secret_edit::{ReminderEdit, SecretEdit};
-pub use secrets::{CopiedSecret, NewSecret, NewValue, PointerMove, Reminder, ReportedRead, SealedInput, Stage};
+pub use secrets::{
+    CopiedSecret, NewSecret, NewValue, PointerMove, Reminder, ReportedRead, SealedInput, Stage, StoreWrite,
+};
 pub use store_edit::StoreEdit;
 pub use workers::{BindingSource, NewBinding, NewDeployment, WorkerCode, WorkerEdit, WorkerUpload};
 

@@ -71,8 +71,8 @@ pub use command::{
     NewNode, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder,
     ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
     RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage,
-    StorageEdit, StoreEdit, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
-    properties, target,
+    StorageEdit, StoreEdit, StoreWrite, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit,
+    WorkerUpload, properties, target,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
@@ -92,7 +92,7 @@ pub use propagated::{
 };
 pub use reads::{Read, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
-pub use reply::{Reply, ReplyBody};
+pub use reply::{Reply, ReplyBody, WrittenSecret};
 pub use state::{
     Applied, BoundSecret, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle,
     Operator, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State,

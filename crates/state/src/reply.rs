@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{AccountId, DekId, NodeId, Position, SecretId, StoreId, TokenId, UnixMillis, Version, WorkerVersionId};
 
-use crate::{JobId, record::BindingTarget};
+use crate::{JobId, record::BindingTarget, record::ChangeStamp};
 
 /// The response to a successful command. A retry with the same request id gets the same response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,4 +188,18 @@ pub enum ReplyBody {
     AppChanged,
     /// The app was deleted.
     AppDeleted { is_store_deleted: bool },
+    /// The updated and created secrets, sorted by name. `modified` is false if none got a new version.
+    SecretsWritten { secrets: Vec<WrittenSecret>, rollout: Option<Position>, modified: bool },
+}
+
+/// A secret right after a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WrittenSecret {
+    pub id: SecretId,
+    /// The version that has the written value.
+    pub version: Version,
+    pub stamp: ChangeStamp,
+    pub is_created: bool,
+    /// The version is a rollout's candidate.
+    pub is_staged: bool,
 }

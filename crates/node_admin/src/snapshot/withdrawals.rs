@@ -352,6 +352,7 @@ impl Withdrawals {
         let change = match change {
             Report::Edit => &format!("was edited: check its {}", name_edited_options(entry)),
             Report::Value => "changed: check its value and scopes",
+            Report::Write => "was changed or deleted after the backup, and is restored as it was",
             Report::DefaultPlan => "had its default rollout plan changed: set it again before you write to it",
             Report::Deletion => "was deleted after the backup and is restored",
             Report::VersionLimit => "had its version limit changed: set it again, as removed versions are back",

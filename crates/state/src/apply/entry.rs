@@ -182,7 +182,7 @@ fn describe_action(command: &Command) -> CommandKind {
         // These keep the actions of the commands that they replace, which programs that read the log expect.
         CommandKind::ChangeStore => CommandKind::EditStore,
         CommandKind::DecideRollout => CommandKind::StepRollout,
-        CommandKind::CreateApp => CommandKind::CreateApp,
+        kind @ (CommandKind::CreateApp | CommandKind::WriteSecrets) => kind,
         _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
             CommandKind::SetVariables
         }
@@ -214,7 +214,7 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
 
 /// A write that repeats the current value modifies nothing, which only its reply says.
 fn modifies_value(target: &AuditTarget, reply: &Reply) -> bool {
-    if let ReplyBody::ValuesSet { modified, .. } | ReplyBody::RolloutStarted { modified, .. } = reply.body {
+    if let ReplyBody::ValuesSet { modified, .. } | ReplyBody::RolloutStarted { modified, .. } | ReplyBody::SecretsWritten { modified, .. } = reply.body {
         return modified;
     }
     target.value_modified

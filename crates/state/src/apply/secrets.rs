@@ -11,6 +11,7 @@ pub(super) mod preconditions;
 pub(super) mod readers;
 pub(super) mod reminders;
 mod secret_ref;
+pub(super) mod store_write;
 pub(super) mod stores;
 pub(super) mod variables;
 pub(super) mod vault_mounts;

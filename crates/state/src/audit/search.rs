@@ -27,6 +27,7 @@ impl AuditEntry {
             CommandKind::SetValue if self.lacks_effects() => {
                 self.target.value_modified && self.action.properties().audit != AuditType::Create
             }
+            CommandKind::DeleteSecrets if self.action == CommandKind::WriteSecrets && self.lacks_effects() => true,
             CommandKind::CreateSecrets => self.changes_of(AuditField::VERSION).any(|change| change.before.is_none()),
             CommandKind::SetValue => {
                 has_added(AuditField::CANDIDATE)

@@ -13,7 +13,7 @@ use super::{
     AccountEdit, Admission, AppEdit, CopiedSecret, EnrolNode, HealthReport, InitCluster, KekStep, KeyEdit, LimitsEdit,
     MemberNote, NewApp, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet,
     NewValue, PointerMove, Reminder, ReminderEdit, ReportedRead, ResealCursor, ResealStep, Rewrap, RolloutAction,
-    RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, StoreEdit, TokenHolder, WorkerEdit,
+    RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, StoreEdit, StoreWrite, TokenHolder, WorkerEdit,
     WorkerLimitsEdit, WorkerUpload,
     rotators::{RotatorChange, RotatorStep},
 };
@@ -443,13 +443,15 @@ pub enum CommandBody {
     SetVersionLimit { account: AccountId, store: StoreId, versions: u64 },
     /// Changes a store's options. The edits are applied atomically, in order. Since feature level 11.
     ChangeStore { account: AccountId, store: StoreId, edits: Vec<StoreEdit> },
+    /// Since feature level 11.
+    WriteSecrets(StoreWrite),
 }
 
 impl CommandBody {
     pub(crate) const fn rollout_plan(&self) -> Option<&RolloutPlan> {
         match self {
             Self::SetValuesByPlan { plan, .. } | Self::SetDefaultPlan { plan, .. } => Some(plan),
-            Self::RetryRollout { plan, .. } => plan.as_ref(),
+            Self::RetryRollout { plan, .. } | Self::WriteSecrets(StoreWrite { plan, .. }) => plan.as_ref(),
             _ => None,
         }
     }

@@ -352,6 +352,8 @@ kinds! {
         audit Update [EditStore], retry Outcome, issues Nothing, backup Valid, restore Report(VersionLimit);
     ChangeStore = 158, "change-store", level 11, needs ManageStores on Target,
         audit Update [EditStore], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
+    WriteSecrets = 159, "write-secrets", level 11, needs ManageSecrets on Target,
+        audit Update [SetValues], retry Reply, issues Nothing, backup Valid, restore Report(Write);
 }
 
 impl CommandKind {

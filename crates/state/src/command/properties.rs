@@ -124,4 +124,6 @@ pub enum Report {
     Settings,
     Value,
     VersionLimit,
+    /// New values, deletions or both.
+    Write,
 }

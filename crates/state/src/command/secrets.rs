@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 use types::{
-    Comment, ConsumerKind, ConsumerName, DekId, KeyDomain, NodeId, SealedValue, SecretId, SecretName, SecretScopes,
-    StoreId, UnixMillis, ValueId, Version,
+    AccountId, Comment, ConsumerKind, ConsumerName, DekId, KeyDomain, NodeId, SealedValue, SecretId, SecretName,
+    SecretScopes, StoreId, UnixMillis, ValueId, Version,
 };
+
+use crate::{NewDek, record::RolloutPlan};
 
 /// A value after sealing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,4 +95,20 @@ pub struct ReportedRead {
     pub kind: ConsumerKind,
     pub name: ConsumerName,
     pub node: NodeId,
+}
+
+/// Updates, creates and deletes secrets of one store at once. The proposer has sorted the caller's names into these
+/// lists. If that no longer fits the state, `apply` has it plan again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreWrite {
+    pub account: AccountId,
+    pub store: StoreId,
+    pub values: Vec<NewValue>,
+    pub create: Vec<NewSecret>,
+    pub delete: Vec<SecretId>,
+    /// Deletes secrets even if they are bound.
+    pub force: bool,
+    pub new_dek: Option<NewDek>,
+    /// Overrides the store's default plan.
+    pub plan: Option<RolloutPlan>,
 }

@@ -12,7 +12,7 @@ use super::{
     RotatorStep, TokenHolder, WorkerUpload,
 };
 use crate::{
-    Grant, MemberRef,
+    Grant, MemberRef, StoreWrite,
     record::{BoundTo, RuleResult, WorkerContent},
 };
 
@@ -98,6 +98,8 @@ pub struct Secrets<'a> {
     pub account: AccountId,
     pub store: StoreId,
     pub effect: SecretEffect,
+    /// Set if a write deletes some of the secrets.
+    pub also_deletes: bool,
     /// The store that contains [`Self::sources`].
     pub source_store: StoreId,
     /// The source of a copy within the store.
@@ -114,6 +116,7 @@ impl<'a> Secrets<'a> {
             account,
             store,
             effect,
+            also_deletes: false,
             source_store: store,
             duplicated: None,
             ids: &[],
@@ -213,6 +216,17 @@ impl CommandBody {
             Self::SetValues { account, store, values, create: items, .. }
             | Self::SetValuesByPlan { account, store, values, create: items, .. } => {
                 Target::Secrets(Secrets { values, items, ..Secrets::new(*account, *store, SecretEffect::Write) })
+            }
+            Self::WriteSecrets(StoreWrite { account, store, values, create: items, delete: ids, .. }) => {
+                let only_deletes = values.is_empty() && items.is_empty();
+                let effect = if only_deletes { SecretEffect::Delete } else { SecretEffect::Write };
+                Target::Secrets(Secrets {
+                    ids,
+                    values,
+                    items,
+                    also_deletes: !ids.is_empty(),
+                    ..Secrets::new(*account, *store, effect)
+                })
             }
             Self::DuplicateSecret { account, store, source, item, .. } => Target::Secrets(Secrets {
                 duplicated: Some(*source),

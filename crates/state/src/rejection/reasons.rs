@@ -230,6 +230,12 @@ reasons! {
         "the precondition failed for {secrets}[ and {more} more], so nothing was changed; read again, then decide";
     249 CandidateNotExpected { secret: SecretName, expected: Version }: Precondition,
         "version {expected} of {secret} is not its candidate";
+    250 NamesChangedMeanwhile: Reseal, "a secret was created or deleted while this write was being prepared";
+    251 DeletionBesideRollout { secrets: List, more: Optional<usize> }: Precondition,
+        "a rollout plan applies to {secrets}[ and {more} more], but deletions take effect at once; send them \
+         separately, or skip the plan";
+    252 NothingToDelete { secrets: List, more: Optional<usize> }: NotFound,
+        "cannot delete {secrets}[ and {more} more]: no such secret in this store";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";

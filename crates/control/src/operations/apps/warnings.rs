@@ -55,7 +55,7 @@ impl VariableChange {
             Target::Secrets(secrets) => {
                 // A new value changes nothing about a single binding, but a deletion or a new scope can end it.
                 affects_single_bindings = match secrets.effect {
-                    SecretEffect::Write | SecretEffect::Repoint => false,
+                    SecretEffect::Write | SecretEffect::Repoint => secrets.also_deletes,
                     SecretEffect::Edit | SecretEffect::Delete => true,
                     SecretEffect::Rotate | SecretEffect::Destroy | SecretEffect::Maintain => return None,
                 };

@@ -14,6 +14,9 @@ use crate::{Etag, List, target::Target,
 };
 
 pub(crate) fn check(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
+    if let CommandBody::WriteSecrets(write) = body {
+        super::store_write::check_names_unchanged(view, write)?;
+    }
     view.modifiers.iter().try_for_each(|modifier| check_modifier(view, modifier, body))
 }
 
