@@ -37,9 +37,7 @@ impl LockKey {
 
     /// Opens the result of [`LockKey::seal_content`].
     pub fn open_content(&self, file: [u8; 16], sealed: &[u8]) -> Result<Plaintext, SealError> {
-        let mut content = Plaintext::zeroed(sealed.len().saturating_sub(SEALED_AT + TAG_BYTES));
-        open(&Subject::LockedKeys, &Prk::extract(CONTENT, self.expose()), file, sealed, content.expose_mut())?;
-        Ok(content)
+        open_plaintext(&Prk::extract(CONTENT, self.expose()), file, sealed)
     }
 
     /// Wraps this key under a random secret of any length. Do not use a password: there is no key stretching.
@@ -79,12 +77,18 @@ fn recovery_info(file: [u8; 16]) -> Labelled {
     labelled
 }
 
-fn seal(entropy: &dyn Entropy, key: &Prk, file: [u8; 16], plain: &[u8]) -> Result<Vec<u8>, SealError> {
+pub(crate) fn seal(entropy: &dyn Entropy, key: &Prk, file: [u8; 16], plain: &[u8]) -> Result<Vec<u8>, SealError> {
     let nonce = cipher::nonce(entropy);
     let mut sealed = vec![FORMAT; SEALED_AT + plain.len() + TAG_BYTES];
     sealed[1..SEALED_AT].copy_from_slice(&nonce);
     cipher::seal_into(&key.cipher(&file)?, &nonce, &[FORMAT], plain, &mut sealed[SEALED_AT..])?;
     Ok(sealed)
+}
+
+pub(crate) fn open_plaintext(key: &Prk, file: [u8; 16], sealed: &[u8]) -> Result<Plaintext, SealError> {
+    let mut content = Plaintext::zeroed(sealed.len().saturating_sub(SEALED_AT + TAG_BYTES));
+    open(&Subject::LockedKeys, key, file, sealed, content.expose_mut())?;
+    Ok(content)
 }
 
 fn open(subject: &Subject, key: &Prk, file: [u8; 16], sealed: &[u8], out: &mut [u8]) -> Result<(), SealError> {

@@ -25,10 +25,10 @@
 use seams::Entropy;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
-use types::{ClusterId, Hash, prefixes};
+use types::{ClusterId, Hash, RequestId, prefixes};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::{SealError, keys::SecretBytes};
+use crate::{SealError, cipher::Prk, keys::SecretBytes, lock};
 
 const SECRET_BYTES: usize = 32;
 const CHECKSUM_BYTES: usize = 3;
@@ -119,6 +119,24 @@ token!(
 token!(
     /// The token that a browser presents to the dashboard.
     SessionToken, SESSION);
+
+impl OperatorToken {
+    /// Encrypts a token that was issued to this one's holder, in the layout of a locked file's content. The key cannot
+    /// be derived from the stored hash.
+    pub fn seal_issued(&self, entropy: &dyn Entropy, request: RequestId, token: &str) -> Result<Vec<u8>, SealError> {
+        lock::seal(entropy, &self.derive_key(), *request.as_bytes(), token.as_bytes())
+    }
+
+    /// Returns `None` unless `sealed` is for this token and this request.
+    pub fn open_issued(&self, request: RequestId, sealed: &[u8]) -> Option<TokenText> {
+        let text = lock::open_plaintext(&self.derive_key(), *request.as_bytes(), sealed).ok()?;
+        Some(TokenText(str::from_utf8(text.expose()).ok()?.to_owned()))
+    }
+
+    fn derive_key(&self) -> Prk {
+        Prk::extract(b"cinnabar issued token", self.0.expose())
+    }
+}
 
 /// The token that a new node presents to join. It also lets the node recognise the right cluster.
 pub struct JoinToken {

@@ -110,6 +110,9 @@ impl State {
         sessions::sweep(&mut view)?;
         logins::sweep(&mut view)?;
         admissions::sweep(&mut view);
+        if let CommandBody::Tick = command.body {
+            access::token_copies::sweep(&mut view);
+        }
         ownership::remove_orphans(&mut view);
 
         // Audit the command. Skip a retry, because the first attempt was already audited.

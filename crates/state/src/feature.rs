@@ -190,6 +190,8 @@ features! {
     SpareStreams: level 11;
     /// A secret records its last change, and a write can require that it has had no later one.
     Etags: level 11;
+    /// A new token is kept for a few minutes, encrypted for its requester, so that a retry gets it too.
+    TokenCopies: level 11;
 }
 
 impl Feature {

@@ -166,6 +166,7 @@ macro_rules! stored_values {
 stored_values! {
     (), "a mark";
     u64, "a count";
+    Vec<u8>, "a ciphertext";
     types::UnixMillis, "a time";
     [u8; 32], "a token hash";
     types::StoreId, "a store's id";

@@ -382,7 +382,9 @@ fn collect_records(
     mark_epochs_replaced(restored, &mut records, time)?;
 
     // Invalidate all sessions and logins, because some may have been revoked after the backup was taken.
-    for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil, Keyspace::RuleLogins] {
+    for keyspace in
+        [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil, Keyspace::RuleLogins, Keyspace::TokenCopy]
+    {
         records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
     }
     records.extend(restored.keys(&Prefix::keyspace(Keyspace::ReadToken)).map(|key| (key.encode(), None)));

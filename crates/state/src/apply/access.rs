@@ -12,3 +12,4 @@ pub(super) mod read_grants;
 pub(super) mod rule_claims;
 pub(super) mod sessions;
 pub(super) mod sso_users;
+pub(super) mod token_copies;

@@ -214,7 +214,10 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
 
 /// A write that repeats the current value modifies nothing, which only its reply says.
 fn modifies_value(target: &AuditTarget, reply: &Reply) -> bool {
-    if let ReplyBody::ValuesSet { modified, .. } | ReplyBody::RolloutStarted { modified, .. } | ReplyBody::SecretsWritten { modified, .. } = reply.body {
+    if let ReplyBody::ValuesSet { modified, .. }
+    | ReplyBody::RolloutStarted { modified, .. }
+    | ReplyBody::SecretsWritten { modified, .. } = reply.body
+    {
         return modified;
     }
     target.value_modified

@@ -63,6 +63,11 @@ pub(crate) fn remember_response(
         view.put(key::RequestOutcome { owner, request: request.id }, &outcome);
     }
 
+    if result.is_ok()
+        && let Some(caller) = identity.operator()
+    {
+        super::access::token_copies::keep(view, caller.token.token_id, request.id);
+    }
     view.update(key::Totals, |totals| totals.requests += 1)
 }
 

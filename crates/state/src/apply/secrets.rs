@@ -36,7 +36,7 @@ use crate::{
     Feature, Modifier, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput, SecretEdit,
     Stage, key,
     limits::ITEMS_MAX,
-    record::{SecretExtras, RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
+    record::{RolloutEnd, RolloutPlan, SecretExtras, SecretRecord, ValueRecord, VersionEntry},
 };
 
 /// Creates secrets, each with its reminder.
@@ -134,7 +134,7 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
         previous: None,
         candidate: None,
         deleting: false,
-extras: SecretExtras::default(),
+        extras: SecretExtras::default(),
     };
 
     view.put_secret(at.secret, &mut record)?;

@@ -17,9 +17,9 @@ use crate::{
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
-    record::{ChangeStamp, 
-        AccountRecord, AuthorityRecord, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord, StoreRecord,
-        TotalsRecord, UsageRecord,
+    record::{
+        AccountRecord, AuthorityRecord, ChangeStamp, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord,
+        StoreRecord, TotalsRecord, UsageRecord,
     },
 };
 

@@ -50,6 +50,8 @@ pub enum Modifier {
     ExpectEtags(Vec<Option<Etag>>),
     /// The version that a pointer move expects to be the candidate.
     ExpectCandidate(Version),
+    /// The token that the command creates, encrypted with the caller's own token. It is kept for a retry.
+    KeepTokenCopy(Vec<u8>),
 }
 
 impl Modifier {
@@ -66,6 +68,7 @@ impl Modifier {
             Self::JsonObjects(_) | Self::MergedFrom(_) => Feature::JsonObjects.level(),
             Self::VersionsFrom(_) => Feature::VaultImports.level(),
             Self::ExpectEtags(_) | Self::ExpectCandidate(_) => Feature::Etags.level(),
+            Self::KeepTokenCopy(_) => Feature::TokenCopies.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

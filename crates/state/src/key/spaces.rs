@@ -340,6 +340,8 @@ keyspaces! {
     0xdb => NodeMachine { node: NodeId }: [u8; 32],
     /// Machines that are banned from rejoining, each with the revoked edge that ran on it.
     0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
+    /// New tokens, each encrypted for the caller that may retry its request.
+    0xde => TokenCopy { issued: UnixMillis, caller: TokenId, request: RequestId }: Vec<u8>,
     /// The ids and versions in the responses to cached requests.
     0xdf => RequestOutcome { owner: RequestOwner, request: RequestId }: record::OutcomeRecord,
     /// The rollouts that are running. The id of each is the position of the write that started it.

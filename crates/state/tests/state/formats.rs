@@ -153,6 +153,7 @@ prop_compose! {
             Keyspace::OperatorTokenId => TypedKey::OperatorTokenId { token },
             Keyspace::AuditHead => TypedKey::AuditHead,
             Keyspace::Request => TypedKey::Request { owner, request: RequestId::from_bytes(two) },
+            Keyspace::TokenCopy => TypedKey::TokenCopy { issued: UnixMillis::new(large), caller: token, request: RequestId::from_bytes(one) },
             Keyspace::RequestOutcome => TypedKey::RequestOutcome { owner, request: RequestId::from_bytes(two) },
             Keyspace::RequestAge => TypedKey::RequestAge { index: LogIndex::new(large) },
             Keyspace::Envelope => TypedKey::Envelope { domain, epoch, recipient },

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use types::{SecretName, mutation::{self, Mutation}, ScopeSet, SecretId, StoreId};
+use types::{
+    ScopeSet, SecretId, SecretName, StoreId,
+    mutation::{self, Mutation},
+};
 
 use super::{SecretRef, find_secret};
-use crate::{Etag, List, target::Target, 
-    CommandBody, Modifier, Prefix, Reason, State,
+use crate::{
+    CommandBody, Etag, List, Modifier, Prefix, Reason, State,
     apply::{Verdict, View, reject},
     digest::hash_parts,
     key,
     record::{BoundTo, SecretRecord},
+    target::Target,
 };
 
 pub(crate) fn check(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
@@ -98,8 +102,8 @@ fn find_mismatch(view: &View<'_>, at: SecretRef, expected: Etag) -> Verdict<Opti
         None => find_secret(view, at)?,
     };
 
-    let is_match = view.state.compute_etag(at.secret, record.stamp()) == expected
-        || mutation::is_on(Mutation::ExpectationIgnored);
+    let is_match =
+        view.state.compute_etag(at.secret, record.stamp()) == expected || mutation::is_on(Mutation::ExpectationIgnored);
     Ok((!is_match).then_some(record.name))
 }
 
