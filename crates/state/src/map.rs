@@ -14,6 +14,8 @@
 //!
 //! Merging pairs of siblings is the only rebalancing. Performance depends on the depth, which stays between 3 and 6.
 
+mod diff;
+
 use std::{
     ops::Bound,
     slice,
@@ -177,6 +179,12 @@ impl Records {
             _ => Bound::Included(prefix),
         };
         RecordIter::from(&self.root, start).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
+    }
+
+    /// Lists the keys whose records differ between the maps. It skips the nodes that they share, so the cost follows
+    /// the changes. Returns `None` instead of opening more than `nodes_max` nodes.
+    pub(crate) fn list_differences(&self, other: &Self, nodes_max: usize) -> Option<Vec<Key>> {
+        diff::list_differences(&self.root, &other.root, nodes_max)
     }
 
     /// Counts the records in `first..end` without visiting them.

@@ -159,6 +159,13 @@ impl Propagated {
         self.records.scan_skipping(prefix.as_bytes(), skip)
     }
 
+    /// Lists the keys whose records differ in another version of this state. Returns `None` if finding them would take
+    /// more than a few milliseconds, as it does after a snapshot.
+    pub fn list_changed_keys(&self, other: &Self) -> Option<Vec<Key>> {
+        const NODES_MAX: usize = 8192;
+        self.records.list_differences(&other.records, NODES_MAX)
+    }
+
     /// All records, sorted by key.
     pub fn records(&self) -> impl Iterator<Item = (&Key, &Content)> {
         self.records.iter()
