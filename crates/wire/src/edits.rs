@@ -10,14 +10,14 @@ impl From<Edit> for v1::SecretEdit {
 
 impl From<v1::EditSecretRequest> for v1::ChangeSecretRequest {
     fn from(request: v1::EditSecretRequest) -> Self {
-        let v1::EditSecretRequest { secret, scopes, comment, request_id, expires_ms, rotate_every_ms } = request;
+        let v1::EditSecretRequest { secret, scopes, comment, request_id, expires_ms, rotate_every_ms, etag } = request;
         let edits = [
             scopes.map(Edit::Scopes),
             comment.map(Edit::Comment),
             expires_ms.map(Edit::ExpiresMs),
             rotate_every_ms.map(Edit::RotateEveryMs),
         ];
-        Self { secret, edits: edits.into_iter().flatten().map(Into::into).collect(), request_id }
+        Self { secret, edits: edits.into_iter().flatten().map(Into::into).collect(), request_id, etag }
     }
 }
 
@@ -31,9 +31,10 @@ impl v1::SetValuesRequest {
 impl v1::SetValueRequest {
     /// Converts this to a write to the variable `name`. The request must specify the store.
     pub fn with_plain(self, name: String) -> v1::SetVariablesRequest {
-        let Self { secret, value, expect_version, allow_empty, request_id, comment, scopes, plan, .. } = self;
+        let Self { secret, value, expect_version, allow_empty, request_id, comment, scopes, plan, etag, .. } = self;
         let v1::SecretRef { account, store, secret } = secret.unwrap_or_default();
-        let values = vec![v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty, version: 0 }];
+        let values =
+            vec![v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty, version: 0, etag }];
         v1::SetValuesRequest {
             store: Some(v1::StoreRef { account, store }),
             values,

@@ -27,9 +27,11 @@ macro_rules! redacted_debug {
 }
 
 redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment, allow_empty, json_object, version } }
-redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes, allow_empty, version } }
+redacted_debug! { v1::NewValue {
+    secret, value as Length, expect_version, comment, scopes, allow_empty, version, etag
+} }
 redacted_debug! { v1::SetValueRequest {
-secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty } }
+secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty, etag } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt, warning } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag, fallback_version, rollout } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }

@@ -6,7 +6,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::Peer;
-use state::{CommandBody, GrantScope, Modifier, Origin, record::SessionStage};
+use state::{CommandBody, Etag, GrantScope, Modifier, Origin, record::SessionStage};
 use types::{NodeId, RequestId, TokenId};
 use wire::parse::FieldError;
 use zeroize::Zeroizing;
@@ -194,6 +194,12 @@ impl Call {
         self
     }
 
+    /// Makes the call's commands conditional. There is one etag for each secret, and an empty one is not checked.
+    pub(crate) fn with_etags<'a>(mut self, etags: impl IntoIterator<Item = &'a String, IntoIter: Clone>) -> Self {
+        self.modifiers.extend(expect_etags(etags));
+        self
+    }
+
     /// Returns the precondition that the caller has sent with a previewed write.
     pub(crate) fn read_expected_effects(&self) -> Result<Option<Modifier>, FieldError> {
         let Some(header) = &self.expected_effects else { return Ok(None) };
@@ -226,6 +232,14 @@ impl Call {
         let remaining = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_sub(core.clock.monotonic()));
         remaining.min(core.request_timeout)
     }
+}
+
+pub(crate) fn expect_etags<'a>(etags: impl IntoIterator<Item = &'a String, IntoIter: Clone>) -> Option<Modifier> {
+    let etags = etags.into_iter();
+    if etags.clone().all(String::is_empty) {
+        return None;
+    }
+    Some(Modifier::ExpectEtags(etags.map(|text| (!text.is_empty()).then(|| Etag::from_text(text))).collect()))
 }
 
 /// The node reserves a tenth of the caller's timeout for sending the response, up to this limit.

@@ -122,6 +122,7 @@ async fn steer(
     call: Call,
     message: v1::SteerRolloutRequest,
 ) -> Result<v1::SteerRolloutReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let action = match v1::RolloutAction::try_from(message.action) {
         Ok(v1::RolloutAction::Pause) => RolloutAction::Pause,
@@ -207,6 +208,7 @@ async fn retry(
     call: Call,
     message: v1::RetryRolloutRequest,
 ) -> Result<v1::RetryRolloutReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = (message.version > 0).then(|| Version::new(message.version));
     let plan = message.plan.map(plans::parse_plan).transpose()?;

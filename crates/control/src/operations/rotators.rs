@@ -27,6 +27,7 @@ use super::{
     write,
 };
 use crate::{
+    api::call::{PlannedCommand, expect_etags},
     api::{
         call::Call,
         caller::Caller,
@@ -122,7 +123,7 @@ pub(crate) fn plan_change(planning: Planning<'_>, message: v1::ChangeRotatorRequ
     // The user name might be a password pasted by mistake. A dry run rejects an unknown name before it reaches the
     // audit log.
     write::convert_check_result(state.dry_run_body(caller.principal(), &body, now))?;
-    Ok(body.into())
+    Ok(PlannedCommand { body, modifiers: Vec::from_iter(expect_etags([&message.etag])) })
 }
 
 fn plan_enable(state: &State, secret: &ResolvedSecret, enable: &v1::EnableRotator) -> Result<RotatorChange, ApiError> {
@@ -222,6 +223,11 @@ fn plan_publish(
     let key = SealingKey::for_store(core, state, store.account, store.id, publish.values.len())?;
     for new in &publish.values {
         parse::new_value("value", &new.value, false)?;
+        if !new.etag.is_empty() {
+            return Err(
+                parse::FieldError::new("etag", "cannot be used here: a rotator's lease is its condition").into()
+            );
+        }
         let (id, record) = resolve::secret_in_store(state, store, &IdOrName::parse("secret", new.secret.clone())?)?;
         let value_id = ValueId::from_bytes(core.entropy.id());
         let location = SecretLocation { store: store.id, secret: id, name: &record.name };

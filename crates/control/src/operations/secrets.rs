@@ -267,6 +267,7 @@ pub(crate) static SET_VALUE: Operation<v1::SetValueRequest, v1::SetValueReply> =
 
 /// Sets a secret's value. If the value is unchanged, only the scopes and comment are updated.
 async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) -> Result<v1::SetValueReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let write = ValueWrite::parse(message)?;
     let _permit = legacy::secret_edits::acquire_scope_edit_permit(&core, &call, &write.metadata_edits).await?;
 
@@ -570,6 +571,10 @@ async fn delete(
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: specify the secrets to delete")?;
     let secrets = parse_secret_refs(message.secrets)?;
+    if !message.etags.is_empty() && message.etags.len() != secrets.len() {
+        return Err(FieldError::new("etags", "must have one entry for each of `secrets`").into());
+    }
+    let call = call.with_etags(&message.etags);
 
     let find = |state: &State, caller: &Caller| {
         let store = find_writable_store(state, caller, &target)?;
@@ -616,8 +621,13 @@ async fn delete_as_previewed(
     call: Call,
     message: v1::DeleteAsPreviewedRequest,
 ) -> Result<v1::DeleteSecretsReply, ApiError> {
-    let forced =
-        v1::DeleteSecretsRequest { store: message.store, secrets: message.secrets, force: true, ..Default::default() };
+    let forced = v1::DeleteSecretsRequest {
+        store: message.store,
+        secrets: message.secrets,
+        etags: message.etags,
+        force: true,
+        ..Default::default()
+    };
     delete(core, call.with_modifier(Modifier::ExpectLostAccess(message.tag)), forced).await
 }
 
@@ -635,6 +645,7 @@ async fn move_pointer(
     call: Call,
     message: v1::MovePointerRequest,
 ) -> Result<v1::MovePointerReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let to = match v1::PointerMove::try_from(message.r#move) {
         Ok(v1::PointerMove::Rollback) => PointerMove::Rollback { to: Version::new(message.version) },
@@ -650,15 +661,34 @@ async fn move_pointer(
     let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, &target);
     super::rotators::unlock::unlock_before_move(&core, &call, find, to).await?;
 
-    let plan = |_: &State, _: Principal, secret: &ResolvedSecret| {
-        let account = secret.store.account;
-        let store = secret.store.id;
-        Ok(CommandBody::MovePointer { account, store, secret: secret.id, to, expect: None })
-    };
-    let (secret, reply) = commit(&core, &call, find, plan).await?;
+    let names_candidate = message.version > 0 && matches!(to, PointerMove::Promote | PointerMove::DropCandidate);
+    let candidate = names_candidate.then(|| Version::new(message.version));
+    let plan = |state: &State, _: Principal, secret: &ResolvedSecret| plan_move(state, secret, to, candidate);
+    let needs_newest: fn(&ResolvedSecret) -> bool = if names_candidate { |_| true } else { |_| false };
+
+    let (secret, reply) = commit_confirmed(&core, &call, find, needs_newest, plan).await?;
     let ReplyBody::PointersMoved { current, .. } = reply.body else { return Err(wrong_reply()) };
 
     let secret =
         outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), Some(current))?;
     Ok(v1::MovePointerReply { secret, receipt: Some(reply.position.into()) })
+}
+
+/// `candidate` is the version that the caller means to promote or drop.
+fn plan_move(
+    state: &State,
+    secret: &ResolvedSecret,
+    mut to: PointerMove,
+    candidate: Option<Version>,
+) -> Result<PlannedCommand, ApiError> {
+    let mut modifiers = Vec::new();
+    match candidate {
+        Some(expected) if state.supports(Feature::Etags)? => modifiers.push(Modifier::ExpectCandidate(expected)),
+        Some(expected) => to = legacy::checks::pin_candidate(&secret.record, to, expected)?,
+        None => {}
+    }
+
+    let ResolvedStore { account, id: store, .. } = secret.store;
+    let body = CommandBody::MovePointer { account, store, secret: secret.id, to, expect: None };
+    Ok(PlannedCommand { body, modifiers })
 }

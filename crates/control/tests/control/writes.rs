@@ -11,7 +11,7 @@ use crate::harness::{
 };
 
 fn move_request(name: &str, to: PointerMove, version: u64) -> v1::MovePointerRequest {
-    v1::MovePointerRequest { secret: secret(name), r#move: to.into(), version, request_id: String::new() }
+    v1::MovePointerRequest { secret: secret(name), r#move: to.into(), version, ..Default::default() }
 }
 
 fn pointers(secret: &v1::Secret) -> (u64, u64, u64) {

@@ -81,7 +81,7 @@ pub(crate) fn change(name: &str, edit: v1::secret_edit::Edit) -> v1::ChangeSecre
 
 pub(crate) fn delete(names: &[&str], force: bool) -> v1::DeleteSecretsRequest {
     let secrets = names.iter().map(|name| (*name).to_owned()).collect();
-    v1::DeleteSecretsRequest { store: store("default"), secrets, force, request_id: String::new() }
+    v1::DeleteSecretsRequest { store: store("default"), secrets, force, ..Default::default() }
 }
 
 pub(crate) fn bind(consumer: &str, name: &str, to: &str) -> v1::BindRequest {

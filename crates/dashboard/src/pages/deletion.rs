@@ -86,8 +86,16 @@ pub(super) async fn delete_as_previewed(
 ) -> Result<v1::DeleteSecretsReply, Problem> {
     let tag = request.form.number("seen")?.unwrap_or(0);
     let request_id = request.form.request_id();
-    let deleted =
-        request.api.call(v1::DeleteAsPreviewedRequest { store: Some(request.store()), secrets, tag, request_id }).await;
+    let deleted = request
+        .api
+        .call(v1::DeleteAsPreviewedRequest {
+            store: Some(request.store()),
+            secrets,
+            tag,
+            request_id,
+            etags: Vec::new(),
+        })
+        .await;
 
     deleted.map_err(|error| match error.reason.as_str() {
         "lost_access_not_expected" => Problem::invalid(
@@ -99,7 +107,11 @@ pub(super) async fn delete_as_previewed(
 }
 
 pub(crate) async fn undelete(request: &PageRequest) -> PageResult {
-    let message = v1::UndeleteSecretRequest { secret: Some(request.secret()), request_id: request.form.request_id() };
+    let message = v1::UndeleteSecretRequest {
+        secret: Some(request.secret()),
+        request_id: request.form.request_id(),
+        etag: String::new(),
+    };
     let reply = request.call(message).await?;
     finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "restored", None)
 }
@@ -110,7 +122,8 @@ pub(crate) async fn destroy(request: &PageRequest) -> PageResult {
     let force = form.has("force");
     let request_id = form.request_id();
 
-    let message = v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force };
+    let message =
+        v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force, etag: String::new() };
     let destroyed = request.api.call(message).await;
     let reply = destroyed.map_err(|error| match error.reason.as_str() {
         "secret_in_use" => Problem::from(error).with_offer(checkbox("Destroy it anyway", "force", "yes", false)),

@@ -135,7 +135,9 @@ pub(crate) async fn steer(request: &PageRequest) -> PageResult {
     // Send the id of the rollout that the page showed. Otherwise the user could unknowingly promote a newer rollout of
     // the same secret.
     let id = form.text("rollout").parse::<types::Position>().ok().map(v1::Position::from);
-    let reply = request.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id }).await?;
+    let reply = request
+        .call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id, etag: String::new() })
+        .await?;
     finish(&request.secret_url(""), "saved", reply.receipt)
 }
 

@@ -263,6 +263,7 @@ pub(crate) async fn roll_back(request: &PageRequest) -> PageResult {
         r#move: v1::PointerMove::Rollback.into(),
         version,
         request_id,
+        etag: String::new(),
     };
     request.call(message).await?;
     finish(&request.secret_url(""), "rolled-back", None)

@@ -258,7 +258,13 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
 
     let tag = request.form.number("cut_off")?.unwrap_or(0);
     let request_id = request.form.request_id();
-    let change = v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id };
+    let change = v1::ChangeAsPreviewedRequest {
+        secret: secret.clone(),
+        edits: edits.clone(),
+        tag,
+        request_id,
+        etag: String::new(),
+    };
     match request.api.call(change).await {
         Err(error) if error.reason == "lost_access_not_expected" => {
             let lost = request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?;

@@ -1,7 +1,8 @@
 //! At older feature levels, `apply` lacks some checks. The node that proposes a command runs them here instead, on its
 //! local state.
 
-use state::{Command, Feature, Halt, Rejection, State};
+use state::{Command, Feature, Halt, PointerMove, Reason, Rejection, State, record::SecretRecord};
+use types::Version;
 
 use crate::{
     core::Core,
@@ -33,4 +34,19 @@ pub(crate) fn reject_own_secret_write(state: &State, command: &Command) -> Resul
         return Err(from_rejection(reason.into()));
     }
     Ok(())
+}
+
+/// Checks the candidate below feature level 11. A promotion becomes a move to that version, so that a concurrent write
+/// cannot make it promote another.
+pub(crate) fn pin_candidate(
+    record: &SecretRecord,
+    to: PointerMove,
+    expected: Version,
+) -> Result<PointerMove, ApiError> {
+    if record.candidate != Some(expected) {
+        return Err(crate::error::from_rejection(
+            Reason::CandidateNotExpected { secret: record.name.clone(), expected }.into(),
+        ));
+    }
+    Ok(if to == PointerMove::Promote { PointerMove::Rollback { to: expected } } else { to })
 }

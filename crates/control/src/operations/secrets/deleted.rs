@@ -68,6 +68,7 @@ async fn undelete(
     call: Call,
     message: v1::UndeleteSecretRequest,
 ) -> Result<v1::UndeleteSecretReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let plan = |state: &State, caller: &Caller| {
         let (store, secret) = resolve::deleted(state, caller, &target)?;
@@ -99,6 +100,7 @@ async fn destroy(
     call: Call,
     message: v1::DestroySecretRequest,
 ) -> Result<v1::DestroySecretReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = (message.version > 0).then(|| Version::new(message.version));
 

@@ -34,6 +34,7 @@ pub(crate) static EDIT: Operation<v1::EditSecretRequest, v1::EditSecretReply> =
     Operation::change("secrets.edit", Need::Of(CommandKind::EditSecret.right()), &edit);
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Result<v1::EditSecretReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let message = v1::ChangeSecretRequest::from(message);
     commit_edits(&core, &call, &parse_required("secret", message.secret)?, &parse_edits(message.edits)?).await
 }
@@ -47,6 +48,7 @@ async fn change(
     call: Call,
     message: v1::ChangeSecretRequest,
 ) -> Result<v1::EditSecretReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let target = parse_required("secret", message.secret.clone())?;
     let edits = parse_edits(message.edits.clone())?;
 
@@ -75,6 +77,7 @@ async fn change_as_previewed(
     call: Call,
     message: v1::ChangeAsPreviewedRequest,
 ) -> Result<v1::EditSecretReply, ApiError> {
+    let call = call.with_etags([&message.etag]);
     let target = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
     if !core.read(&call, |state, _| state.supports(Feature::SecretEditLists).into_api()).await? {

@@ -41,6 +41,7 @@ pub(crate) static SET_FIELD: Operation<v1::SetFieldRequest, v1::SetValueReply> =
         .with_keys(|_| KeyUse::SEALS_VALUE);
 
 async fn set_field(core: Arc<Core>, call: Call, message: v1::SetFieldRequest) -> Result<v1::SetValueReply, ApiError> {
+    let call = call.with_etags(message.write.iter().map(|write| &write.etag));
     let request = FieldWrite::parse(message.clone())?;
     let find = |state: &State, caller: &Caller| request.find_target(state, caller);
 
@@ -53,8 +54,9 @@ async fn set_field(core: Arc<Core>, call: Call, message: v1::SetFieldRequest) ->
         _turn = Some(wait_for_turn(&core, &call, target.secret.id).await?);
     }
 
-    let plan =
-        |state: &State, principal: Principal, target: &ValueTarget| request.plan(&core, state, principal, target);
+    let plan = |state: &State, principal: Principal, target: &ValueTarget| {
+        request.plan(&core, &call, state, principal, target)
+    };
     let (target, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
     request.write.build_response(&core, &call, target, &reply)
 }
@@ -124,6 +126,7 @@ impl FieldWrite {
     fn plan(
         &self,
         core: &Core,
+        call: &Call,
         state: &State,
         caller: Principal,
         target: &ValueTarget,
@@ -143,6 +146,7 @@ impl FieldWrite {
         // Report any other problem first. Otherwise writes that are certain to fail would measure the other fields
         // without ever creating a version. Leave out the exact size, too.
         let PlannedCommand { body, modifiers } = plan_value(b"{}")?;
+        let modifiers = [call.modifiers.clone(), modifiers].concat();
         convert_check_result(state.dry_run_with_modifiers(caller, &body, &modifiers, core.now()))?;
         Err(FieldError::too_large("value", format_args!("would make the secret exceed {max} bytes")).into())
     }

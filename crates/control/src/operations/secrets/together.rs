@@ -93,6 +93,7 @@ pub(super) async fn set_values(
 ) -> Result<v1::SetValuesReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("values", message.values.len() + message.create.len(), "is empty: specify at least one secret")?;
+    call = call.with_etags(message.values.iter().map(|new| &new.etag));
     let parse = |(index, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{index}]")));
     let requested = message.values.into_iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
     let items = NewItem::parse_all("create", message.create)?;
