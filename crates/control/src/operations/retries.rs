@@ -78,6 +78,8 @@ pub(crate) enum Effect {
     Versions(v1::SecretRef),
     /// This version of the secret is gone. Version 0 means that the deleted secret itself can no longer be restored.
     Destroyed(v1::SecretRef, u64),
+    /// The request has used up an etag. That cannot be undone.
+    EtagUsed,
 }
 
 /// The part of the state that decides whether an [`Effect`] holds.
@@ -88,6 +90,7 @@ enum Evidence {
     Gone(bool),
     /// The current and previous versions of a secret, or `None` if it is gone.
     Versions(Option<(Version, Option<Version>)>),
+    Permanent,
 }
 
 impl CountedRequest {
@@ -153,6 +156,7 @@ impl Effect {
         let parse_store = |named: &v1::StoreRef| parse_required::<StoreTarget, _>("store", Some(named.clone()));
 
         Ok(match self {
+            Self::EtagUsed => Evidence::Permanent,
             Self::Created(None) => Evidence::Created(None),
             Self::Created(Some(named)) => {
                 Evidence::Created(resolve::store(state, caller, &parse_store(named)?).ok().map(|store| store.id))
@@ -214,6 +218,7 @@ fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> R
     let Ok(reply) = &record.result else { return Ok(false) };
 
     match (&reply.body, evidence) {
+        (_, Evidence::Permanent) => Ok(true),
         (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => Ok(state.store(*store)?.is_some()),
         (ReplyBody::SecretsCreated { secrets }, Evidence::Created(Some(store))) => {
             let Some((first, _)) = secrets.first() else { return Ok(false) };

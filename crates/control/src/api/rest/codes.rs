@@ -201,6 +201,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
             RestCode::new(409, 1003, format!("secret_name_already_exists: {}", error.subject))
         }
         (K::AlreadyExists, _) => RestCode::unnamed(409, 1003),
+        (K::Precondition, _) if error.reason == "condition_failed" => RestCode::unnamed(412, 1003),
         (K::Precondition, _) if operation == "stores.delete" && error.reason == "store_in_use" => {
             RestCode::new(409, 1003, "store_in_use")
         }

@@ -48,13 +48,14 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn undelete(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
+    let etag = request.take_etag(operations::secrets::UNDELETE.name()).await?;
     request
         .recognise_secret_retry(operations::secrets::UNDELETE.name(), &[], Effect::Versions(request.secret()))
         .await?;
 
-    let message = v1::UndeleteSecretRequest { secret: Some(request.secret()), ..Default::default() };
+    let message = v1::UndeleteSecretRequest { secret: Some(request.secret()), etag, ..Default::default() };
     let reply = request.run(&operations::secrets::UNDELETE, message).await?;
-    Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
+    Ok(RestResponse::from_secret(reply.secret.unwrap_or_default()).with_receipt(reply.receipt))
 }
 
 /// Permanently destroys a deleted secret or an older version of a secret.
@@ -76,6 +77,7 @@ pub(super) async fn destroy(mut request: RestRequest) -> Result<RestResponse<Not
         Destruction { version } => version.unwrap_or_default(),
     };
 
+    let etag = request.take_etag(operations::secrets::DESTROY.name()).await?;
     request
         .recognise_secret_retry(
             operations::secrets::DESTROY.name(),
@@ -84,7 +86,7 @@ pub(super) async fn destroy(mut request: RestRequest) -> Result<RestResponse<Not
         )
         .await?;
 
-    let message = v1::DestroySecretRequest { secret: Some(request.secret()), version, ..Default::default() };
+    let message = v1::DestroySecretRequest { secret: Some(request.secret()), version, etag, ..Default::default() };
     let reply = request.run(&operations::secrets::DESTROY, message).await?;
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))
 }

@@ -1,4 +1,4 @@
-//! The headers that identify a retried request.
+//! The headers that identify a retried request, or make it conditional.
 
 use axum::http::{HeaderMap, HeaderValue};
 use sha2::{Digest, Sha256};
@@ -24,6 +24,13 @@ impl RetryHeaders {
         let count = headers.get("x-stainless-retry-count").and_then(|count| count.to_str().ok()?.parse().ok());
         Ok(Self { id, count })
     }
+}
+
+/// Returns the condition in `If-Match`. `*` is none, because a request fails anyway if its target does not exist.
+pub(super) fn read_if_match(headers: &HeaderMap) -> Option<String> {
+    let lines: Vec<_> =
+        headers.get_all("if-match").iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
+    if lines.is_empty() || lines == ["*"] { None } else { Some(lines.join(",")) }
 }
 
 /// Uses the key as the request id if it parses as one, and hashes it otherwise.

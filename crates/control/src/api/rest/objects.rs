@@ -65,6 +65,10 @@ pub(super) struct Secret {
     rollout: Option<String>,
     /// Identifies the value even after a restore, when version numbers can be reused.
     tag: String,
+    /// Send this as `If-Match`, with its quotes, to change the secret only if nobody else has.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[schema(required = false)]
+    etag: String,
     /// When the value expires, if set. This is only a reminder.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -113,6 +117,7 @@ impl From<v1::Secret> for Secret {
             staged_version: (secret.staged_version > 0).then_some(secret.staged_version),
             rollout: Some(secret.rollout).filter(|state| !state.is_empty()),
             tag: format!("{:016x}", secret.tag),
+            etag: secret.etag,
             expires: time_if_set(secret.expires_ms),
             rotate_every_ms: (secret.rotate_every_ms > 0).then_some(secret.rotate_every_ms),
             overdue: due.is_some().then_some(secret.overdue),

@@ -63,6 +63,7 @@ const REJECTED: [(&str, &str); 8] = [
     ("503", "The node is temporarily unavailable; retry after the delay in `retry-after`"),
 ];
 const CHANGE_REJECTED: (&str, &str) = ("409", "The request conflicts with the current state; retrying does not help");
+const CONDITION_FAILED: (&str, &str) = ("412", "The secret no longer has the ETag in `If-Match`");
 /// The schema of an error response: an envelope without a result.
 const REJECTION: &str = "Envelope_Nothing";
 
@@ -137,9 +138,13 @@ fn describe_success(operation: &mut Operation) {
 fn idempotency_key() -> Parameter {
     let text =
         "A retry with the same key returns the original response and is not applied again. See docs/reference/rest.md";
-    let schema = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(KEY_BYTES_MAX));
+    describe_header("Idempotency-Key", text, Some(KEY_BYTES_MAX))
+}
+
+fn describe_header(name: &str, text: &str, bytes_max: Option<usize>) -> Parameter {
+    let schema = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(bytes_max);
     ParameterBuilder::new()
-        .name("Idempotency-Key")
+        .name(name)
         .parameter_in(ParameterIn::Header)
         .required(Required::False)
         .description(Some(text))
@@ -157,7 +162,7 @@ pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
     bound_lists(&mut api);
 
     let mut names = REJECTED.to_vec();
-    names.push(CHANGE_REJECTED);
+    names.extend([CHANGE_REJECTED, CONDITION_FAILED]);
     let components = api.components.get_or_insert_default();
     for (status, text) in names {
         let mut response = Response::new(text);
@@ -180,6 +185,11 @@ pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
         for operation in [post, put, patch, delete].into_iter().flatten() {
             add_error_response(operation, CHANGE_REJECTED.0);
             operation.parameters.get_or_insert_default().push(idempotency_key().into());
+            if path.contains("{secret_id}") && !path.ends_with("/duplicate") {
+                let text = "Change the secret only if it still has this `etag`";
+                operation.parameters.get_or_insert_default().push(describe_header("If-Match", text, None).into());
+                add_error_response(operation, CONDITION_FAILED.0);
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use axum::{
 };
 use runtime::listen::Peer;
 use tokio::sync::OwnedSemaphorePermit;
-use wire::{ErrorKind, REQUEST_BYTES_MAX, v1};
+use wire::{ErrorKind, REQUEST_BYTES_MAX, parse::FieldError, v1};
 use zeroize::Zeroizing;
 
 use super::{body, headers::RetryHeaders, query::Query, response::Failure};
@@ -34,6 +34,8 @@ pub(super) struct RestRequest {
     pub(super) query: Query,
     pub(super) body: Zeroizing<Vec<u8>>,
     pub(super) retry: RetryHeaders,
+    /// The `If-Match` header, until the handler takes it.
+    if_match: Option<String>,
     params: RawPathParams,
     pub(super) content_type: String,
 }
@@ -46,6 +48,10 @@ impl RestRequest {
         message: M,
     ) -> Result<R, Failure> {
         let changes = operation.declaration.changes;
+        if changes && self.if_match.is_some() {
+            return Err(FieldError::new("If-Match", "applies only to requests that change one existing secret").into());
+        }
+
         let request_id = if changes { self.retry.id } else { None };
         let call = Call { request_id, ..self.call.clone() };
 
@@ -61,6 +67,18 @@ impl RestRequest {
             }
             Failure::for_operation(operation.name(), error)
         })
+    }
+
+    /// Returns the etag that the secret in the path must have, or an empty text. A retry must then be recognised, or it
+    /// would fail on the change that its first attempt made.
+    pub(super) async fn take_etag(&mut self, operation: &'static str) -> Result<String, Failure> {
+        let Some(etag) = self.if_match.take() else { return Ok(String::new()) };
+        if etag.is_empty() || etag.contains(',') {
+            return Err(FieldError::new("If-Match", "must have exactly one ETag").into());
+        }
+
+        self.recognise_secret_retry(operation, std::slice::from_ref(&etag), Effect::EtagUsed).await?;
+        Ok(etag)
     }
 
     /// Whether a write with this request's id was already applied.
@@ -192,11 +210,12 @@ impl RestRequest {
         let params = RawPathParams::from_request_parts(&mut parts, core).await.map_err(|_| no_route)?;
         let query = Query::from_text(parts.uri.query().unwrap_or_default()).map_err(labelled)?;
         let retry = RetryHeaders::from_headers(&parts.headers).map_err(labelled)?;
+        let if_match = super::headers::read_if_match(&parts.headers);
         let content_type =
             parts.headers.get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
 
         Ok((
-            Self { core: core.clone(), call, query, body: Zeroizing::default(), retry, params, content_type },
+            Self { core: core.clone(), call, query, body: Zeroizing::default(), retry, if_match, params, content_type },
             http_body,
         ))
     }

@@ -18,6 +18,7 @@ use wire::v1;
 
 use super::{
     codes::{self, ErrorEntry},
+    objects::Secret,
     query::Query,
 };
 use crate::{error::ApiError, operations::lists::CountedPage};
@@ -31,6 +32,7 @@ pub(super) struct RestResponse<T> {
     result: T,
     info: Option<ResultInfo>,
     receipt: Option<Position>,
+    etag: Option<HeaderValue>,
 }
 
 /// An empty result, serialized as `null`.
@@ -78,7 +80,7 @@ pub(super) struct Envelope<T> {
 
 impl<T> RestResponse<T> {
     pub(super) fn new(result: T) -> Self {
-        Self { status: StatusCode::OK, result, info: None, receipt: None }
+        Self { status: StatusCode::OK, result, info: None, receipt: None, etag: None }
     }
 
     /// Overrides the default HTTP status, which is 200.
@@ -109,6 +111,13 @@ impl<T> RestResponse<T> {
             total_pages: total_count.div_ceil(per_page),
         };
         Self { info: Some(info), ..Self::new(show(items)) }
+    }
+}
+
+impl RestResponse<Secret> {
+    pub(super) fn from_secret(secret: v1::Secret) -> Self {
+        let etag = HeaderValue::try_from(&secret.etag).ok().filter(|etag| !etag.is_empty());
+        Self { etag, ..Self::new(secret.into()) }
     }
 }
 
@@ -145,6 +154,9 @@ impl<T: Serialize> IntoResponse for RestResponse<T> {
         let receipt = self.receipt.and_then(|receipt| HeaderValue::try_from(receipt.to_string()).ok());
         if let Some(receipt) = receipt {
             response.headers_mut().insert(RECEIPT_HEADER, receipt);
+        }
+        if let Some(etag) = self.etag {
+            response.headers_mut().insert(header::ETAG, etag);
         }
         response
     }

@@ -22,6 +22,10 @@ use crate::{
     operations::{self, lists, retries::Effect},
 };
 
+/// The unknown fields are not named, because a misplaced value may be among them.
+const NOTHING_CHANGED: &str = "nothing was changed: the body has none of the fields `value`, `comment`, `scopes`, \
+     `expires` and `rotate_every_ms`";
+
 /// A secret's value, as text. It is wiped on drop and cannot be printed.
 struct PlaintextValue(Zeroizing<String>);
 
@@ -221,12 +225,16 @@ pub(super) fn new_secrets(secrets: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>,
 )]
 pub(super) async fn delete_many(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
     let body::Ids { ids } = body::ids(&request.body)?;
-    let receipt = delete_secrets(&mut request, ids).await?;
+    let receipt = delete_secrets(&mut request, ids, Vec::new()).await?;
     Ok(RestResponse::new(Nothing).with_status(StatusCode::ACCEPTED).with_receipt(receipt))
 }
 
 /// Deletes secrets, and returns the receipt.
-async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
+async fn delete_secrets(
+    request: &mut RestRequest,
+    secrets: Vec<String>,
+    etags: Vec<String>,
+) -> Result<Option<v1::Receipt>, Failure> {
     let store = request.store();
     let force = request.query.flag("force")?;
     request
@@ -238,7 +246,7 @@ async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Resu
         )
         .await?;
 
-    let message = v1::DeleteSecretsRequest { store: Some(store), secrets, force, ..Default::default() };
+    let message = v1::DeleteSecretsRequest { store: Some(store), secrets, etags, force, ..Default::default() };
     Ok(request.run(&operations::secrets::DELETE, message).await?.receipt)
 }
 
@@ -249,7 +257,7 @@ async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Resu
 )]
 pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let message = v1::ShowSecretRequest { secret: Some(request.secret()) };
-    Ok(RestResponse::new(request.run(&operations::secrets::SHOW, message).await?.into()))
+    Ok(RestResponse::from_secret(request.run(&operations::secrets::SHOW, message).await?))
 }
 
 /// Updates a secret.
@@ -261,6 +269,7 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, F
 pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } =
         body::json(&request.body)?;
+    let etag = request.take_etag(operations::secrets::EDIT.name()).await?;
     reject_moves(&request, name, store_id).await?;
 
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
@@ -290,8 +299,16 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
 
             let value = value.into_bytes();
             let plan = (now == Some(true)).then(v1::RolloutPlan::default);
-            let message =
-                v1::SetValueRequest { secret, value, expect_version, scopes, comment, plan, ..Default::default() };
+            let message = v1::SetValueRequest {
+                secret,
+                value,
+                expect_version,
+                scopes,
+                comment,
+                plan,
+                etag,
+                ..Default::default()
+            };
             let reply = request.run(&operations::secrets::SET_VALUE, message).await?;
             (reply.secret, reply.receipt)
         }
@@ -299,14 +316,25 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
             return Err(FieldError::new("expect_version", "can only be sent with a new value").into());
         }
         None => {
-            let message =
-                v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
+            let is_empty = scopes.is_none() && comment.is_none() && expires_ms.or(rotate_every_ms).is_none();
+            let message = v1::EditSecretRequest {
+                secret,
+                scopes,
+                comment,
+                expires_ms,
+                rotate_every_ms,
+                etag,
+                ..Default::default()
+            };
             let reply = request.run(&operations::secrets::EDIT, message).await?;
+            if is_empty {
+                request.call.lock_trace().warnings.push(NOTHING_CHANGED.to_owned());
+            }
             (reply.secret, reply.receipt)
         }
     };
 
-    Ok(RestResponse::new(changed.unwrap_or_default().into()).with_receipt(receipt))
+    Ok(RestResponse::from_secret(changed.unwrap_or_default()).with_receipt(receipt))
 }
 
 /// Rejects a change of a secret's name or store. Some clients send the whole object back, so the current values are
@@ -348,7 +376,9 @@ pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
 )]
 pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
     let secrets = vec![request.param("secret_id")];
-    Ok(RestResponse::new(Nothing).with_receipt(delete_secrets(&mut request, secrets).await?))
+    let etag = request.take_etag(operations::secrets::DELETE.name()).await?;
+    let etags = if etag.is_empty() { Vec::new() } else { vec![etag] };
+    Ok(RestResponse::new(Nothing).with_receipt(delete_secrets(&mut request, secrets, etags).await?))
 }
 
 /// Copies a secret, with its value, under a new name in the same store.
@@ -370,5 +400,5 @@ pub(super) async fn duplicate(mut request: RestRequest) -> Result<RestResponse<S
     let message =
         v1::DuplicateSecretRequest { source: Some(request.secret()), name, scopes, comment, ..Default::default() };
     let reply = request.run(&operations::secrets::DUPLICATE, message).await?;
-    Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
+    Ok(RestResponse::from_secret(reply.secret.unwrap_or_default()).with_receipt(reply.receipt))
 }

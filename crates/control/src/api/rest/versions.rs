@@ -94,6 +94,7 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Versio
 )]
 pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let Rollback { version } = body::json_if_any(&request.body)?;
+    let etag = request.take_etag(operations::secrets::MOVE_POINTER.name()).await?;
     if version.is_none() {
         // A rollback swaps the current and previous versions, so an unrecognised retry would swap them back.
         request
@@ -107,10 +108,11 @@ pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Se
         secret: Some(request.secret()),
         r#move: pointer_move.into(),
         version,
+        etag,
         ..Default::default()
     };
     let reply = request.run(&operations::secrets::MOVE_POINTER, message).await?;
-    Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
+    Ok(RestResponse::from_secret(reply.secret.unwrap_or_default()).with_receipt(reply.receipt))
 }
 
 /// Returns how many edges have a change, optionally waiting until all do.
