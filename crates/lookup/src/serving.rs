@@ -352,7 +352,7 @@ impl Serving {
     }
 
     /// Whether the state has reached `wanted` and is within the cluster's age limit.
-    pub(crate) fn can_serve_at(&self, wanted: Position) -> bool {
+    pub fn can_serve_at(&self, wanted: Position) -> bool {
         self.position().is_some_and(|seen| seen >= wanted) && self.fresh_enough()
     }
 

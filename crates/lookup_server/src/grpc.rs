@@ -70,6 +70,7 @@ pub(crate) fn serve<S>(
     // would abort the connection silently. A watch can last forever, so it is aborted after one more request timeout.
     let age_max = limits.connection_age_max + limits.request_timeout;
     let timer = clock.clone();
+    let waits_max = limits.streams_max;
     let open = TaskTracker::new();
     let lingering = stream::once(linger(open.clone())).filter_map(|()| ready(None));
     let incoming = incoming.map(move |connection| {
@@ -78,13 +79,15 @@ pub(crate) fn serve<S>(
         let expired = timer.sleep(age_max.saturating_sub(age));
         let stopped = cutting.clone().cancelled_owned();
         connection.map(|connection| {
+            connection.connect_info().limit_waits(waits_max);
             connection.abort_after(Box::pin(open.track_future(select(expired, Box::pin(stopped)).map(drop))))
         })
     });
 
     let server = Server::builder()
         .accept_http1(true)
-        .max_concurrent_streams(limits.streams_max)
+        .max_concurrent_streams(limits.http2_streams_max())
+        .http2_max_pending_accept_reset_streams(Some(limits.http2_streams_max() as usize))
         .timeout(limits.request_timeout)
         .max_connection_age(limits.connection_age_max)
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))

@@ -6,7 +6,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use runtime::health::Readiness;
+use runtime::{health::Readiness, listen::WaitPermit};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::{
@@ -63,18 +63,27 @@ impl Health for HealthService {
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let waiting = WaitPermit::acquire(request.extensions().get())
+            .map_err(|error| wire::PublicError::new(wire::ErrorKind::Busy, error.to_string()))?;
+        let hold_permit = move |_: &Result<HealthCheckResponse, Status>| {
+            let _held = &waiting;
+        };
+
         if self.check(request).await.is_err() {
             // The gRPC health specification requires the stream to stay open for an unknown service.
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
-            return Ok(Response::new(stream::iter([Ok(unknown)]).chain(stream::pending()).boxed()));
+            return Ok(Response::new(
+                stream::iter([Ok(unknown)]).chain(stream::pending()).inspect(hold_permit).boxed(),
+            ));
         }
 
-        Ok(Response::new(Box::pin(stream::unfold((self.clone(), None), |(health, last)| async move {
+        let changes = stream::unfold((self.clone(), None), |(health, last)| async move {
             if let Some(was_serving) = last {
                 health.wait_for_change(was_serving).await;
             }
             let is_serving = health.is_serving();
             Some((Ok(build_response(is_serving)), (health, Some(is_serving))))
-        }))))
+        });
+        Ok(Response::new(changes.inspect(hold_permit).boxed()))
     }
 }

@@ -38,6 +38,7 @@ use std::{
 
 use futures::{Stream, stream};
 use lookup::{Authenticator, BoundName, Caller, Lookup, LookupError, OpenedValue, Query, Watch};
+use runtime::listen::WaitPermit;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use types::{BindingName, ConsumerRef, NodeName, Version};
@@ -171,6 +172,34 @@ impl Service {
         self.confirm_caller(caller)
     }
 
+    /// Counts a call that waits against its connection, and a rejection as a denial.
+    fn begin_wait(&self, credential: &Credential) -> Result<WaitPermit, LookupError> {
+        credential.begin_wait().map_err(|error| self.reject(credential, error))
+    }
+
+    /// Like [`Self::begin_wait`], if the call must wait for its position.
+    fn begin_wait_if_behind(
+        &self,
+        credential: &Credential,
+        freshness: FreshnessTarget,
+    ) -> Result<WaitPermit, LookupError> {
+        match freshness.min_position {
+            Some(position) if !self.lookup.serving().can_serve_at(position) => self.begin_wait(credential),
+            _ => Ok(WaitPermit::default()),
+        }
+    }
+
+    /// Like [`Self::wait_for_position`], for a call that has a stream of its own.
+    async fn catch_up(
+        &self,
+        credential: &Credential,
+        caller: &Caller,
+        freshness: FreshnessTarget,
+    ) -> Result<(), LookupError> {
+        let _waiting = self.begin_wait_if_behind(credential, freshness)?;
+        self.wait_for_position(caller, freshness, credential.position_timeout(&self.options)).await
+    }
+
     /// Logs an error and converts it to a status. Both carry the caller's request id, or a generated one.
     fn report_error(&self, call: &'static str, call_id: Option<String>, error: &LookupError) -> Status {
         let request =
@@ -218,7 +247,7 @@ impl Service {
     ) -> Result<Response<v1::Found>, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
-        self.wait_for_position(&caller, get.freshness, credential.position_timeout(&self.options)).await?;
+        self.catch_up(&credential, &caller, get.freshness).await?;
 
         let query = Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness };
         let authorized = self.lookup.authorize(&query).await?;
@@ -238,7 +267,7 @@ impl Service {
     ) -> Result<Response<v1::GetManyReply>, LookupError> {
         let many = GetManyTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, many.consumer)?;
-        self.wait_for_position(&caller, many.freshness, credential.position_timeout(&self.options)).await?;
+        self.catch_up(&credential, &caller, many.freshness).await?;
 
         let valid: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
         let found = self.lookup.fetch_many(&caller, &valid, many.freshness).await;
@@ -283,7 +312,7 @@ impl Service {
             .map_err(|error| self.reject(&credential, error))?;
         let freshness = FreshnessTarget::from(request.freshness);
         let caller = self.verify_caller(&credential, consumer)?;
-        self.wait_for_position(&caller, freshness, credential.position_timeout(&self.options)).await?;
+        self.catch_up(&credential, &caller, freshness).await?;
 
         let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
         let bytes = listed.bytes();
@@ -310,16 +339,17 @@ impl Service {
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<OpenWatch, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
-        self.wait_for_position(&caller, get.freshness, credential.position_timeout(&self.options)).await?;
+        self.catch_up(&credential, &caller, get.freshness).await?;
 
         let consumer = self
             .lookup
             .identify_reader(&caller, get.freshness)
             .map_err(|error| self.lookup.deny(&caller, Some(&get.wanted), error))?;
         let permit = self.watches.take(|| PermitOwner::Consumer(consumer), 1)?;
+        let waiting = self.begin_wait(&credential)?;
 
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
-        Ok(OpenWatch { service: self.clone(), watch, ended: false, _permit: permit })
+        Ok(OpenWatch { service: self.clone(), watch, ended: false, _permit: permit, _waiting: waiting })
     }
 
     /// Acquires a stream permit for the credential's consumer in the current state.
@@ -367,6 +397,7 @@ struct OpenWatch {
     watch: Watch,
     ended: bool,
     _permit: Permit,
+    _waiting: WaitPermit,
 }
 
 impl OpenWatch {
@@ -451,12 +482,13 @@ impl v1::lookup_server::Lookup for Service {
     ) -> Result<Response<Self::StreamStream>, Status> {
         let credential = Credential::from_request(&request);
         let call_id = CallId::from_headers(request.metadata().as_ref());
-        let permit = self
-            .acquire_stream_permit(&credential)
-            .map_err(|error| self.report_error("stream", call_id.text(), &error))?;
+        let report = |error| self.report_error("stream", call_id.text(), &error);
+        let permit = self.acquire_stream_permit(&credential).map_err(report)?;
+        let waiting = self.begin_wait(&credential).map_err(report)?;
 
         let lookups = StreamLookups::new(self.clone(), credential);
-        let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _permit: permit };
+        let pipeline =
+            Pipeline { lookups, requests: request.into_inner(), ended: false, _permit: permit, _waiting: waiting };
         Ok(Response::new(Box::pin(stream::unfold(pipeline, Pipeline::step))))
     }
 }

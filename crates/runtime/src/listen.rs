@@ -42,7 +42,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{either::Either, sync::CancellationToken};
 
 pub use callers::{KeepCallers, KeepCallersService};
-pub use connection::{BrowserConnection, Connection, Peer, TlsConnection, UnixConnection};
+pub use connection::{BrowserConnection, Connection, Peer, TlsConnection, TooManyWaits, UnixConnection, WaitPermit};
 pub use passed::PassedSockets;
 pub use relay::{Tunnels, accept_at_relay};
 pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix, bind_unix_for_group};

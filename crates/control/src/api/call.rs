@@ -5,10 +5,10 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue};
 use parking_lot::{Mutex, MutexGuard};
-use runtime::listen::Peer;
+use runtime::listen::{Peer, WaitPermit};
 use state::{CommandBody, Etag, GrantScope, Modifier, Origin, record::SessionStage};
 use types::{NodeId, RequestId, TokenId};
-use wire::parse::FieldError;
+use wire::{ErrorKind, parse::FieldError};
 use zeroize::Zeroizing;
 
 use crate::{api::need::Need, core::Core, error::ApiError};
@@ -56,6 +56,7 @@ pub(crate) struct Call {
     pub(crate) browser: Option<Browser>,
     /// The client's IP address, by which unauthenticated clients are rate limited.
     pub(crate) address: Option<IpAddr>,
+    pub(crate) connection: Option<Peer>,
     /// The permission that the running operation requires. Until it is set, every permission check fails.
     pub(crate) need: Option<Need>,
     /// The caller's address and request label, which are recorded in the audit log.
@@ -114,6 +115,7 @@ impl Call {
             credential,
             browser: None,
             address: None,
+            connection: None,
             need: None,
             origin,
             request_id: None,
@@ -162,7 +164,7 @@ impl Call {
 
         let origin = Origin { peer: peer.map_or_else(|| "unknown".to_owned(), ToString::to_string), request: label };
         let address = peer.and_then(Peer::address).map(|address| address.ip());
-        Self { address, ..Self::new(read_credential(core, headers, peer), origin) }
+        Self { address, connection: peer.cloned(), ..Self::new(read_credential(core, headers, peer), origin) }
     }
 
     /// Creates a call forwarded by another control node, with the token, origin and remaining time of the original.
@@ -225,6 +227,11 @@ impl Call {
             Credential::Token(token) if !self.handed_over => core.limits.count_write(token),
             _ => Ok(()),
         }
+    }
+
+    /// Counts a call that waits against its connection.
+    pub(crate) fn begin_wait(&self) -> Result<WaitPermit, ApiError> {
+        WaitPermit::acquire(self.connection.as_ref()).map_err(|error| ApiError::new(ErrorKind::Busy, error.to_string()))
     }
 
     /// Returns the time until the caller's deadline, capped at the request timeout.

@@ -140,7 +140,10 @@ pub(crate) async fn serve(
             serve_in_frames(&feed_core, connection);
             None
         }
-        other => Some(other.map(|connection| connection.abort_on(close_signal.clone()))),
+        other => Some(other.map(|connection| {
+            connection.peer().limit_waits(limits.streams_max);
+            connection.abort_on(close_signal.clone())
+        })),
     });
 
     let server = tonic::transport::Server::builder()
@@ -149,7 +152,8 @@ pub(crate) async fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(limits.streams_max)
+        .max_concurrent_streams(limits.http2_streams_max())
+        .http2_max_pending_accept_reset_streams(Some(limits.http2_streams_max() as usize))
         .max_connection_age(limits.connection_age_max)
         .layer(KeepCallers { connection_age_max: limits.connection_age_max, stop: cancelled.clone() })
         .layer(MapResponseLayer::new(wire::add_error_details))

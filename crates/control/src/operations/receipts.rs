@@ -32,6 +32,7 @@ pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
 /// Waits until all edges that count for receipts have reached a position, or until the deadline.
 async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, ApiError> {
     let position = Position::from(required("position", message.position)?);
+    let _waiting = if message.deadline_ms > 0 { Some(call.begin_wait()?) } else { None };
     let store: Option<StoreTarget> =
         message.store.map(|store| resolve::parse_required("store", Some(store))).transpose()?;
 

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use lookup::{Authenticator, Caller, LookupError, Origin, ProvenPeer};
+use runtime::listen::{Peer, TooManyWaits, WaitPermit};
 use tonic::{
     Request,
     codegen::http::{Extensions, HeaderMap, HeaderValue},
@@ -17,6 +18,8 @@ const AUTHORIZATION_BYTES_MAX: usize = "Bearer ".len() + wire::frames::TOKEN_BYT
 /// What a call presents: the connection's authenticated identity, the bearer token, and the deadline.
 pub struct Credential {
     connection: ProvenPeer,
+    /// Set if the call may share its connection with others.
+    peer: Option<Peer>,
     bearer: Option<Result<zeroize::Zeroizing<String>, LookupError>>,
     timeout: Option<Duration>,
     pub(super) kind: ReaderKind,
@@ -33,6 +36,7 @@ impl Credential {
     pub(crate) fn from_head(headers: &HeaderMap, extensions: &Extensions) -> Self {
         Self {
             connection: extensions.get::<ProvenPeer>().cloned().unwrap_or_default(),
+            peer: extensions.get().cloned(),
             bearer: headers.get("authorization").map(|value| parse_bearer(value.as_bytes())),
             timeout: wire::read_grpc_timeout(headers),
             kind: headers
@@ -47,7 +51,7 @@ impl Credential {
     /// empty if the caller has no token.
     pub(crate) fn from_authorization(connection: ProvenPeer, authorization: &[u8]) -> Self {
         let bearer = (!authorization.is_empty()).then(|| parse_bearer(authorization));
-        Self { connection, bearer, timeout: None, kind: ReaderKind::Unmarked, instance: None }
+        Self { connection, peer: None, bearer, timeout: None, kind: ReaderKind::Unmarked, instance: None }
     }
 
     pub(super) fn with_token(self, token: &str) -> Self {
@@ -69,6 +73,14 @@ impl Credential {
         let bearer = self.bearer.as_ref().map(|bearer| bearer.as_ref().map_err(LookupError::clone)).transpose()?;
         let caller = authenticator.verify_caller(&self.connection, bearer.map(|text| text.as_str()), consumer)?;
         Ok(caller.with_mark(self.kind, self.instance.clone()))
+    }
+
+    pub(super) fn begin_wait(&self) -> Result<WaitPermit, LookupError> {
+        WaitPermit::acquire(self.peer.as_ref()).map_err(|TooManyWaits { max }| LookupError::Busy {
+            what: "calls that wait",
+            whose: "per connection",
+            max,
+        })
     }
 
     /// Returns how long the call may wait for a position. If the call has a

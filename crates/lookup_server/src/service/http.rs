@@ -158,6 +158,7 @@ impl Service {
             // Mark the connection as authenticated now, so that it is not evicted during the wait.
             on_long_poll();
             let _permit = self.watches.take(|| PermitOwner::Consumer(reader), 1)?;
+            let _waiting = self.begin_wait(&credential)?;
 
             let query = Query { caller: &caller, wanted, freshness: target.freshness };
             let is_unchanged = || {
@@ -210,6 +211,7 @@ impl Service {
             other => Ok(other.map_err(|error| self.reject(credential, error))?),
         };
 
+        let _waiting = self.begin_wait_if_behind(credential, freshness)?;
         self.lookup.wait_for_position(freshness, credential.position_timeout(&self.options)).await;
         match proven {
             Ok(caller) if account.is_some() => {

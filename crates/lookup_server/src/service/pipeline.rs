@@ -2,6 +2,7 @@
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use lookup::{Authorized, Caller, CandidateResult, LookupError, ProvenPeer, Query, RawTarget};
+use runtime::listen::WaitPermit;
 use tonic::{Status, Streaming};
 use types::Position;
 use wire::{
@@ -19,6 +20,7 @@ pub(super) struct Pipeline {
     /// The caller has sent its last request.
     pub(super) ended: bool,
     pub(super) _permit: Permit,
+    pub(super) _waiting: WaitPermit,
 }
 
 /// The lookups of one stream. Both gRPC and frames use this.

@@ -232,7 +232,8 @@ pub struct ConnectionLimits {
     /// least 32 kbit/s.
     #[serde(with = "duration")]
     pub request_timeout: Duration,
-    /// Maximum number of concurrent requests per connection.
+    /// Maximum number of requests that wait, such as watches, per connection. Further ones fail with `busy`. A connection
+    /// has room for a quarter more, so that other requests still pass.
     pub streams_max: u32,
     /// Maximum connection age, after which the client must reconnect and present its certificate again. An edge's
     /// replication stream from a control node is exempt.
@@ -262,6 +263,11 @@ impl Default for ConnectionLimits {
 }
 
 impl ConnectionLimits {
+    /// The number of streams that a client may open on an HTTP/2 connection, or cancel at once.
+    pub const fn http2_streams_max(&self) -> u32 {
+        self.streams_max + self.streams_max.div_ceil(4)
+    }
+
     pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         check_range("connections.connections_max", self.connections_max, 1, 1 << 20)?;
         check_range("connections.handshakes_max", self.handshakes_max, 1, 1 << 16)?;

@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpStream, UnixStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
 };
 use tokio_util::{
     either::Either,
@@ -39,6 +40,34 @@ pub struct Peer(Arc<PeerInner>);
 struct PeerInner {
     transport: Transport,
     slot: SlotHandle,
+    waits: OnceLock<Waits>,
+}
+
+#[derive(Debug)]
+struct Waits {
+    permits: Arc<Semaphore>,
+    max: usize,
+}
+
+/// Counts a call that waits, such as a watch, against its connection until it is dropped.
+#[derive(Default)]
+pub struct WaitPermit {
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("too many calls that wait: the limit is {max} per connection")]
+pub struct TooManyWaits {
+    pub max: usize,
+}
+
+impl WaitPermit {
+    /// A client queues calls silently once its connection has no stream left, so waiting calls must not take them all.
+    pub fn acquire(peer: Option<&Peer>) -> Result<Self, TooManyWaits> {
+        let Some(Waits { permits, max }) = peer.and_then(|peer| peer.0.waits.get()) else { return Ok(Self::default()) };
+        let permit = permits.clone().try_acquire_owned().map_err(|_| TooManyWaits { max: *max })?;
+        Ok(Self { _permit: Some(permit) })
+    }
 }
 
 #[derive(Debug)]
@@ -48,6 +77,12 @@ pub(super) enum Transport {
 }
 
 impl Peer {
+    /// Limits the connection's [`WaitPermit`]s. An HTTP/2 server calls this once.
+    pub fn limit_waits(&self, max: u32) {
+        let max = max as usize;
+        self.0.waits.get_or_init(|| Waits { permits: Arc::new(Semaphore::new(max)), max });
+    }
+
     /// Whether a call on this connection has succeeded, which protects it from being evicted as unauthenticated.
     pub fn keeps_slot(&self) -> bool {
         self.0.slot.is_kept()
@@ -154,7 +189,7 @@ impl<S> Connection<S> {
         let distrusted = distrusted.map(|token| Box::pin(token.cancelled_owned()));
         Self {
             stream,
-            peer: Peer(Arc::new(PeerInner { transport, slot: slot.handle() })),
+            peer: Peer(Arc::new(PeerInner { transport, slot: slot.handle(), waits: OnceLock::new() })),
             _slot: slot,
             evicted,
             abort: None,

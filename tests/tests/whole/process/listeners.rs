@@ -163,7 +163,7 @@ async fn incomplete_request_times_out_and_frees_its_stream() {
     operator.create_defaults().await;
     operator.try_create("API_KEY", b"first").await.unwrap();
 
-    let streams_max = cluster.control_config().connections.streams_max;
+    let streams_max = cluster.control_config().connections.http2_streams_max();
     let token = cluster.operator_token();
     let mut channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), None);
 
