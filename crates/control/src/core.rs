@@ -5,7 +5,7 @@ use std::{
     ops::Deref,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -58,6 +58,8 @@ pub(crate) struct Parts {
     pub(crate) transport: Transport,
     /// Used as a one-time signal: the token is cancelled when the node starts serving the public API.
     pub(crate) opened: CancellationToken,
+    /// Set when a shutdown begins. Raft then gives up on requests instead of retrying them.
+    pub(crate) is_stopping: AtomicBool,
     pub(crate) ring: Arc<KeyRing>,
     pub(crate) node_keys: keeper::NodeKeys,
     pub(crate) enrolment: Enrolment,

@@ -131,6 +131,10 @@ pub(crate) fn no_quorum(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Unavailable, message).with_reason(reason::NO_MAJORITY)
 }
 
+pub(crate) fn shutting_down() -> ApiError {
+    ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")
+}
+
 /// Reports that `what` is not possible before the cluster is raised to the level of `feature`.
 pub(crate) fn level_needed(kind: ErrorKind, what: &str, feature: Feature) -> ApiError {
     let needed = feature.level();

@@ -1,6 +1,9 @@
 //! What happens around every operation: limits, the deadline, a span, metrics and audit notes.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures::{FutureExt, future::BoxFuture};
 use seams::{Spawn, timeout};
@@ -11,7 +14,7 @@ use crate::{
     api::{call::Call, limits::acquire_permit},
     audit,
     core::Core,
-    error::ApiError,
+    error::{ApiError, shutting_down},
 };
 
 pub(crate) type Pending<R> = BoxFuture<'static, Result<R, ApiError>>;
@@ -45,10 +48,29 @@ pub(super) fn supervise<R: Send + 'static>(
             Work::Detached(run) => run_change(&core, name, &call, run).await,
         };
 
+        let result = result.map_err(|error| blame_shutdown(&core, &call, error));
         record_outcome(&core, name, &call, started, result.as_ref().err());
         result.map_err(|error| report_error(&core, name, &call, error))
     };
     Box::pin(supervised.instrument(span))
+}
+
+/// Reports a request that a shutdown has cut short as `Unavailable`, which gRPC clients retry at another node.
+fn blame_shutdown(core: &Core, call: &Call, error: ApiError) -> ApiError {
+    // A node that has forwarded a write takes `Unavailable` to mean that nothing was changed.
+    if !core.is_stopping.load(Ordering::Relaxed) || call.handed_over {
+        return error;
+    }
+
+    if error.reason == wire::reason::NO_MAJORITY {
+        shutting_down()
+    } else if error.kind == ErrorKind::DeadlineExceeded {
+        let message = "the node is shutting down, and a change may or may not have been applied: repeat the request at \
+             another node, with the same request id";
+        ApiError::new(ErrorKind::Unavailable, message)
+    } else {
+        error
+    }
 }
 
 fn timed_out(limit: Duration) -> ApiError {
@@ -79,9 +101,7 @@ pub(crate) async fn run_detached<R: Send + 'static>(
 ) -> Result<R, ApiError> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     core.tasks.spawn(name, Box::pin(async move { drop(sender.send(work.await)) }.in_current_span()));
-    receiver
-        .await
-        .unwrap_or_else(|_| Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
+    receiver.await.unwrap_or_else(|_| Err(shutting_down()))
 }
 
 /// Records a call's duration, outcome and token.

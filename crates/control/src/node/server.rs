@@ -239,6 +239,7 @@ impl Control {
             entropy,
             tasks: tasks.clone(),
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
+            is_stopping: false.into(),
             sorted: SortCache::default(),
             scope_edits: Semaphore::new(1),
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),
@@ -386,6 +387,7 @@ impl Control {
     /// Raft and its disk threads. Returns true if everything finished in time.
     pub async fn shutdown(&self, deadline: Duration) -> bool {
         doctor::wait_for_last_report(&self.core).await;
+        self.core.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         // Step down while this node still responds, because the next leader may need its vote.
         self.core.consensus.step_down().await;
 

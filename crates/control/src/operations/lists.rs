@@ -32,7 +32,7 @@ use crate::{
     api::{call::Call, caller::Caller, limits::acquire_permit},
     cluster::live::find_counted_domain,
     core::Core,
-    error::{ApiError, IntoApi},
+    error::{ApiError, IntoApi, shutting_down},
     operations::{
         resolve::{self, parse_required},
         search::Search,
@@ -230,7 +230,6 @@ pub(super) async fn run_scan<T: Send + 'static>(
 
     let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without \
          a search";
-    let shutting_down = || ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node");
 
     let queue_permit = acquire_permit(&ADMITTED, busy, Duration::from_secs(1))?;
     let scan_permit = SCANS.clone().acquire_owned().await.map_err(|_| shutting_down())?;

@@ -17,7 +17,7 @@ use crate::{
     },
     cluster::live::find_counted_domain,
     core::Core,
-    error::ApiError,
+    error::{ApiError, shutting_down},
     operations::resolve,
 };
 
@@ -63,7 +63,7 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
         live = core.wait_live(position, domain) => (live, Vec::new()),
         () = core.clock.sleep(wait) => (core.count_live(position, domain), core.connected_elsewhere()),
         () = core.tasks.token().cancelled() => {
-            return Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"));
+            return Err(shutting_down());
         }
     };
 
