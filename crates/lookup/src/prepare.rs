@@ -238,6 +238,10 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
         return Err(LookupError::Suspended);
     }
 
+    if let Some(wanted) = freshness.min_position {
+        wire::parse::check_position("min_position", wanted)?;
+    }
+
     let age = serving.age();
     let position = view.position();
     if let Some(wanted) = freshness.min_position

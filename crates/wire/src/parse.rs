@@ -123,6 +123,14 @@ pub fn fixed<const N: usize>(field: &str, bytes: &[u8]) -> Result<[u8; N], Field
     bytes.try_into().map_err(|_| FieldError::new(field, format_args!("has {} bytes, expected {N}", bytes.len())))
 }
 
+/// Rejects a revision without a generation, which every replica would seem to have reached. 0.0 asks for nothing.
+pub fn check_position(field: &str, position: Position) -> Result<(), FieldError> {
+    if position.generation.get() == 0 && position.revision.get() > 0 {
+        return Err(FieldError::new(field, "has no generation: pass the whole position from the receipt"));
+    }
+    Ok(())
+}
+
 /// Checks a value that is about to be written. Protobuf cannot distinguish an absent value from an empty one, so an
 /// empty one is accepted only on request.
 ///
