@@ -1,9 +1,9 @@
 //! One typed method for each unary call of the public API. Most are generated from the files in `proto`, and named
 //! after their request: `CreateStoreRequest` becomes `create_store`.
 //!
-//! A call that creates a token is retried like any write, but the server returns the secret token only once. If that
-//! response is lost, the call fails with an error that contains the token's id. If the caller chose the request id, the
-//! call succeeds instead, and the reply lacks the secret token.
+//! A call that creates a token is retried like any write. If the server no longer returns the token, the call fails
+//! with an error that contains the token's id. If the caller chose the request id, the call succeeds instead, and the
+//! reply lacks the secret token.
 
 use std::{pin::Pin, time::Duration};
 

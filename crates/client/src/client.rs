@@ -434,10 +434,14 @@ impl Client {
         })
     }
 
-    /// Builds the error for a token that an earlier attempt created. The server stores only the token's hash, and
-    /// cannot return it again.
+    /// Builds the error for a token that an earlier attempt created, and that the server does not return again.
     pub(crate) fn explain_lost_token(&self, call: &'static str, request_id: &str, token_id: &str) -> ClientError {
-        let message = format!("token {token_id} was created, but the response was lost: revoke it, and create another");
+        let mut message =
+            format!("token {token_id} was created, but the response was lost: revoke it, and create another");
+        if matches!(call, "tokens.roll" | "consumers.roll_token") {
+            message += ". The old token works only for its grace period, if it has one";
+        }
+
         let error =
             ClientError::new(call, &self.pick_route().1.server, PublicError::new(ErrorKind::Unavailable, message));
         ClientError { is_change: true, ..error.or_request_id(request_id) }

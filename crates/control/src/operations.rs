@@ -40,6 +40,7 @@ pub(crate) mod snapshots;
 pub(crate) mod sorted;
 pub(crate) mod status;
 pub(crate) mod stores;
+mod token_copies;
 pub(crate) mod tokens;
 pub(crate) mod usage;
 pub(crate) mod workers;

@@ -53,6 +53,8 @@ pub(crate) struct Browser {
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) credential: Credential,
+    /// The `authorization` metadata of a gRPC call.
+    pub(crate) authorization: Option<HeaderValue>,
     pub(crate) browser: Option<Browser>,
     /// The client's IP address, by which unauthenticated clients are rate limited.
     pub(crate) address: Option<IpAddr>,
@@ -113,6 +115,7 @@ impl Call {
     fn new(credential: Credential, origin: Origin) -> Self {
         Self {
             credential,
+            authorization: None,
             browser: None,
             address: None,
             connection: None,
@@ -133,7 +136,8 @@ impl Call {
     pub(crate) fn from_grpc(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
         let deadline = read_timeout(headers).map(|timeout| core.clock.monotonic().saturating_add(timeout));
         let expected_effects = headers.get(wire::EXPECT_EFFECTS_METADATA).cloned();
-        Self { deadline, expected_effects, ..Self::from_headers(core, headers, peer) }
+        let authorization = headers.get(http::header::AUTHORIZATION).cloned();
+        Self { deadline, expected_effects, authorization, ..Self::from_headers(core, headers, peer) }
     }
 
     /// Parses a call that the dashboard makes for a browser. Sessions are accepted only here, and certificates are
@@ -181,6 +185,11 @@ impl Call {
     /// Returns the hash of the session in which the call is made.
     pub(crate) fn session(&self) -> Option<[u8; 32]> {
         self.browser?.session
+    }
+
+    /// Returns the caller's token itself. Only its hash is needed to authenticate the call.
+    pub(crate) fn parse_own_token(&self) -> Option<seal::OperatorToken> {
+        seal::OperatorToken::parse(read_bearer(self.authorization.as_ref()?)?.trim()).ok()
     }
 
     /// Returns the request id, or `None` if this call is known not to be a retry.

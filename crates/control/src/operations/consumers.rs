@@ -20,7 +20,7 @@ pub(crate) use self::grants::{
 use super::{
     compute_expiry,
     ownership::{show_ownership, warn_if_outlives_caller},
-    page_token, parse_page,
+    page_token, parse_page, token_copies,
 };
 use crate::{
     api::{
@@ -130,6 +130,7 @@ async fn create_token(
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
     let hash = token.hash();
+    let call = token_copies::attach(&core, call, token.text().expose())?;
 
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
@@ -138,7 +139,7 @@ async fn create_token(
     };
 
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    token_reply(&core, &call, &token, id, body, &reply)
+    token_reply(&core, &call, &token, id, body, &reply).await
 }
 
 pub(crate) static ROLL_TOKEN: Operation<v1::RollConsumerTokenRequest, v1::ConsumerTokenReply> =
@@ -158,6 +159,7 @@ async fn roll_token(
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
     let hash = token.hash();
+    let call = token_copies::attach(&core, call, token.text().expose())?;
 
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
@@ -172,7 +174,7 @@ async fn roll_token(
     };
 
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    token_reply(&core, &call, &token, id, body, &reply)
+    token_reply(&core, &call, &token, id, body, &reply).await
 }
 
 fn find_expiry(state: &State, consumer: &ConsumerRef, token: TokenId) -> Result<Option<UnixMillis>, ApiError> {
@@ -227,9 +229,12 @@ async fn list_tokens(
     Ok(v1::ListConsumerTokensReply { tokens })
 }
 
-/// Builds the reply for a new token, which is revealed only once. A retry cannot recover the token that the first
-/// attempt created, so its reply has only that token's id, with which the caller can roll it.
-fn token_reply(
+fn find_managed_token(state: &State, caller: &Caller, text: &str) -> Result<Option<TokenId>, ApiError> {
+    let found = state.consumer_by_token(ConsumerToken::parse(text)?.hash())?;
+    Ok(found.filter(|found| caller.may_call(GrantScope::Account(found.consumer.account))).map(|found| found.token_id))
+}
+
+async fn token_reply(
     core: &Core,
     call: &Call,
     token: &ConsumerToken,
@@ -239,6 +244,12 @@ fn token_reply(
 ) -> Result<v1::ConsumerTokenReply, ApiError> {
     let state::ReplyBody::ConsumerTokenCreated { token: stored } = &reply.body else { return Err(wrong_reply()) };
     let is_first_attempt = *stored == id;
+
+    let token = if is_first_attempt {
+        token.text().expose().to_owned()
+    } else {
+        token_copies::recall(core, call, reply, find_managed_token).await?
+    };
 
     let expires = match body {
         Some(CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. })
@@ -250,12 +261,16 @@ fn token_reply(
             let tokens = core.consensus.local_state().consumer_tokens(&consumer)?;
             tokens.into_iter().find(|token| token.token_id == *stored).and_then(|token| token.expires)
         }
+        // A retried roll cannot be planned again, because the old token is gone.
+        _ if let Ok(token) = ConsumerToken::parse(&token) => {
+            core.consensus.local_state().consumer_by_token(token.hash())?.and_then(|token| token.expires)
+        }
         _ => None,
     };
 
     Ok(v1::ConsumerTokenReply {
         token_id: stored.to_string(),
-        token: if is_first_attempt { token.text().expose().to_owned() } else { String::new() },
+        token,
         expires_ms: expires.map_or(0, UnixMillis::get),
         warning: warn_if_outlives_caller(core, call, expires),
         receipt: Some(reply.position.into()),

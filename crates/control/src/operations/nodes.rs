@@ -32,7 +32,7 @@ pub(crate) use self::{
 };
 use super::{
     ownership::{show_ownership, warn_if_outlives_caller},
-    page_token, parse_page,
+    page_token, parse_page, token_copies,
 };
 use crate::{
     api::{
@@ -204,6 +204,8 @@ async fn create_join_token(
     let (authority, signers) = read_pins(&core, &state)?;
     let token = JoinToken::generate(&*core.entropy, core.cluster, authority, signers);
     let hints = crate::cluster::enrol::describe::format_hints(&core, &state, role)?;
+    let text = [token.text().expose(), &hints].concat();
+    let call = token_copies::attach(&core, call, &text)?;
 
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
@@ -219,28 +221,26 @@ async fn create_join_token(
     let ReplyBody::JoinTokenCreated { token: stored_id } = reply.body else { return Err(wrong_reply()) };
     let warning = warn_if_outlives_caller(&core, &call, Some(expires));
     if stored_id == id {
-        let token = [token.text().expose(), &hints].concat();
         return Ok(v1::JoinTokenReply {
             token_id: stored_id.to_string(),
-            token,
+            token: text,
             expires_ms: expires.get(),
             warning,
             remove_after_ms,
         });
     }
 
-    // This is a retry. The token was returned only in the first response and is not stored, so it cannot be shown
-    // again.
+    // This is a retry.
+    let token = token_copies::recall(&core, &call, &reply, find_join_token).await?;
     let state = core.consensus.local_state();
     let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>()?;
     let expires_ms = tokens.iter().find(|token| token.token_id == stored_id).map_or(0, |token| token.expires.get());
-    Ok(v1::JoinTokenReply {
-        token_id: stored_id.to_string(),
-        token: String::new(),
-        expires_ms,
-        warning,
-        remove_after_ms,
-    })
+    Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token, expires_ms, warning, remove_after_ms })
+}
+
+fn find_join_token(state: &State, caller: &Caller, text: &str) -> Result<Option<TokenId>, ApiError> {
+    caller.require(GrantScope::Cluster)?;
+    Ok(state.join_token(JoinToken::parse(text)?.hash())?.map(|found| found.token_id))
 }
 
 fn add_removal(call: Call, role: NodeRole, after_ms: u64) -> Result<Call, FieldError> {

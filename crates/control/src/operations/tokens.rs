@@ -18,7 +18,7 @@ pub(crate) use super::logins::{LOG_OUT, REVOKE_LOGINS};
 use super::{
     compute_expiry, members,
     ownership::{show_ownership, warn_if_outlives_caller},
-    page_token, parse_page,
+    page_token, parse_page, token_copies,
 };
 use crate::{
     api::{
@@ -279,6 +279,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
     let id = TokenId::from_bytes(core.entropy.id());
     let token = OperatorToken::generate(&*core.entropy);
     let hash = token.hash();
+    let call = token_copies::attach(&core, call, token.text().expose())?;
     let expires =
         compute_expiry("expires_in_ms", keys::now(&core, &core.consensus.local_state()), message.expires_in_ms)?;
 
@@ -313,12 +314,15 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    show_new_token(&core, &call, &token, id, &reply)
+    show_new_token(&core, &call, &token, id, &reply).await
 }
 
-/// Builds the reply for a new token, which is revealed only once. The reply to a retry omits the token, because the one
-/// that the first attempt created cannot be recovered.
-fn show_new_token(
+fn find_managed_token(state: &State, caller: &Caller, text: &str) -> Result<Option<TokenId>, ApiError> {
+    let found = state.operator(OperatorToken::parse(text)?.hash())?;
+    Ok(found.filter(|found| may_call_on(caller, found)).map(|found| found.token.token_id))
+}
+
+async fn show_new_token(
     core: &Core,
     call: &Call,
     token: &OperatorToken,
@@ -333,6 +337,12 @@ fn show_new_token(
         _ => return Err(wrong_reply()),
     };
 
+    let token = if is_first_attempt {
+        token.text().expose().to_owned()
+    } else {
+        token_copies::recall(core, call, reply, find_managed_token).await?
+    };
+
     let state = core.consensus.local_state();
     let expires = state.operator_by_id(stored_id)?.and_then(|record| record.expires);
 
@@ -344,7 +354,7 @@ fn show_new_token(
 
     Ok(v1::TokenReply {
         token_id: stored_id.to_string(),
-        token: if is_first_attempt { token.text().expose().to_owned() } else { String::new() },
+        token,
         expires_ms: expires.map_or(0, UnixMillis::get),
         warning: warn_if_outlives_caller(core, call, expires),
         details,
@@ -401,6 +411,10 @@ async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Res
     let expires = compute_expiry("expires_in_ms", now, message.expires_in_ms)?;
     let old_until = compute_expiry("grace_ms", now, message.grace_ms)?;
 
+    // A token must not be able to decrypt its own replacement, because a leak may be the reason for the roll.
+    let is_own = core.find(&call, |_, caller| Ok(caller.token_id() == old_id)).await?;
+    let call = if is_own { call } else { token_copies::attach(&core, call, token.text().expose())? };
+
     // `old_id` is `None` only on a retry. That replays the first response, so the fallback id is never used.
     let replaces = old_id.unwrap_or(new_id);
     let plan = |state: &State, _: &Caller| {
@@ -409,7 +423,7 @@ async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Res
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    show_new_token(&core, &call, &token, id, &reply)
+    show_new_token(&core, &call, &token, id, &reply).await
 }
 
 pub(crate) static REVOKE: Operation<v1::RevokeTokenRequest, v1::RevokeTokenReply> = Operation::change(

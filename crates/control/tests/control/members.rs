@@ -178,7 +178,7 @@ async fn retried_token_roll_is_applied_once() {
         client.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
 
-    // The new token keeps the id, and the old one is revoked immediately. A retry returns no token.
+    // The new token keeps the id, and the old one is revoked immediately. A retry returns it again.
     let request = v1::RollTokenRequest { request_id: "b".repeat(32), ..roll(true, 0) };
     let kept = operator.roll_token(request.clone()).await.unwrap();
     assert_eq!(kept.token_id, id);
@@ -186,7 +186,7 @@ async fn retried_token_roll_is_applied_once() {
     node.client(&kept.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
 
     let again = operator.roll_token(request).await.unwrap();
-    assert_eq!((again.token_id, again.token), (id.clone(), String::new()));
+    assert_eq!((again.token_id, again.token), (id.clone(), kept.token.clone()));
     node.client(&kept.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     rejected(node.client(&next.token).roll_token(roll(true, 0)).await, ErrorKind::NotFound);
     node.stop().await;

@@ -135,7 +135,7 @@ fn token(consumer: &str, request_id: &str) -> v1::CreateConsumerTokenRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retried_token_creation_does_not_reveal_the_token() {
+async fn retry_gets_its_token_while_that_is_valid() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -145,14 +145,14 @@ async fn retried_token_creation_does_not_reveal_the_token() {
     let first = client.create_consumer_token(token("web", &id(1))).await.unwrap();
     assert!(!first.token.is_empty());
     let again = client.create_consumer_token(token("web", &id(1))).await.unwrap();
-    assert_eq!((&again.token_id, &*again.token, again.receipt), (&first.token_id, "", first.receipt));
+    assert_eq!((&again.token_id, &*again.token, again.receipt), (&first.token_id, &*first.token, first.receipt));
     assert_eq!((again.expires_ms, first.expires_ms > 0), (first.expires_ms, true), "it ends when the stored one does");
 
     let joining =
         v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), request_id: id(4), ..Default::default() };
     let joins = client.create_join_token(joining.clone()).await.unwrap();
     let again = client.create_join_token(joining).await.unwrap();
-    assert_eq!((again.token_id, &*again.token, again.expires_ms), (joins.token_id, "", joins.expires_ms));
+    assert_eq!((again.token_id, &*again.token, again.expires_ms), (joins.token_id, &*joins.token, joins.expires_ms));
 
     let roll = v1::RollConsumerTokenRequest {
         consumer: worker("web"),
@@ -163,7 +163,7 @@ async fn retried_token_creation_does_not_reveal_the_token() {
     let rolled = client.roll_consumer_token(roll.clone()).await.unwrap();
     assert!(!rolled.token.is_empty());
     let again = client.roll_consumer_token(roll).await.unwrap();
-    assert_eq!((&again.token_id, &*again.token), (&rolled.token_id, ""));
+    assert_eq!((&again.token_id, &*again.token), (&rolled.token_id, &*rolled.token));
 
     let revoke = v1::RevokeConsumerTokenRequest {
         consumer: worker("web"),
@@ -178,9 +178,9 @@ async fn retried_token_creation_does_not_reveal_the_token() {
         .await
         .unwrap();
     let again = client.create_consumer_token(token("web", &id(1))).await.unwrap();
-    assert_eq!((&again.token_id, &*again.token), (&first.token_id, ""), "also when token and consumer are gone");
+    assert_eq!((&again.token_id, &*again.token), (&first.token_id, ""), "token and consumer are gone");
 
-    // Identical concurrent requests create one token, which is returned at most once.
+    // Identical concurrent requests create one token.
     create_consumer(&client, "web").await;
     let racing = (0..8).map(|_| {
         let client = client.clone();
@@ -191,7 +191,53 @@ async fn retried_token_creation_does_not_reveal_the_token() {
         replies.push(task.await.unwrap());
     }
     assert!(replies.iter().all(|reply| reply.token_id == replies[0].token_id), "one token");
-    assert_eq!(replies.iter().filter(|reply| !reply.token.is_empty()).count(), 1, "shown once");
+    assert!(replies.iter().all(|reply| !reply.token.is_empty() && reply.token == replies[0].token));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_copy_survives_a_restart_encrypted_and_expires() {
+    let cluster = crate::harness::Cluster::new(1).await;
+    let node = cluster.start(1).await;
+    let client = cluster.client(&[1]);
+    with_store(&client).await;
+    create_consumer(&client, "web").await;
+    let request = v1::CreateConsumerTokenRequest { lifetime_ms: 0, ..token("web", &id(1)) };
+    let first = client.create_consumer_token(request.clone()).await.unwrap();
+    node.stop().await;
+
+    for (path, bytes) in crate::harness::files(&cluster.fixture(1).data()) {
+        assert!(!String::from_utf8_lossy(&bytes).contains(&first.token), "{}", path.display());
+    }
+
+    let node = cluster.start(1).await;
+    assert_eq!(client.create_consumer_token(request.clone()).await.unwrap().token, first.token);
+    cluster.set_clock(1, 301_000);
+    let late = client.create_consumer_token(request).await.unwrap();
+    assert_eq!((late.token_id, &*late.token), (first.token_id, ""));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolled_credential_gets_no_token_by_replay_in_its_grace_period() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let operator = node.operator();
+    with_store(&operator).await;
+    create_consumer(&operator, "web").await;
+    let grants = vec![v1::TokenGrant { role: "super-administrator".into(), ..Default::default() }];
+    let creating = v1::CreateTokenRequest { name: "service".into(), grants, request_id: id(1), ..Default::default() };
+    let old = operator.create_token(creating.clone()).await.unwrap();
+    assert_eq!(operator.create_token(creating).await.unwrap().token, old.token);
+
+    let service = node.client(&old.token);
+    assert_ne!(service.create_consumer_token(token("web", &id(2))).await.unwrap().token, "");
+    let roll =
+        v1::RollTokenRequest { token_id: old.token_id, grace_ms: 3_600_000, request_id: id(3), ..Default::default() };
+    assert_ne!(service.roll_token(roll.clone()).await.unwrap().token, "");
+
+    assert_eq!(service.roll_token(roll).await.unwrap().token, "");
+    assert_eq!(service.create_consumer_token(token("web", &id(2))).await.unwrap().token, "");
     node.stop().await;
 }
 
