@@ -26,6 +26,7 @@ macro_rules! redacted_debug {
     };
 }
 
+redacted_debug! { v1::SecretPut { name, value as Length, etag, must_not_exist, comment, scopes, allow_empty, plain } }
 redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment, allow_empty, json_object, version } }
 redacted_debug! { v1::NewValue {
     secret, value as Length, expect_version, comment, scopes, allow_empty, version, etag

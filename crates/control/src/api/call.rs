@@ -109,6 +109,8 @@ pub(crate) struct Trace {
     pub(crate) token: Option<TokenId>,
     /// What the caller should know about a change that has succeeded, one sentence each.
     pub(crate) warnings: Vec<String>,
+    /// Counts a write among the concurrent ones. A write that goes on to wait drops it early.
+    pub(crate) change_permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl Call {

@@ -90,7 +90,9 @@ async fn run_change<R: Send + 'static>(
     // The task holds the permit until it finishes.
     let busy = "this node is busy with too many concurrent changes: try again in a moment";
     let permit = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
-    run_detached(core, name, run.inspect(|_| drop(permit)).boxed()).await
+    call.lock_trace().change_permit = Some(permit);
+    let trace = call.trace.clone();
+    run_detached(core, name, run.inspect(move |_| trace.lock().change_permit = None).boxed()).await
 }
 
 /// Runs `work` in a tracked task and waits for its result. The work continues if the caller disconnects.

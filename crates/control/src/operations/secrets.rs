@@ -8,6 +8,7 @@ mod declarations;
 pub(crate) mod deleted;
 pub(crate) mod edits;
 mod fields;
+mod store_write;
 mod together;
 pub(super) mod value_ids;
 mod variables;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     deleted::{DESTROY, LIST_DELETED, UNDELETE},
     edits::{CHANGE, CHANGE_AS_PREVIEWED, EDIT},
     fields::SET_FIELD,
+    store_write::WRITE,
     together::SET_VALUES,
     variables::{READ_VARIABLES, SET_VARIABLES},
 };
@@ -463,13 +465,10 @@ fn find_same_version(
     let is_staged = record.candidate.is_some() && state.staged(id).is_ok_and(|staged| staged.is_some());
     let staged = if is_staged { record.candidate } else { None };
 
-    let may_read = || {
-        caller.may(CommandKind::Bind.right(), store.reach())
-            && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(store.account))
-    };
     let has_value = |stored: ValueId| {
-        let may_compare =
-            value_ids::is_written_by(state, stored, id, caller.principal()) || may_read() || state.is_plain(id);
+        let may_compare = value_ids::is_written_by(state, stored, id, caller.principal())
+            || may_read(caller, store)
+            || state.is_plain(id);
         may_compare
             && keys::open_value(core, state, id, record, stored).is_ok_and(|plaintext| plaintext.expose() == value)
     };
@@ -477,6 +476,12 @@ fn find_same_version(
     std::iter::once(record.current)
         .chain(staged)
         .find(|version| record.version(*version).is_some_and(|entry| has_value(entry.value_id)))
+}
+
+/// Whether the caller could read the store's values, by binding them to a consumer of their own.
+fn may_read(caller: &Caller, store: &ResolvedStore) -> bool {
+    caller.may(CommandKind::Bind.right(), store.reach())
+        && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(store.account))
 }
 
 pub(crate) static LIST: Operation<v1::ListSecretsRequest, v1::ListSecretsReply> =

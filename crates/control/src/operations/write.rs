@@ -83,7 +83,7 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
     plan: impl Fn(&State, Principal, &T) -> Result<P, ApiError> + Send + Sync,
 ) -> Result<Written<T>, ApiError> {
     let mut freshness = Freshness::LocalFirst;
-    let mut retry_of = call.retried_request_id();
+    let retry_of = call.retried_request_id();
     for _ in 0..PLANS_MAX {
         // Steps 1 and 2: replay the first response, or find the target.
         let found = find_target(core, call, retry_of, freshness, &find, needs_newest).await?;
@@ -107,8 +107,7 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
         }
         drop(state);
 
-        // Step 4: propose. From now on, deduplication is left to `apply`.
-        retry_of = None;
+        // Step 4: propose.
         match core.propose(call, principal, planned).await {
             Ok(reply) => return Ok((Some(target), reply)),
             // The plan is outdated (invariant 3).
@@ -252,6 +251,31 @@ pub(crate) fn rehearse_command(
     convert_check_result(state.dry_run_body(caller.principal(), body, core.now()))
 }
 
+/// Applies a command to a copy of the state, with the errors and warnings that proposing it would give.
+pub(super) async fn dry_run(
+    core: &Core,
+    call: &Call,
+    state: &State,
+    principal: Principal,
+    planned: PlannedCommand,
+) -> Result<Reply, ApiError> {
+    let PlannedCommand { body, modifiers } = planned;
+    core.history.check_write(body.kind())?;
+
+    let modifiers = [call.modifiers.clone(), modifiers].concat();
+    let level = state.feature_level()?;
+    let command =
+        Command { level, principal, stamp: core.now(), request: None, origin: call.origin.clone(), modifiers, body };
+    let index = state.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
+    let mut after = state.clone();
+    let reply = convert_check_result(after.apply(index, &command).map(|applied| applied.result))?;
+
+    if let Some(change) = VariableChange::expect(state, &command.body) {
+        change.report(core, call, after).await;
+    }
+    Ok(reply)
+}
+
 /// Rejects `what` unless `feature` is enabled. This keeps a command out of the log while some nodes cannot decode it.
 pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Result<(), ApiError> {
     if !state.supports(feature)? {
@@ -314,7 +338,7 @@ impl Core {
             }
 
             if let Some(change) = change {
-                change.report(self, call).await;
+                change.report(self, call, self.consensus.local_state()).await;
             }
             Ok(reply)
         })

@@ -141,6 +141,10 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
         SetValuesRequest { store: store("default"), values: values, create: [item("C", "1")] }
     );
 
+    let put =
+        ["A", "WRITTEN"].map(|name| v1::SecretPut { name: name.into(), value: b"w".into(), ..Default::default() });
+    send!(client, sent, write_secrets, WriteSecretsRequest { store: store("default"), put: put });
+
     send!(client, sent, destroy_secret, DestroySecretRequest { secret: secret("A"), version: 2_u64 });
     send!(client, sent, delete_secrets, delete(&["B"], false));
     send!(client, sent, undelete_secret, UndeleteSecretRequest { secret: secret("B") });

@@ -172,6 +172,15 @@ fn secrets() -> Vec<Call> {
             };
             v1::SetValuesRequest { store: tenant.store(), values: vec![new], ..Default::default() }.encode_to_vec()
         }),
+        call("Secrets.Write", |tenant, _| {
+            let put = v1::SecretPut {
+                name: TAKEN.into(),
+                value: b"other".to_vec(),
+                must_not_exist: true,
+                ..Default::default()
+            };
+            v1::WriteSecretsRequest { store: tenant.store(), put: vec![put], ..Default::default() }.encode_to_vec()
+        }),
         call("Secrets.Edit", |tenant, _| {
             v1::EditSecretRequest { secret: tenant.secret(), comment: Some("the same".into()), ..Default::default() }
                 .encode_to_vec()

@@ -94,8 +94,7 @@ impl VariableChange {
     }
 
     /// Adds the warnings to the call. The command has been applied, so a failure here must not fail the call.
-    pub(crate) async fn report(self, core: &Core, call: &Call) {
-        let after = core.consensus.local_state();
+    pub(crate) async fn report(self, core: &Core, call: &Call, after: State) {
         let Ok(caller) = Caller::identify(&after, call, core.now()) else { return };
 
         match tokio::task::spawn_blocking(move || self.describe(&after, &caller)).await {

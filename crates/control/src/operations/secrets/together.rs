@@ -38,23 +38,23 @@ use crate::{
 };
 
 /// A new value from the request. The plaintext is wiped on drop.
-struct RequestedValue {
-    secret: IdOrName<SecretId, SecretName>,
-    value: Zeroizing<Vec<u8>>,
-    expect: Option<Version>,
-    scopes: Option<SecretScopes>,
-    comment: Option<Comment>,
+pub(super) struct RequestedValue {
+    pub(super) secret: IdOrName<SecretId, SecretName>,
+    pub(super) value: Zeroizing<Vec<u8>>,
+    pub(super) expect: Option<Version>,
+    pub(super) scopes: Option<SecretScopes>,
+    pub(super) comment: Option<Comment>,
     /// The requested number of the new version, or 0.
-    version: u32,
+    pub(super) version: u32,
 }
 
 /// The secret that a [`RequestedValue`] is for.
-struct FoundSecret {
-    id: SecretId,
-    name: SecretName,
+pub(super) struct FoundSecret {
+    pub(super) id: SecretId,
+    pub(super) name: SecretName,
     /// The version that already has the new value, if any.
-    same_as: Option<Version>,
-    is_json_object: bool,
+    pub(super) same_as: Option<Version>,
+    pub(super) is_json_object: bool,
 }
 
 impl RequestedValue {
@@ -115,25 +115,9 @@ pub(super) async fn set_values(
     };
 
     let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
-        let key = SealingKey::for_store(&core, state, store.account, store.id, requested.len() + items.len())?;
-
-        let mut declarations = Declarations::default();
-        for (new, found) in requested.iter().zip(found) {
-            let location = SecretLocation { store: store.id, secret: found.id, name: &found.name };
-            declarations.check_value(state, location, &new.value)?;
-            declarations.request_version(found.id, new.version);
-        }
-
-        let values = requested
-            .iter()
-            .zip(found)
-            .map(|(new, found)| new.seal(&core, state, &key, store.id, found, writer))
-            .collect::<Result<_, _>>()?;
-        let create = items
-            .iter()
-            .map(|item| item.seal(&core, state, &key, store.id, writer, &mut declarations))
-            .collect::<Result<_, _>>()?;
-        Ok(declarations.attach_to(make_command(store, values, create, key.new_dek, own_plan.as_ref())))
+        let SealedBatch { values, create, new_dek, declarations } =
+            seal_batch(&core, state, writer, store, requested.iter().zip(found), &items)?;
+        Ok(declarations.attach_to(make_command(store, values, create, new_dek, own_plan.as_ref())))
     };
     // A stale node may have missed that a mark was removed.
     let needs_newest = |(_, found): &(ResolvedStore, Vec<FoundSecret>)| found.iter().any(|found| found.is_json_object);
@@ -176,6 +160,37 @@ pub(super) async fn set_values(
     })
 }
 
+#[derive(Default)]
+pub(super) struct SealedBatch {
+    pub(super) values: Vec<NewValue>,
+    pub(super) create: Vec<NewSecret>,
+    pub(super) new_dek: Option<NewDek>,
+    pub(super) declarations: Declarations,
+}
+
+pub(super) fn seal_batch<'a>(
+    core: &Core,
+    state: &State,
+    writer: Principal,
+    store: &ResolvedStore,
+    updates: impl ExactSizeIterator<Item = (&'a RequestedValue, &'a FoundSecret)>,
+    items: &[NewItem],
+) -> Result<SealedBatch, ApiError> {
+    let key = SealingKey::for_store(core, state, store.account, store.id, updates.len() + items.len())?;
+    let mut declarations = Declarations::default();
+
+    let mut values = Vec::with_capacity(updates.len());
+    for (new, found) in updates {
+        let location = SecretLocation { store: store.id, secret: found.id, name: &found.name };
+        declarations.check_value(state, location, &new.value)?;
+        declarations.request_version(found.id, new.version);
+        values.push(new.seal(core, state, &key, store.id, found, writer)?);
+    }
+
+    let create = items.iter().map(|item| item.seal(core, state, &key, store.id, writer, &mut declarations));
+    Ok(SealedBatch { values, create: create.collect::<Result<_, _>>()?, new_dek: key.new_dek, declarations })
+}
+
 /// Builds the command that sets several values. Without a rollout plan, `apply` uses the store's default plan.
 pub(super) fn make_command(
     store: &ResolvedStore,
@@ -192,7 +207,7 @@ pub(super) fn make_command(
     }
 }
 
-fn parse_value(message: v1::NewValue) -> Result<RequestedValue, FieldError> {
+pub(super) fn parse_value(message: v1::NewValue) -> Result<RequestedValue, FieldError> {
     let value = Zeroizing::new(message.value);
     parse::new_value("value", &value, message.allow_empty)?;
     Ok(RequestedValue {
