@@ -90,6 +90,7 @@ pub(crate) struct Parts {
     /// Limits concurrent writes. When no permit is left, the next write is rejected with `busy`.
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) limits: RateLimits,
+    pub(crate) watches: crate::operations::secrets::watch::OpenWatches,
     pub(crate) sorted: SortCache,
     /// Has one permit, which serializes edits of secrets' scopes below feature level 8.
     pub(crate) scope_edits: Semaphore,

@@ -82,6 +82,11 @@ pub async fn try_call(
     body: Vec<u8>,
 ) -> Result<RawResponse, String> {
     let (head, body) = send(channel, path, token, body).await?.into_parts();
+    // This stream never ends by itself, and a rejection is in its headers.
+    if path == "/cinnabar.v1.Secrets/Watch" && !head.headers.contains_key("grpc-status") {
+        return Ok(RawResponse { code: 0, error: wire::PublicError::from_status(&tonic::Status::ok("")) });
+    }
+
     let trailers = match body.collect().await {
         Ok(body) => body.trailers().cloned().unwrap_or_default(),
         Err(error) => return Err(format!("reading the response failed: {error}")),

@@ -1,18 +1,37 @@
 //! Tracks the position of each recently changed secret. The secret is `pending` until every edge has reached that
-//! position.
+//! position. Watches on a store learn here what has changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use parking_lot::Mutex;
 use state::{ChangeSet, TypedKey};
-use types::{Position, SecretId};
+use tokio::sync::watch;
+use types::{Position, SecretId, SecretName, StoreId};
 
 /// The maximum number of tracked secrets. When it is exceeded, the oldest change is evicted. Every untracked secret is
 /// then assumed to have last changed at the evicted change's position.
 const SECRETS_MAX: usize = 16_384;
 
 #[derive(Default)]
-pub(crate) struct RecentChanges(Mutex<Inner>);
+pub(crate) struct RecentChanges {
+    inner: Mutex<Inner>,
+    /// The position up to which changes are tracked. The visible state may briefly be ahead of it.
+    tracked: watch::Sender<Position>,
+}
+
+/// What may have changed in a store.
+pub(crate) struct StoreChanges {
+    /// Includes the secrets of other stores.
+    pub(crate) secrets: Vec<SecretId>,
+    pub(crate) removed: Vec<SecretName>,
+}
+
+struct StoreEvent {
+    position: Position,
+    store: StoreId,
+    /// `None` if the store itself has changed, which can affect all its secrets.
+    removed: Option<SecretName>,
+}
 
 #[derive(Default)]
 struct Inner {
@@ -20,12 +39,16 @@ struct Inner {
     by_position: BTreeSet<(Position, SecretId)>,
     /// Every untracked secret was last changed at or before this position.
     floor: Position,
+    events: VecDeque<StoreEvent>,
+    /// `events` is complete after this position.
+    events_floor: Position,
 }
 
 impl RecentChanges {
     /// Forgets all tracked secrets, and treats every secret as changed at `position`.
     pub(crate) fn start_at(&self, position: Position) {
         *self.lock() = Inner { floor: position, ..Inner::default() };
+        self.tracked.send_replace(position);
     }
 
     /// Remembers the secrets that a change set has changed.
@@ -36,6 +59,14 @@ impl RecentChanges {
         for change in &set.changes {
             let secret = match change.key.decode() {
                 Ok(TypedKey::Secret { secret, .. } | TypedKey::Value { secret, .. }) => secret,
+                Ok(TypedKey::SecretName { store, name }) if change.value.is_none() => {
+                    inner.events.push_back(StoreEvent { position, store, removed: Some(name) });
+                    continue;
+                }
+                Ok(TypedKey::Store { store } | TypedKey::StoreScopes { store }) => {
+                    inner.events.push_back(StoreEvent { position, store, removed: None });
+                    continue;
+                }
                 _ => continue,
             };
             match inner.changed.insert(secret, position) {
@@ -52,6 +83,32 @@ impl RecentChanges {
             inner.changed.remove(&secret);
             inner.floor = inner.floor.max(oldest);
         }
+        while inner.events.len() > SECRETS_MAX {
+            inner.events_floor = inner.events.pop_front().map_or(position, |oldest| oldest.position);
+        }
+
+        drop(inner);
+        self.tracked.send_replace(position);
+    }
+
+    pub(crate) fn watch_tracked(&self) -> watch::Receiver<Position> {
+        self.tracked.subscribe()
+    }
+
+    /// Returns `None` if any secret of the store may have changed in `after..=until`. It may list later changes too.
+    pub(crate) fn list_changes(&self, store: StoreId, after: Position, until: Position) -> Option<StoreChanges> {
+        let inner = self.lock();
+        if after < inner.floor.max(inner.events_floor) {
+            return None;
+        }
+
+        let events = inner.events.iter().rev().take_while(|event| event.position > after);
+        let events = events.filter(|event| event.store == store && event.position <= until);
+        let secrets = inner.by_position.iter().rev().take_while(|(position, _)| *position > after);
+        Some(StoreChanges {
+            removed: events.map(|event| event.removed.clone()).collect::<Option<_>>()?,
+            secrets: secrets.map(|(_, secret)| *secret).collect(),
+        })
     }
 
     /// Returns the position of the last write to `secret`, or an upper bound if the secret is not tracked.
@@ -61,6 +118,6 @@ impl RecentChanges {
     }
 
     fn lock(&self) -> parking_lot::MutexGuard<'_, Inner> {
-        self.0.lock()
+        self.inner.lock()
     }
 }

@@ -240,6 +240,7 @@ impl Control {
             tasks: tasks.clone(),
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
             is_stopping: false.into(),
+            watches: Default::default(),
             sorted: SortCache::default(),
             scope_edits: Semaphore::new(1),
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),

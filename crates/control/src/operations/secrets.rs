@@ -12,6 +12,7 @@ mod store_write;
 mod together;
 pub(super) mod value_ids;
 mod variables;
+pub(crate) mod watch;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -38,6 +39,7 @@ pub(crate) use self::{
     store_write::WRITE,
     together::SET_VALUES,
     variables::{READ_VARIABLES, SET_VARIABLES},
+    watch::WATCH,
 };
 pub(crate) use super::{
     browse::BROWSE,
@@ -515,6 +517,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
             next_page: page_token(found.next),
             readers_since_ms: state.readers_since()?.map_or(0, UnixMillis::get),
             filter: message.filter,
+            position: Some(state.position().into()),
         })
     };
     if reads_one_page { list() } else { lists::run_scan(list).await }
