@@ -275,7 +275,7 @@ impl Fixture {
             previous: None,
             candidate: None,
             deleting: false,
-extras: Default::default(),
+            extras: Default::default(),
         };
 
         self.put(TypedKey::SecretName { store: STORE, name: record.name.clone() }, encoded_id(id));

@@ -30,6 +30,7 @@ mod fetch;
 mod found;
 mod identify;
 mod interner;
+mod journal;
 mod listing;
 mod path;
 mod pods;
@@ -43,6 +44,7 @@ pub mod fixture;
 mod serving;
 mod tree;
 mod watch;
+mod watch_all;
 
 pub use access::{
     Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, UnreportedReads,
@@ -60,6 +62,7 @@ pub use rollout_health::{CandidateResult, RolloutReports};
 pub use serving::Serving;
 pub use tree::{History, Tree};
 pub use watch::Watch;
+pub use watch_all::{ResumeToken, WatchAll};
 pub use wire::parse::{ConsumerTarget, FreshnessTarget, LookupTarget, VersionChoice};
 
 #[cfg(test)]

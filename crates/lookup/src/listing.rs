@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The maximum number of names in one list.
-const LISTED_MAX: usize = 10_000;
+pub(crate) const LISTED_MAX: usize = 10_000;
 
 /// A name under which a consumer reads a secret.
 pub struct BoundName {
@@ -158,7 +158,7 @@ impl Lookup {
 
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. Fails if there are more than
 /// `LISTED_MAX`, because a truncated list would let a service start with secrets missing.
-fn list_readable(
+pub(crate) fn list_readable(
     view: &View,
     consumer: &ConsumerRef,
     visit: impl FnMut(SecretId, &SecretRecord),

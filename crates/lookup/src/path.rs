@@ -22,6 +22,7 @@ use std::{sync::Arc, time::Duration};
 
 use seal::SealError;
 use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
 use types::{ConsumerRef, Generation, NodeName, Position, SecretId, UnixMillis, Version};
 use wire::{
     ErrorKind,
@@ -34,8 +35,8 @@ use crate::{
     access::table::Row,
     counters::{Counters, is_sample_due},
     prepare::{
-        Chosen, DiskRead, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error,
-        prepare, require_view,
+        Chosen, Delivery, DiskRead, Query, check_domain, check_freshness, check_permission, choose_version,
+        convert_seal_error, prepare, require_view,
     },
     prepared::{Prepared, RawTarget},
     serving::View,
@@ -44,6 +45,8 @@ use crate::{
 /// The maximum number of large values that are read from disk concurrently. This bounds memory use, because each value
 /// is held both encrypted and decrypted. A larger batch counts as this many values.
 const DISK_READS_MAX: usize = 64;
+/// The maximum number of watches that go through many names at once, as all do after a restart.
+const SCANS_MAX: usize = 4;
 
 /// The stages of a lookup, in order. `cinnabar server bench lookup` times each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,12 +66,18 @@ pub struct Lookup {
     serving: Arc<Serving>,
     counters: Counters,
     disk_reads: Arc<Semaphore>,
+    scans: Arc<Semaphore>,
 }
 
 impl Lookup {
     /// Install the metrics recorder before calling this. `node` labels the metrics.
     pub fn new(serving: Arc<Serving>, node: &NodeName) -> Self {
-        Self { serving, counters: Counters::new(node), disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)) }
+        Self {
+            serving,
+            counters: Counters::new(node),
+            disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
+        }
     }
 
     #[inline]
@@ -173,7 +182,7 @@ impl Lookup {
         // Otherwise run all checks, and cache the result.
         let prepared = match cached {
             Some(cached) => cached,
-            None => match prepare(serving, view, query, disk)? {
+            None => match prepare(serving, view, query, disk, Delivery::Requested)? {
                 Some(prepared) => serving.prepared().insert(prepared),
                 None => return Ok(None),
             },
@@ -185,6 +194,14 @@ impl Lookup {
         end_stage(LookupStage::Fresh);
 
         Ok(Some(Authorized { prepared, position: view.position(), age, sampled_at }))
+    }
+
+    /// Reads a value for a watch on all names, and blocks if it is on disk. It bypasses the cache, where it would only
+    /// displace the values that are read often.
+    pub(crate) fn open_watched(&self, view: &View, query: &Query<'_>) -> Result<OpenedValue, LookupError> {
+        let prepared = prepare(&self.serving, view, query, DiskRead::Block, Delivery::Watched)?;
+        let prepared = Arc::new(prepared.ok_or(LookupError::Unreadable)?);
+        self.decrypt(&Authorized { prepared, position: view.position(), age: self.serving.age(), sampled_at: None })
     }
 
     /// Decrypts the value of an authorized lookup, and counts the read.
@@ -295,18 +312,37 @@ impl Lookup {
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, LookupError> {
         let permits = u32::try_from(values.min(DISK_READS_MAX)).unwrap_or(1);
-        let permit =
-            Arc::clone(&self.disk_reads).acquire_many_owned(permits).await.map_err(|_| LookupError::Stopping)?;
+        self.run_with_permits(self.disk_reads.clone(), permits, work).await
+    }
 
+    /// Like [`Lookup::run_blocking`], for work on many names that needs no disk.
+    pub(crate) async fn run_scan<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, LookupError> {
+        self.run_with_permits(self.scans.clone(), 1, work).await
+    }
+
+    /// A task of its own takes the permits. The caller may be a response stream, which is not polled while its reader
+    /// is slow, and would keep them from all other readers.
+    async fn run_with_permits<T: Send + 'static>(
+        self: &Arc<Self>,
+        pool: Arc<Semaphore>,
+        count: u32,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, LookupError> {
         let lookup = Arc::clone(self);
-        let reading = tokio::task::spawn_blocking(move || {
-            let outcome = work(&lookup);
-            drop(permit);
-            outcome
+        let task = tokio::spawn(async move {
+            let permits = pool.acquire_many_owned(count).await.ok()?;
+            let working = tokio::task::spawn_blocking(move || {
+                let _permits = permits;
+                work(&lookup)
+            });
+            working.await.ok()
         });
 
-        // The task is cancelled only when the runtime shuts down, so report that the node is stopping.
-        reading.await.map_err(|_| LookupError::Stopping)
+        // The tasks fail only when the runtime shuts down, so report that the node is stopping.
+        AbortOnDropHandle::new(task).await.ok().flatten().ok_or(LookupError::Stopping)
     }
 }
 

@@ -6,7 +6,7 @@
 //! 2. The first failed step rejects the lookup. Its error reveals only what the caller has been authorized to see so
 //!    far.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use seal::{DekWrap, SealError, ValueContext};
 use seams::mutation::{self, Mutation};
@@ -22,6 +22,7 @@ use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
 
 use crate::{
     Age, Caller, LookupError, Reader, ServedValue, Serving,
+    access::table::Row,
     prepared::{Candidate, Client, Prepared, Usage},
     ready_value::ReadyValue,
     serving::View,
@@ -39,6 +40,14 @@ pub struct Query<'a> {
 pub(crate) enum DiskRead {
     Block,
     Skip,
+}
+
+/// How a reader gets a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    Requested,
+    /// With all its other values, so it may never use this one.
+    Watched,
 }
 
 /// Returns the state to serve from, or the reason why this node cannot serve lookups.
@@ -63,6 +72,7 @@ pub(crate) fn prepare(
     view: &View,
     query: &Query<'_>,
     disk: DiskRead,
+    delivery: Delivery,
 ) -> Result<Option<Prepared>, LookupError> {
     let Query { caller, wanted, .. } = *query;
 
@@ -70,16 +80,12 @@ pub(crate) fn prepare(
     let removals = serving.keys().removals();
     let (checked, basis) = view.state.with_basis(|| check_and_unlock(serving, view, query, disk));
     let Some(Unlocked { permitted, chosen, value, expires }) = checked? else { return Ok(None) };
-    let Permitted { reader, store, id, secret, .. } = permitted;
-    let Chosen { version, value_id, written, rollout } = chosen;
+    let Chosen { version, written, rollout, .. } = chosen;
+    let reader = permitted.reader.clone();
+    let id = permitted.id;
+    let fallback = permitted.secret.current;
+    let row = register_reader(serving, query, permitted, &chosen, delivery);
 
-    // Register the reader with rollout health and the access log.
-    let who = Reader { consumer: Some(reader.clone()), ..caller.describe(serving, Some(&view.state)) };
-    if let Some(rollout) = rollout {
-        serving.health.record_served(rollout, id, &who, serving.clock().monotonic());
-    }
-    let served =
-        ServedValue { store, secret: id, name: secret.name, version, tag: value_id.tag(), which: wanted.which };
     let client = Client { caller: caller.clone_for_cache(serving), consumer: reader };
 
     Ok(Some(Prepared {
@@ -89,13 +95,33 @@ pub(crate) fn prepare(
         removals,
         expires,
         secret: id,
-        row: serving.table.open_row(who, served),
+        row,
         version,
         written,
-        candidate: rollout.map(|rollout| Box::new(Candidate { rollout, fallback: secret.current })),
+        candidate: rollout.map(|rollout| Box::new(Candidate { rollout, fallback })),
         value,
         usage: Usage::default(),
     }))
+}
+
+/// Registers the reader with rollout health, and returns its row in the access table.
+pub(crate) fn register_reader(
+    serving: &Serving,
+    query: &Query<'_>,
+    permitted: Permitted<'_>,
+    chosen: &Chosen,
+    delivery: Delivery,
+) -> Option<Arc<Row>> {
+    let Permitted { view, reader, store, id, secret } = permitted;
+    let Chosen { version, value_id, rollout, .. } = *chosen;
+
+    let who = Reader { consumer: Some(reader), ..query.caller.describe(serving, Some(&view.state)) };
+    if let Some(rollout) = rollout {
+        serving.health.record_served(rollout, id, &who, delivery, serving.clock().monotonic());
+    }
+    let served =
+        ServedValue { store, secret: id, name: secret.name, version, tag: value_id.tag(), which: query.wanted.which };
+    serving.table.open_row(who, served)
 }
 
 /// The result of [`check_and_unlock`].
@@ -144,13 +170,21 @@ pub(crate) fn check_permission<'a>(
     query: &Query<'_>,
 ) -> Result<Permitted<'a>, LookupError> {
     let Query { caller, wanted, freshness } = *query;
-    let state = &view.state;
 
     let consumer = identify_caller(serving, view, caller, freshness)?;
     // A stale state may lack the binding, so check freshness first.
     check_freshness(serving, view, freshness)?;
 
-    let Granted { id, secret, .. } = find_granted(state, &consumer, wanted)?;
+    check_granted(view, consumer, wanted)
+}
+
+/// Like [`check_permission`], for a caller that is already identified.
+pub(crate) fn check_granted<'a>(
+    view: &'a View,
+    consumer: ConsumerRef,
+    wanted: &LookupTarget,
+) -> Result<Permitted<'a>, LookupError> {
+    let Granted { id, secret, .. } = find_granted(&view.state, &consumer, wanted)?;
     check_not_revoked(view, &consumer, wanted, id)?;
 
     Ok(Permitted { view, reader: consumer, store: secret.store, id, secret })
@@ -183,7 +217,11 @@ pub(crate) fn check_not_revoked(
 
 /// If the edge has received a newer state that it could not write to disk, checks that the newer state has not
 /// destroyed this version or moved it to a key domain that the edge does not hold.
-fn check_version_remains(permitted: &Permitted<'_>, version: Version, disk: DiskRead) -> Result<(), LookupError> {
+pub(crate) fn check_version_remains(
+    permitted: &Permitted<'_>,
+    version: Version,
+    disk: DiskRead,
+) -> Result<(), LookupError> {
     let Some(newer) = &permitted.view.unstored else { return Ok(()) };
     let secret = newer.secret(permitted.store, permitted.id)?.ok_or(LookupError::Unstored)?;
     // An evicted version was not withdrawn. It is the best that this edge has, if it may read the secret's newer values.
@@ -323,7 +361,7 @@ fn grant_variable(
 }
 
 /// Whether a shared value might supply the variable only because the app's own store was deleted.
-fn is_uncovered(
+pub(crate) fn is_uncovered(
     state: &Propagated,
     consumer: &ConsumerRef,
     variable: &Variable<BoundSecret>,

@@ -38,6 +38,7 @@ use crate::{
         Reader,
         holders::{Moment, Run},
     },
+    prepare::Delivery,
 };
 
 /// The maximum length of a reported failure reason. Longer ones are truncated.
@@ -86,7 +87,14 @@ struct ObservedStage {
 }
 
 impl RolloutHealth {
-    pub(crate) fn record_served(&self, rollout: Position, secret: SecretId, reader: &Reader, now: Duration) {
+    pub(crate) fn record_served(
+        &self,
+        rollout: Position,
+        secret: SecretId,
+        reader: &Reader,
+        delivery: Delivery,
+        now: Duration,
+    ) {
         let mut health = self.0.lock();
         let Some(consumer) = &reader.consumer else { return };
 
@@ -98,6 +106,7 @@ impl RolloutHealth {
         let usage = observed.uses.entry(consumer.clone()).or_default().entry(secret).or_default();
         match (reader.origin.kind, reader.origin.pid) {
             (ReaderKind::Inspection, _) => {}
+            _ if delivery == Delivery::Watched => usage.was_watched = true,
             // Ignore `cinnabar exec` on another machine. It replaces itself with the user's command, and this edge
             // cannot watch that process, so a crash would go unnoticed.
             (ReaderKind::Exec, None) if reader.origin.address.is_some() => {}
@@ -243,6 +252,7 @@ impl Serving {
         let now = Moment::read(&**self.clock());
         accesses.holders.rollouts.retain(|rollout, _| running.contains_key(rollout));
         let staged: BTreeSet<_> = running.values().flatten().map(|(secret, _)| *secret).collect();
+        let watchers = self.journal.list_watchers();
         let runs = accesses.holders.take_runs(now.monotonic, |secret| staged.contains(&secret));
 
         for (rollout, secrets) in running {
@@ -278,7 +288,7 @@ impl Serving {
             let uses = observed.uses.clone();
             drop(health);
             if needs_evidence {
-                let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &uses, now)?;
+                let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &uses, &watchers, now)?;
                 reports.evidence.insert(rollout, EdgeEvidence { stage, has_soaked, ..found });
             }
         }

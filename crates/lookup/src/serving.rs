@@ -30,6 +30,7 @@ use types::{ConsumerRef, NodeId, Position, UnixMillis};
 use crate::{
     Age, Caller, Checkpoint, LookupError,
     access::{Accesses, table::AccessTable},
+    journal::Journal,
     pods::PodTokens,
     prepared::{CACHE_BYTES_DEFAULT, PreparedLookups, SWEEP_INTERVAL},
     rollout_health::RolloutHealth,
@@ -44,6 +45,8 @@ const BRANCHES_AGE_MAX: Duration = Duration::from_secs(600);
 /// One state and the settings that every lookup needs, which are decoded only once.
 #[derive(Clone)]
 pub(crate) struct View {
+    /// Counts the views of this process.
+    pub(crate) edition: u64,
     pub(crate) state: Propagated,
     /// A newer, verified state that the edge could not write to disk. It is used only to deny: a lookup must be allowed
     /// in both states.
@@ -59,6 +62,16 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// The newest verified state, stored or not.
+    pub(crate) fn newest(&self) -> &Propagated {
+        self.unstored.as_ref().unwrap_or(&self.state)
+    }
+
+    /// Returns a view that serves the same values, but denies whatever `newer` has withdrawn.
+    pub(crate) fn restricted_by(&self, newer: &Propagated) -> Self {
+        Self { unstored: Some(newer.clone()), ..self.clone() }
+    }
+
     pub(crate) fn position(&self) -> Position {
         self.state.position()
     }
@@ -86,6 +99,9 @@ pub struct Serving {
     /// The node has the role `relay`. It holds a state, but serves no lookups.
     pub(crate) only_relays: bool,
     view: ArcSwapOption<View>,
+    /// Held while the view is replaced.
+    replacing: Mutex<()>,
+    pub(crate) journal: Journal,
     checkpoint: ArcSwapOption<Checkpoint>,
     /// Set if log time may have moved back since the last checkpoint. The next checkpoint is then accepted even if its
     /// time is earlier.
@@ -112,6 +128,8 @@ impl Serving {
             edge: None,
             only_relays: false,
             view: ArcSwapOption::empty(),
+            replacing: Mutex::default(),
+            journal: Journal::default(),
             checkpoint: ArcSwapOption::empty(),
             is_checkpoint_void: AtomicBool::new(false),
             prepared: PreparedLookups::new(CACHE_BYTES_DEFAULT),
@@ -185,16 +203,29 @@ impl Serving {
         // Ignoring a corrupt edge record is safe: lookups in key domains that the edge does not hold still fail for
         // lack of keys.
         let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
-        let view = View { state, unstored: None, served, edge_offline_max, foreign, edge: self.edge };
+        let view = View { edition: 0, state, unstored: None, served, edge_offline_max, foreign, edge: self.edge };
 
         // Swap the view. Keep a state that could not be written to disk while it is still newer, so that its denials
         // still apply.
-        self.view.rcu(|before| {
+        self.replace_view(|before| {
             let unstored =
-                before.as_ref().and_then(|before| before.unstored.clone()).filter(|newer| newer.position() > position);
-            Some(Arc::new(View { unstored, ..view.clone() }))
+                before.and_then(|before| before.unstored.clone()).filter(|newer| newer.position() > position);
+            Some(View { unstored, ..view })
         });
         self.position.send_replace(Some(position));
+    }
+
+    /// Keeps the view if `make` returns `None`.
+    fn replace_view(&self, make: impl FnOnce(Option<&View>) -> Option<View>) {
+        let _replacing = self.replacing.lock();
+        let before = self.view.load_full();
+        let Some(mut view) = make(before.as_deref()) else { return };
+
+        if let Some(before) = &before {
+            view.edition = before.edition + 1;
+            self.journal.record(before, &view);
+        }
+        self.view.store(Some(Arc::new(view)));
     }
 
     /// Denies any access that `newer` has revoked. `newer` is a state that the edge received but could not write to
@@ -205,14 +236,9 @@ impl Serving {
             return;
         }
 
-        self.view.rcu(|view| {
-            let view = view.as_ref()?;
-            if newer.position() <= view.unstored.as_ref().unwrap_or(&view.state).position() {
-                return Some(view.clone());
-            }
-            Some(Arc::new(View { unstored: Some(newer.clone()), ..View::clone(view) }))
+        self.replace_view(|view| {
+            view.filter(|view| newer.position() > view.newest().position()).map(|view| view.restricted_by(newer))
         });
-
         // Wake the watches, so that they notice if they have lost access.
         self.position.send_modify(|_| {});
     }
@@ -247,6 +273,7 @@ impl Serving {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
             }
+            self.journal.sweep(self.clock.monotonic());
             self.pod_tokens.forget_expired(self.now());
             self.table.readers.drop_unused();
 
@@ -259,7 +286,7 @@ impl Serving {
 
     /// Returns the newest verified state, stored or not. It decides which nodes and CAs are trusted.
     pub fn newest_state(&self) -> Option<Propagated> {
-        self.view.load().as_ref().map(|view| view.unstored.as_ref().unwrap_or(&view.state).clone())
+        self.view.load().as_ref().map(|view| view.newest().clone())
     }
 
     /// Rejects all lookups from now on, because this node was revoked. Only a new process with another identity can

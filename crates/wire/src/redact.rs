@@ -35,6 +35,7 @@ redacted_debug! { v1::SetValueRequest {
 secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty, etag } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt, warning } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag, fallback_version, rollout } }
+redacted_debug! { v1::WatchedValue { name, variable, value as Length, version, tag, fallback_version } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
 redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms, warning, remove_after_ms } }
 redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warning, details } }

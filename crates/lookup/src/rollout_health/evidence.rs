@@ -5,10 +5,14 @@
 //! | `exec --on-change restart`, `render --watch` | every instance has reported success for the soak time, and runs |
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
+//! | `WatchAll` | like the first or the third row, once it reports |
 //! | a client that does not state its kind | its first read is as old as the soak time |
 //! | inspection, plain `exec` over TLS, a file without `on_change` or `check` | never |
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use state::{
     EdgeEvidence, Propagated, ReaderState, RecordError,
@@ -41,6 +45,8 @@ pub(super) struct CandidateUse {
     pub(super) needs_proof: bool,
     /// The candidate was read by a plain `exec` whose process this edge can observe.
     pub(super) was_executed: bool,
+    /// The candidate was sent to a watch on all names.
+    pub(super) was_watched: bool,
     pub(super) succeeded_at: Option<Duration>,
     /// Each error adds one and each success takes one away, so this stays above zero while most requests fail.
     pub(super) errors: u32,
@@ -124,7 +130,9 @@ impl Soak {
             return Some(ReaderState::Trying);
         }
 
-        let needs_proof = history.needs_proof || usage.was_executed && history.is_service;
+        // A watcher that reports its values, and leaves this secret out, does not hold it.
+        let is_watched = usage.was_watched && instances.best.is_some();
+        let needs_proof = history.needs_proof || is_watched || usage.was_executed && history.is_service;
         let since = if needs_proof { usage.succeeded_at } else { usage.succeeded_at.or(usage.read_at) };
         let tried = match since {
             Some(since) => Some(self.judge(since, self.now.monotonic)),
@@ -143,6 +151,7 @@ pub(super) fn gather(
     holders: &mut Holders,
     secrets: &[(SecretId, StagedRecord)],
     uses: &BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
+    watchers: &BTreeSet<ConsumerRef>,
     now: Moment,
 ) -> Result<EdgeEvidence, RecordError> {
     let mut evidence = EdgeEvidence::default();
@@ -159,7 +168,9 @@ pub(super) fn gather(
             uses.keys().chain(remembered).map(|consumer| (consumer.clone(), Instances::default())).collect();
         for (key, holder) in &holders.instances {
             if let Some((consumer, held)) = key.consumer.as_ref().zip(holder.secrets.get(secret)) {
-                soak.add_instance(consumers.entry(consumer.clone()).or_default(), key, holder, held);
+                let instances = consumers.entry(consumer.clone()).or_default();
+                instances.rereads |= watchers.contains(consumer);
+                soak.add_instance(instances, key, holder, held);
             }
         }
 
