@@ -120,8 +120,8 @@ pub enum LookupError {
     NoCandidateServed,
     /// The consumer has access to more secrets than fit in one list response.
     #[error(
-        "{consumer} may read more than {max} secrets, the most that a list can return: request each secret by \
-         name, or bind individual secrets instead of whole stores"
+        "{consumer} may read more than {max} secrets, the most that a list or a watch can have: request each \
+         secret by name, or bind individual secrets instead of whole stores"
     )]
     TooManyNames { consumer: ConsumerRef, max: usize },
     /// This node has no state yet.
@@ -163,6 +163,8 @@ pub enum LookupError {
         "this node cannot read the value from disk and is repairing its replica: retry shortly, or use another node"
     )]
     Unreadable,
+    #[error("this edge is overloaded, or its disk does not respond: reconnect, or use another edge")]
+    WatchStalled,
     /// This node was revoked, and must not serve any more.
     #[error("this edge has been revoked; use another edge")]
     NodeRevoked,
@@ -226,6 +228,7 @@ impl LookupError {
             Self::TooManyNames { .. } => ErrorKind::TooLarge,
             Self::KeyMissing { .. }
             | Self::Unreadable
+            | Self::WatchStalled
             | Self::Suspended
             | Self::Unstored
             | Self::NodeRevoked

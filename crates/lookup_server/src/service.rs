@@ -1,5 +1,5 @@
-//! Serves lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. Submodules add the framed
-//! protocol (`frames.rs`) and plain HTTP (`http.rs`, `plain_get.rs`).
+//! Serves lookups over gRPC: `Get`, `GetMany`, `List`, the watches and the pipelined `Stream`. Submodules add the
+//! framed protocol (`frames.rs`) and plain HTTP (`http.rs`, `plain_get.rs`).
 //!
 //! The server that mounts [`Service`] puts a [`ProvenPeer`](lookup::ProvenPeer) into the extensions of each request.
 //! The other part of a credential is the `authorization` metadata.
@@ -12,8 +12,8 @@
 //! Watches, streams and reply bytes are limited by permits. Only callers that exist in the current state get permits,
 //! and one caller gets at most a quarter (`permits.rs`).
 //!
-//! **Failure**: a rejected lookup fails a unary call. In the other calls, the error is one of the outcomes. When the
-//! node stops, streams end with "unavailable".
+//! **Failure**: a rejected lookup fails a unary call or `WatchAll`. In the other calls, the error is one of the
+//! outcomes. When the node stops, streams end with "unavailable".
 
 mod bounds;
 mod credential;
@@ -26,6 +26,7 @@ mod plain_get;
 mod tests;
 pub mod vault;
 mod wait;
+mod watch_all;
 
 use std::{
     pin::Pin,
@@ -62,6 +63,8 @@ pub(crate) use self::{
 
 /// The overhead in bytes that is charged for each reply, in addition to its values.
 const REPLY_WEIGHT: usize = 1024;
+/// Watches may follow this many names on average. Each takes about half a KiB.
+const NAMES_PER_WATCH: usize = 256;
 
 /// The limits of the service. One caller gets at most a quarter of the watches, streams and reply bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +105,7 @@ pub(crate) struct Service {
     node: NodeName,
     options: ServiceOptions,
     watches: Arc<Permits>,
+    watched_names: Arc<Permits>,
     streams: Arc<Permits>,
     reply_bytes: Arc<Permits>,
     /// Numbers the calls that came without an id.
@@ -124,6 +128,7 @@ impl Service {
             authenticator,
             node,
             watches: Permits::with_gauge("watches", options.watches_max, open_watches),
+            watched_names: Permits::new("watched names", options.watches_max.saturating_mul(NAMES_PER_WATCH)),
             streams: Permits::new("lookup streams", options.streams_max),
             reply_bytes: Permits::new("pending response bytes", options.reply_bytes_max),
             options,
@@ -472,6 +477,12 @@ impl v1::lookup_server::Lookup for Service {
         let begun = self.begin_watch(credential, request.into_inner()).await;
         let watching = begun.map_err(|error| self.report_error("watch", call_id.text(), &error))?;
         Ok(Response::new(Box::pin(stream::unfold(watching, OpenWatch::step))))
+    }
+
+    type WatchAllStream = Pin<Box<dyn Stream<Item = Result<v1::WatchAllReply, Status>> + Send>>;
+
+    async fn watch_all(&self, request: Request<v1::WatchAllRequest>) -> Result<Response<Self::WatchAllStream>, Status> {
+        watch_all::serve(self, request).await.map(Response::new)
     }
 
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;

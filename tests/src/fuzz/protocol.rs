@@ -111,13 +111,13 @@ messages! {
     RevokeNodeRequest => |message: v1::RevokeNodeRequest| {
         describe(parse::IdOrName::<types::NodeId, types::NodeName>::parse("node", message.node))
     },
-    ListBoundRequest, ReportUseRequest,
+    ListBoundRequest, ReportUseRequest, WatchAllRequest,
 }
 
 messages! {
     REPLIES, v1:
     ErrorDetail => |message| Some(wire::PublicError::from_detail(message).to_string()),
-    Found, GetManyReply, WatchReply, StreamReply, ListBoundReply, ReportUseReply,
+    Found, GetManyReply, WatchReply, WatchAllReply, StreamReply, ListBoundReply, ReportUseReply,
 }
 
 messages! {

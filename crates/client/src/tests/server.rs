@@ -417,6 +417,7 @@ impl v1::lookup_server::Lookup for Script {
     }
 
     type WatchStream = tokio_stream::Once<Result<v1::WatchReply, Status>>;
+    type WatchAllStream = tokio_stream::Iter<std::array::IntoIter<Result<v1::WatchAllReply, Status>, 2>>;
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
     async fn get(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::Found> {
@@ -439,6 +440,21 @@ impl v1::lookup_server::Lookup for Script {
         let position = Some(v1::Position { generation: 0, revision: calls });
         let found = look_up(request.into_inner().wanted).map(|found| v1::Found { version: calls, position, ..found });
         Ok(Response::new(tokio_stream::once(Ok(v1::WatchReply { outcome: Some(found.into()) }))))
+    }
+
+    /// Sends one update, which adds a name, and breaks off in the middle of the next. The resume token counts them.
+    async fn watch_all(&self, request: Request<v1::WatchAllRequest>) -> RpcResult<Self::WatchAllStream> {
+        let updates = request.get_ref().resume_token.len();
+        let part = |name: String| v1::WatchAllReply {
+            changed: vec![v1::WatchedValue { name, ..Default::default() }],
+            ..Default::default()
+        };
+        let update = v1::WatchAllReply {
+            complete: true,
+            resume_token: vec![0; updates + 1].into(),
+            ..part(updates.to_string())
+        };
+        Ok(Response::new(tokio_stream::iter([Ok(update), Ok(part("unfinished".into()))])))
     }
 
     async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> RpcResult<Self::StreamStream> {

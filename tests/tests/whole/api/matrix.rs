@@ -40,7 +40,7 @@ async fn rest_permissions_hold_for_sampled_callers() {
 }
 
 /// These calls need no role. The tests of the crates `control` and `lookup_server`, and `remote.rs`, cover them.
-const TESTED_ELSEWHERE: [&str; 10] = [
+const TESTED_ELSEWHERE: [&str; 11] = [
     "Consumers.CreateReadToken",
     "Logins.Create",
     "Logins.Describe",
@@ -50,6 +50,7 @@ const TESTED_ELSEWHERE: [&str; 10] = [
     "Lookup.List",
     "Lookup.ReportUse",
     "Lookup.Watch",
+    "Lookup.WatchAll",
     "Lookup.Stream",
 ];
 
