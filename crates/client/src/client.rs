@@ -464,6 +464,11 @@ impl Client {
         self.shared.current.load(Ordering::Relaxed)
     }
 
+    /// Leaves the current server, because one of its streams has failed.
+    pub(crate) fn fail_over(&self) {
+        self.fail_over_from(self.shared.current.load(Ordering::Relaxed));
+    }
+
     /// Fails over to the next server, unless another call already has.
     fn fail_over_from(&self, server: usize) {
         let advance =

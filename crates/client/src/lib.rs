@@ -50,6 +50,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod watch_all;
 
 pub use audit::AuditParts;
 pub use bytes::Bytes;
@@ -65,5 +66,6 @@ pub use retry::Retries;
 pub use snapshots::SavedParts;
 pub use trust::{trust_pem, trust_version};
 pub use types::{ClusterId, Generation, Position, Revision};
+pub use watch_all::{StoreWatch, Values, WatchAll};
 pub use wire::{ErrorKind, PublicError, ReaderKind, internal::RecoverRequest, v1};
 pub use zeroize::Zeroizing;

@@ -240,6 +240,14 @@ async fn watch_reconnects_at_last_seen_position() {
 }
 
 #[tokio::test]
+async fn watch_all_discards_an_unfinished_update_and_resumes() {
+    let server = Server::unix(Script::default()).await;
+    let mut watch = client(&server.socket).watch_all(v1::WatchAllRequest::default());
+    watch.next().await.unwrap();
+    assert_eq!(watch.next().await.unwrap().by_name.keys().collect::<Vec<_>>(), ["0", "1"]);
+}
+
+#[tokio::test]
 async fn watch_is_reusable_after_permanent_error() {
     let server = Server::unix(Script::failing([PublicError::new(ErrorKind::NotBound, "no").into()])).await;
     let mut watch = client(&server.socket).watch(get("A"));
