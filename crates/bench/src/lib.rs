@@ -26,6 +26,7 @@ mod scale;
 mod tree;
 mod usage;
 mod voters;
+mod watch;
 mod write;
 
 use cli_core::{BenchCommand, Failure, Global, Output};

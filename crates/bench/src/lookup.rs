@@ -31,6 +31,7 @@ use crate::{
     environment::{Environment, Span, Tally},
     records::Records,
     report::{Latencies, Measurement, Report},
+    watch::Watches,
 };
 
 /// The number of in-process lookups per round.
@@ -58,6 +59,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
     bar.finish_and_clear();
 
     let (_, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
+    let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
     let updater = if arguments.changes > 0 {
         let records = records.clone();
         let secrets = arguments.secrets;
@@ -91,7 +93,6 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
         }
 
         // Lookups inside the edge, without a transport.
-        let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
         let direct = DirectLookups::new(
             edge.lookup(),
             &records,
@@ -111,6 +112,13 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
         ensure!(!updater.is_finished(), "the secrets were not updated throughout the measurement");
         updater.abort();
     }
+
+    // The watches come last, so that their stores do not enlarge the state for the lookups.
+    let mut watches = Watches::open(edge.lookup(), &records, arguments.secrets).await?;
+    for rows in &mut measured {
+        rows.extend(watches.measure(environment.clock).await?);
+    }
+    drop(watches);
 
     report.rounds(&measured);
     report.fact(

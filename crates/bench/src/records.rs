@@ -28,6 +28,7 @@ const LIVE_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Records {
     operator: Client,
     account: Arc<str>,
+    store: &'static str,
     value_bytes: u32,
     comment: &'static str,
     /// The number of consumers to which the secrets are bound, round-robin.
@@ -51,6 +52,7 @@ impl Records {
         let records = Self {
             operator: operator.timeout(LIVE_TIMEOUT),
             account: account.into(),
+            store: STORE,
             value_bytes,
             comment: "made by cinnabar bench",
             consumers: 1,
@@ -107,7 +109,7 @@ impl Records {
             comment: self.comment.into(),
             ..Default::default()
         });
-        let store = Some(v1::StoreRef { account: self.account.to_string(), store: STORE.into() });
+        let store = Some(v1::StoreRef { account: self.account.to_string(), store: self.store.into() });
         let request = v1::CreateSecretsRequest { store, secrets: created.collect(), ..Default::default() };
 
         let reply = client.create_secrets(request).await.context("cannot create the secrets")?;
@@ -150,6 +152,32 @@ impl Records {
         let token =
             self.operator.create_consumer_token(request).await.context("cannot create the consumer's token")?.token;
         Ok(zeroize::Zeroizing::new(token))
+    }
+
+    /// Adds a store with `secrets` secrets, and a consumer of the same name that is bound to all of it. Returns the
+    /// store's records and the consumer's token.
+    pub(crate) async fn add_bound_store(&self, store: &'static str, secrets: u32) -> Result<(Self, String)> {
+        let operator = &self.operator;
+        let account = || self.account.to_string();
+        let room = Some(u64::from(u32::MAX));
+        let quota = v1::SetQuotaRequest { account: account(), secrets_max: room, ..Default::default() };
+        operator.set_quota(quota).await.context("cannot raise the quota")?;
+
+        let request = v1::CreateStoreRequest { account: account(), name: store.into(), ..Default::default() };
+        operator.create_store(request).await.context("cannot create the store")?;
+        let records = Self { store, ..self.clone() };
+        records.fill(secrets, &ProgressBar::hidden()).await?;
+
+        let consumer = || Some(v1::ConsumerRef { name: store.into(), ..self.reader(0) });
+        let request = v1::CreateConsumerRequest { consumer: consumer(), ..Default::default() };
+        operator.create_consumer(request).await.context("cannot create a consumer")?;
+        let target = Some(v1::bind_request::Target::Store(v1::StoreRef { account: account(), store: store.into() }));
+        let request = v1::BindRequest { consumer: consumer(), name: store.into(), target, ..Default::default() };
+        operator.bind(request).await.context("cannot bind")?;
+
+        let request = v1::CreateConsumerTokenRequest { consumer: consumer(), ..Default::default() };
+        let created = operator.create_consumer_token(request).await.context("cannot create the consumer's token")?;
+        Ok((records, created.token))
     }
 
     /// Lets a Kubernetes pod read as the first consumer. Returns the pod's token, which has realistic claims and key
@@ -253,7 +281,7 @@ impl Records {
     }
 
     fn secret(&self, number: u32) -> v1::SecretRef {
-        v1::SecretRef { account: self.account.to_string(), store: STORE.into(), secret: name(number) }
+        v1::SecretRef { account: self.account.to_string(), store: self.store.into(), secret: name(number) }
     }
 
     /// Runs `work` for each of the first `secrets` secrets, several at the same time.
