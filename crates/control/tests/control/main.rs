@@ -31,6 +31,7 @@ mod rotation;
 mod search;
 mod set_values;
 mod snapshots;
+mod store_writes;
 mod tokens;
 mod usage;
 mod workers;
