@@ -8,6 +8,7 @@ mod deleted;
 mod departures;
 mod doctor;
 mod enrolment;
+mod etags;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod health;
