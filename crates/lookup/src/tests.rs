@@ -12,4 +12,5 @@ mod stages;
 mod stress;
 mod tree;
 mod unstored;
+mod watch_all;
 mod watches;

@@ -32,6 +32,7 @@ mod rotation;
 mod search;
 mod set_values;
 mod snapshots;
+mod store_watches;
 mod store_writes;
 mod tokens;
 mod usage;

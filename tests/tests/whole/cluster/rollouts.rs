@@ -96,6 +96,33 @@ async fn render_resumes_health_reporting_after_edge_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn watched_candidate_is_evidence_only_once_its_use_is_reported() {
+    let fleet = start(1).await;
+    let client = fleet.reader("edge-1").client;
+    let consumer = Some(fleet.operator().web());
+    let mut watch = client.watch_all(v1::WatchAllRequest { consumer: consumer.clone(), ..Default::default() });
+    watch.next().await.unwrap();
+
+    roll_out(&fleet, "new", "canary=true", "100ms").await;
+    while watch.next().await.unwrap().by_name["DB"].value != b"new" {}
+
+    // The next update is the idle one, many soak times later.
+    let candidate = watch.next().await.unwrap().by_name["DB"].clone();
+    assert_eq!(candidate.fallback_version, 1);
+    let shown = v1::ShowSecretRequest { secret: Some(fleet.operator().secret("DB")) };
+    assert_eq!(fleet.operator().client.show_secret(shown).await.unwrap().current_version, 1);
+
+    let report = v1::ReportUseRequest { consumer, tags: vec![candidate.tag], following: true, ..Default::default() };
+    until("the promotion", async || {
+        client.report_use(report.clone()).await.unwrap();
+        let is_promoted = watch.next().await.unwrap().by_name["DB"].fallback_version == 0;
+        is_promoted.then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    until_rollout(&fleet, RolloutState::Promoted, 1, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rollout_waits_for_leftover_child_processes() {
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "2s").await;
