@@ -13,5 +13,6 @@ mod environments;
 mod fields;
 mod matrix;
 mod pods;
+mod programs;
 mod relays_page;
 mod remote;
