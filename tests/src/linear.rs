@@ -18,6 +18,7 @@
 //! **Limit**: a history may create each key only once. A test that recreates a deleted name must use a new key,
 //! because the product also treats it as a different secret.
 
+mod key;
 mod order;
 #[cfg(test)]
 mod tests;

@@ -1,39 +1,26 @@
-//! The Wing-Gong-Lowe linearizability search for one key.
+//! The Wing-Gong-Lowe linearizability search.
 //!
 //! The start and end events of all operations form one list, sorted by time. An operation can be linearized next if it
-//! starts before the first remaining end event. The search applies it to the key's state and unlinks both of its
+//! starts before the first remaining end event. The search applies it to the model's state and unlinks both of its
 //! events. On reaching the end of an unapplied operation, it backtracks. Each combination of applied operations and
 //! state is memoised, and never explored twice.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, hash::Hash};
 
-use super::{Call, NEVER, Op, Outcome};
+use super::NEVER;
 
-/// The key's version, or `None` if it does not exist.
-type KeyState = Option<u64>;
+/// An operation with its response, and the rules of the object that it works on.
+pub(super) trait Operation: Copy {
+    type State: Copy + Default + Eq + Hash;
 
-const FIRST_VERSION: u64 = 1;
+    fn began(&self) -> u64;
 
-/// Returns the state after `call`, or `None` if its response is impossible in state `key`. A no-op without a response
-/// also returns `None`, because the search can omit it.
-fn step(key: KeyState, call: &Call) -> Option<KeyState> {
-    let written = |version: u64| match call.outcome {
-        Outcome::Written { version: returned, .. } if returned == version => Some(Some(version)),
-        Outcome::Unknown => Some(Some(version)),
-        _ => None,
-    };
+    /// [`NEVER`] if there was no response.
+    fn ended(&self) -> u64;
 
-    match (call.op, key) {
-        (Op::Create { .. }, None) => written(FIRST_VERSION),
-        (Op::Create { .. }, Some(_)) => (call.outcome == Outcome::Exists).then_some(key),
-        (Op::Set { .. } | Op::Delete | Op::Read, None) => (call.outcome == Outcome::Missing).then_some(key),
-        (Op::Set { expect: Some(expect), .. }, Some(current)) if expect != current => {
-            (call.outcome == Outcome::Mismatch).then_some(key)
-        }
-        (Op::Set { .. }, Some(current)) => written(current + 1),
-        (Op::Delete, Some(_)) => matches!(call.outcome, Outcome::Deleted { .. } | Outcome::Unknown).then_some(None),
-        (Op::Read, Some(current)) => (call.outcome == Outcome::Seen(current)).then_some(key),
-    }
+    /// Returns the next state, or `None` if the response is impossible in `state`. A no-op without a response also
+    /// returns `None`, because the search can omit it.
+    fn step(&self, state: Self::State) -> Option<Self::State>;
 }
 
 /// The start or end of the call with this index.
@@ -73,19 +60,19 @@ impl EventList {
 }
 
 /// An operation that the search has linearized, with the information needed to undo it.
-struct Applied {
+struct Applied<State> {
     call: usize,
     /// List index of the call's start event.
     begin: usize,
-    state_before: KeyState,
+    state_before: State,
 }
 
 /// Builds the event list. Also returns the list index of each call's end event.
-fn build_list(calls: &[Call]) -> (EventList, Vec<Option<usize>>) {
-    let begins = calls.iter().enumerate().map(|(number, call)| (call.began, Event::Begin(number)));
-    let ends = calls.iter().enumerate().filter(|(_, call)| call.outcome != Outcome::Unknown && call.ended != NEVER);
+fn build_list(calls: &[impl Operation]) -> (EventList, Vec<Option<usize>>) {
+    let begins = calls.iter().enumerate().map(|(number, call)| (call.began(), Event::Begin(number)));
+    let ends = calls.iter().enumerate().filter(|(_, call)| call.ended() != NEVER);
     let mut timed: Vec<(u64, Event)> =
-        begins.chain(ends.map(|(number, call)| (call.ended, Event::End(number)))).collect();
+        begins.chain(ends.map(|(number, call)| (call.ended(), Event::End(number)))).collect();
     timed.sort_by_key(|(time, _)| *time);
 
     let mut ends = vec![None; calls.len()];
@@ -107,17 +94,14 @@ fn build_list(calls: &[Call]) -> (EventList, Vec<Option<usize>>) {
 }
 
 /// Succeeds if some order explains all responses. Otherwise returns the call that blocked the longest attempt.
-pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
-    // Drop reads that got no response, because they fit any order.
-    let calls: Vec<Call> =
-        calls.iter().filter(|call| call.outcome != Outcome::Unknown || call.op != Op::Read).copied().collect();
-    let (mut list, ends) = build_list(&calls);
+pub(super) fn check<Call: Operation>(calls: &[Call]) -> Result<(), Call> {
+    let (mut list, ends) = build_list(calls);
 
     let mut remaining = ends.iter().flatten().count();
     let mut applied_bits = vec![0_u64; calls.len().div_ceil(64)];
-    let mut tried: HashSet<(Vec<u64>, KeyState)> = HashSet::new();
-    let mut path: Vec<Applied> = Vec::new();
-    let mut key = None;
+    let mut tried: HashSet<(Vec<u64>, Call::State)> = HashSet::new();
+    let mut path: Vec<Applied<Call::State>> = Vec::new();
+    let mut state = Call::State::default();
     let mut index = 0;
     let mut furthest = 0;
     let mut stuck = None;
@@ -126,7 +110,7 @@ pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
         match list.next(index) {
             Some((at, Event::Begin(number))) => {
                 index = at;
-                let Some(after) = step(key, &calls[number]) else { continue };
+                let Some(after) = calls[number].step(state) else { continue };
                 applied_bits[number / 64] |= 1 << (number % 64);
                 if !tried.insert((applied_bits.clone(), after)) {
                     applied_bits[number / 64] &= !(1 << (number % 64));
@@ -134,13 +118,13 @@ pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
                 }
 
                 // Linearize this call, and rescan from the head.
-                path.push(Applied { call: number, begin: at, state_before: key });
+                path.push(Applied { call: number, begin: at, state_before: state });
                 list.unlink(at);
                 if let Some(end) = ends[number] {
                     list.unlink(end);
                     remaining -= 1;
                 }
-                key = after;
+                state = after;
                 index = 0;
             }
             Some((_, Event::End(number))) => {
@@ -157,7 +141,7 @@ pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
                 }
                 list.relink(last.begin);
                 applied_bits[last.call / 64] &= !(1 << (last.call % 64));
-                key = last.state_before;
+                state = last.state_before;
                 index = last.begin;
             }
             // Any remaining operations got no response, so they may never have taken effect.
