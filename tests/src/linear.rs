@@ -15,11 +15,12 @@
 //! 1. There are no false positives. A missing response, or an error unrelated to the key, is never a violation.
 //! 2. This module uses nothing from the product except [`Position`].
 //!
-//! **Limit**: a history may create each key only once. A test that recreates a deleted name must use a new key,
-//! because the product also treats it as a different secret.
+//! A [`Call`]'s key may be created only once. Atomic writes, which also delete names and create them again, use keys of
+//! their own: [`store`] has the rules by which the same search checks them.
 
 mod key;
 mod order;
+pub mod store;
 #[cfg(test)]
 mod tests;
 mod wgl;
@@ -124,6 +125,8 @@ pub struct Began(u64);
 pub struct History {
     /// Operations at control nodes.
     pub calls: Vec<Call>,
+    /// Atomic writes and lists at control nodes.
+    pub store_calls: Vec<store::Call>,
     /// Lookups at edges.
     pub lookups: Vec<Lookup>,
     /// The position at which each key was bound, indexed by key.
@@ -159,7 +162,8 @@ impl History {
             wgl::check(&calls)
                 .map_err(|stuck| Violation(format!("key {key} is not linearizable: nothing explains {stuck:?}")))?;
         }
-        Ok(())
+        wgl::check(&self.store_calls)
+            .map_err(|stuck| Violation(format!("the store is not linearizable: nothing explains {stuck:?}")))
     }
 
     /// Checks that positions, versions, real time and the responses of edges agree. The error names operations that
@@ -190,6 +194,12 @@ impl Recorder {
     pub fn record_call(&self, client: u32, key: u32, op: Op, Began(began): Began, outcome: Outcome) {
         let ended = if outcome == Outcome::Unknown { NEVER } else { self.tick() };
         self.with_history(|history| history.calls.push(Call { client, key, op, outcome, began, ended }));
+    }
+
+    /// Records an atomic write or a list.
+    pub fn record_store_call(&self, Began(began): Began, op: store::Op) {
+        let ended = self.tick();
+        self.with_history(|history| history.store_calls.push(store::Call { op, began, ended }));
     }
 
     /// Records the response of an edge.

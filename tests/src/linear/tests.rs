@@ -158,7 +158,8 @@ fn search_rejects_non_linearizable_histories() {
 
 /// Asserts that the order check accepts the history if and only if `valid`. Key 0 is bound at position 1.2.
 fn assert_ordered(calls: &[Call], lookups: &[Lookup], valid: bool, what: &str) {
-    let history = History { calls: calls.to_vec(), lookups: lookups.to_vec(), bound: vec![at(2)] };
+    let history =
+        History { calls: calls.to_vec(), lookups: lookups.to_vec(), bound: vec![at(2)], ..History::default() };
     assert_eq!(history.ordered().is_ok(), valid, "{what}: {:?}", history.ordered());
 }
 

@@ -5,6 +5,9 @@
 //! Readers look the secrets up at both edges, with and without a minimum position. Each phase of the load starts only
 //! after its fault is injected, so every fault overlaps with operations. [`tests::linear`] then checks the history. It
 //! must also reject falsified versions of it: a stale read, an old value at an edge, or swapped writes.
+//! Each client also runs a [`StoreWriter`], on other names.
+
+mod store_writer;
 
 use std::{
     collections::BTreeMap,
@@ -25,6 +28,8 @@ use tests::{
 use tokio::{sync::Semaphore, task::JoinSet};
 use types::Position;
 use wire::{ErrorKind, v1};
+
+use self::store_writer::StoreWriter;
 
 /// Clients of the control nodes. All of them work on the same keys.
 const CLIENTS: u32 = 8;
@@ -115,6 +120,7 @@ impl Caller {
 
     /// Works until no more operations are allowed.
     async fn work(mut self) {
+        let mut store_writer = StoreWriter::new(self.number, self.operator.clone(), self.fixture.recorder.clone());
         while let Ok(permit) = self.fixture.permits.clone().acquire_owned().await {
             permit.forget();
 
@@ -126,7 +132,7 @@ impl Caller {
                 4..=6 => Op::Set { value: self.value(), expect: self.seen.get(&key).copied().or(Some(1)) },
                 _ => Op::Read,
             };
-            self.run_operation(key, op).await;
+            tokio::join!(self.run_operation(key, op), store_writer.run_operation());
         }
     }
 
@@ -414,6 +420,7 @@ async fn history_is_linearizable_under_leader_kill_and_partition() {
     // Guard against a history that passes only because it is trivial.
     assert!(written >= PHASE_OPERATIONS && seen >= PHASE_OPERATIONS / 2 && mismatches > 0, "too little happened");
     assert!(history.lookups.len() >= 100, "too few lookups");
+    store_writer::assert_eventful(&history);
 
     // The checker must reject falsified versions of the same history.
     let stale = with_a_stale_read(&history);
