@@ -3,6 +3,8 @@
 
 #[path = "docs/configuration.rs"]
 mod configuration;
+#[path = "docs/protocol.rs"]
+mod protocol;
 #[path = "docs/references.rs"]
 mod references;
 #[path = "docs/schema.rs"]
