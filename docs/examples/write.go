@@ -1,8 +1,9 @@
-// Usage: write STORE NAME. Creates or updates a secret with each line of stdin.
+// Usage: write STORE. Each line of stdin has a user and a password, which are written together.
 package main
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"fmt"
 	"log"
@@ -11,21 +12,16 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	_ "google.golang.org/grpc/health"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
-	"google.golang.org/grpc/status"
 
-	pb "writer/cinnabar/v1"
+	pb "example/cinnabar/v1"
 )
-
-var token = strings.TrimSpace(string(must(os.ReadFile(os.Getenv("TOKEN_FILE")))))
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -34,82 +30,30 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func connect(addresses string) *grpc.ClientConn {
+func main() {
 	nodes, state := manual.NewBuilderWithScheme("cinnabar"), resolver.State{}
-	for _, address := range strings.Split(addresses, ",") {
+	for _, address := range strings.Split(os.Getenv("CONTROL"), ",") {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
 	}
 	nodes.InitialState(state)
-	tls := must(credentials.NewClientTLSFromFile(os.Getenv("CA_FILE"), ""))
-	config := `{"loadBalancingConfig": [{"round_robin": {}}], "healthCheckConfig": {"serviceName": ""}}`
-	return must(grpc.Dial("cinnabar:///control.cinnabar.internal",
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
-		grpc.WithResolvers(nodes), grpc.WithTransportCredentials(tls), grpc.WithDefaultServiceConfig(config)))
-}
+	secrets := pb.NewSecretsClient(must(grpc.Dial("cinnabar:///control.cinnabar.internal", grpc.WithResolvers(nodes),
+		grpc.WithDefaultServiceConfig(string(must(os.ReadFile("service-config.json")))),
+		grpc.WithTransportCredentials(must(credentials.NewClientTLSFromFile(os.Getenv("CA_FILE"), ""))),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))))
+	token := "Bearer " + strings.TrimSpace(string(must(os.ReadFile(os.Getenv("TOKEN_FILE")))))
 
-// call retries for a minute. Every attempt has the same RequestId, so a write is applied once. It returns nil if the secret does not
-// exist.
-func call[Request, Reply any](method func(context.Context, Request, ...grpc.CallOption) (Reply, error), request Request) Reply {
-	for end := time.Now().Add(time.Minute); ; {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		reply, err := method(metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token), request)
+	for lines := bufio.NewScanner(os.Stdin); must(lines.Scan(), lines.Err()); {
+		user, password, _ := bytes.Cut(lines.Bytes(), []byte(" "))
+		put := []*pb.SecretPut{{Name: "DB_USER", Value: user}, {Name: "DB_PASSWORD", Value: password}}
+		request := &pb.WriteSecretsRequest{Store: &pb.StoreRef{Store: os.Args[1]}, Put: put, WaitMs: 5000, RequestId: uuid.NewString()}
+		ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(context.Background(), "authorization", token), time.Minute)
+		reply := must(secrets.Write(ctx, request))
 		cancel()
-		if err == nil {
-			return reply
-		}
-		code, delay := status.Code(err), 200*time.Millisecond
-		reason, retry := code.String(), code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled
-		for _, detail := range status.Convert(err).Details() {
-			switch detail := detail.(type) {
-			case *errdetails.ErrorInfo:
-				reason = detail.Reason
-			case *errdetails.RetryInfo:
-				retry, delay = true, detail.RetryDelay.AsDuration()
-			}
-		}
-		if reason == "NO_SECRET" {
-			return reply
-		}
-		if !retry || time.Now().After(end) {
-			log.Fatalf("%s: %s", reason, status.Convert(err).Message())
-		}
-		time.Sleep(delay)
-	}
-}
 
-func main() {
-	connection := connect(os.Getenv("CONTROL"))
-	secrets, receipts := pb.NewSecretsClient(connection), pb.NewReceiptsClient(connection)
-	store, lines := &pb.StoreRef{Store: os.Args[1]}, bufio.NewScanner(os.Stdin)
-	secret := &pb.SecretRef{Store: os.Args[1], Secret: os.Args[2]}
-	var expected *uint64
-	var receipt *pb.Receipt
-	version, isStaged := uint64(0), false
-
-	for must(lines.Scan(), lines.Err()) {
-		update := &pb.SetValueRequest{Secret: secret, Value: lines.Bytes(), ExpectVersion: expected, RequestId: uuid.NewString()}
-		if reply := call(secrets.SetValue, update); reply != nil {
-			version, receipt, isStaged = reply.Version, reply.Receipt, reply.Rollout != nil
-		} else {
-			first := []*pb.NewSecret{{Name: secret.Secret, Value: lines.Bytes()}}
-			created := call(secrets.Create, &pb.CreateSecretsRequest{Store: store, Secrets: first, RequestId: uuid.NewString()})
-			version, receipt = created.Secrets[0].CurrentVersion, created.Receipt
+		state := "live"
+		if reply.Rollout != nil {
+			state = "staged"
 		}
-		expected = &version
+		fmt.Printf("version %d is %s on %d of %d edges\n", reply.Secrets[1].Version, state, reply.Live.EdgesLive, reply.Live.EdgesKnown)
 	}
-
-	if receipt == nil {
-		log.Fatal("stdin is empty")
-	}
-	if isStaged {
-		log.Fatalf("version %d is being rolled out in stages, so the old value is still in use", version)
-	}
-	for attempt := 0; attempt < 6; attempt++ {
-		live := call(receipts.WaitLive, &pb.WaitLiveRequest{Position: receipt.Position, Store: store, DeadlineMs: 5000})
-		if live.EdgesLive >= live.EdgesKnown && live.ControlsUnheard == 0 {
-			fmt.Printf("version %d is live on %d edges\n", version, live.EdgesLive)
-			return
-		}
-	}
-	log.Fatalf("version %d is saved, but has not reached every edge", version)
 }

@@ -4,7 +4,9 @@ import os
 from pathlib import Path
 
 import grpc
-from cinnabar.v1.secrets_pb2 import SetValueRequest
+from cinnabar.v1.receipts_pb2 import WaitLiveRequest
+from cinnabar.v1.receipts_pb2_grpc import ReceiptsStub
+from cinnabar.v1.secrets_pb2 import SetValueRequest, WriteSecretsRequest
 from cinnabar.v1.secrets_pb2_grpc import SecretsStub
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.rpc.error_details_pb2 import ErrorInfo
@@ -34,3 +36,9 @@ for channel, size, compression, kind in [
     error, info = SecretsStub(channel).SetValue.future(SetValueRequest(value=bytes(size)), compression=compression).exception(), ErrorInfo()
     assert "cinnabar-error-bin" in dict(error.trailing_metadata()), error
     assert rpc_status.from_call(error).details[0].Unpack(info) and info.metadata["error_kind"] == kind, info
+
+# One edge is down. The counts arrive although the call's deadline is shorter than the wait.
+write = WriteSecretsRequest(store={"store": "default"}, put=[{"name": "KEY", "value": b"2"}])
+position = SecretsStub(control).Write(write).receipt.position
+live = ReceiptsStub(control).WaitLive(WaitLiveRequest(position=position, deadline_ms=60_000), timeout=5)
+assert live.edges_live < live.edges_known == 2, live

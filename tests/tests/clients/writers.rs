@@ -1,9 +1,9 @@
-//! Runs the examples of `docs/guides/write-from-a-program.md`, and gRPC's standard tools.
+//! Runs the examples of the guides on writing and reading from a program, and gRPC's standard tools.
 
 use std::{
     fs,
     io::Write,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Stdio},
 };
 
@@ -14,13 +14,13 @@ use tests::{
     support::api::text,
 };
 use types::CONTROL_SERVER_NAME;
-use wire::v1;
 
-const WRITES: u64 = 50;
+/// The number of writes that each writer has before it when a fault begins.
+const BURST: usize = 12;
 
-struct Writer(Child);
+struct Running(Child);
 
-impl Drop for Writer {
+impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -39,8 +39,9 @@ async fn prepare_project(fleet: &Fleet) -> Programs {
     let leader = fleet.leader().await;
     let mut nodes = fleet.names(Role::Control);
     nodes.sort_by_key(|name| *name != leader);
-    let programs = Programs::new(&fleet.dir().join("src/writer"), &fleet.credentials().0).with(&[
+    let programs = Programs::new(&fleet.dir().join("src/example"), &fleet.credentials().0).with(&[
         ("CONTROL", &nodes.iter().map(|name| fleet.address(name).to_string()).collect::<Vec<_>>().join(",")),
+        ("SOCKET", fleet.socket("edge-1").to_str().unwrap()),
         ("CA_FILE", "ca.pem"),
         ("TOKEN_FILE", "token"),
         ("ROOT", concat!(env!("CARGO_MANIFEST_DIR"), "/..")),
@@ -49,97 +50,147 @@ async fn prepare_project(fleet: &Fleet) -> Programs {
     ]);
 
     let created =
-        fleet.cli.ok(&["--format", "json", "token", "create", "writer", "--grant", "admin@shop/default"]).await.json();
+        fleet.cli.ok(&["--format", "json", "token", "create", "writer", "--grant", "admin@shop"]).await.json();
     fs::write(programs.home().join("token"), text(&created, "token")).unwrap();
 
-    let script = r#"cp -r "$ROOT"/{proto,docs/examples/write.*} . && ln -s "$CLIENTS/node-grpc/node_modules" .
+    let script = r#"cp -r "$ROOT"/{proto,docs/examples/*} . && ln -s "$CLIENTS/node-grpc/node_modules" .
         python3 -m grpc_tools.protoc -I proto --python_out=. --grpc_python_out=. proto/cinnabar/v1/*.proto"#;
     run_script(&programs, 0, script).await;
     programs
 }
 
-async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands: &[&str]) {
-    let operator = fleet.operator();
-    let leader = fleet.leader().await;
-    let read_log = |index: usize| fs::read_to_string(programs.home().join(format!("{index}.log"))).unwrap_or_default();
-    let wait_for_version = async |index: usize, version: u64| {
-        let request = v1::ShowSecretRequest { secret: Some(operator.secret(&format!("KEY{index}"))) };
-        until("a write", async || match operator.client.show_secret(request.clone()).await {
-            Ok(secret) if secret.current_version >= version => Ok(secret),
-            _ => Err(read_log(index)),
-        })
-        .await
-        .current_version
-    };
+/// The writer and the reader of one language, with an app of their own.
+struct Pair {
+    app: &'static str,
+    home: PathBuf,
+    write_command: String,
+    writer: Running,
+    _reader: Running,
+    sent: usize,
+}
 
-    let start = |(index, command)| {
-        let script = format!("exec {command} default KEY{index} >{index}.log 2>&1");
-        Writer(programs.command(Path::new("sh")).args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap())
-    };
-    let mut writers: Vec<_> = commands.iter().enumerate().map(start).collect();
-    let send = |number: u64| {
-        for writer in &writers {
-            writeln!(writer.0.stdin.as_ref().unwrap(), "value {number}").unwrap();
+impl Pair {
+    /// In `command`, `*` stands for `write` or `read`.
+    async fn start(fleet: &Fleet, programs: &Programs, app: &'static str, command: &str) -> Self {
+        let home = programs.home().to_owned();
+        let token_file = home.join(format!("{app}.token"));
+        fleet.cli.ok(&["app", "create", app]).await;
+        fleet.cli.ok(&["consumer", "token", "create", app, "--out", token_file.to_str().unwrap()]).await;
+
+        let spawn = |script: String| {
+            Running(programs.command(Path::new("sh")).args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap())
+        };
+        let write_command = format!("{} {app}", command.replace('*', "write"));
+        let writer = spawn(format!("exec {write_command} >{app}.written 2>>{app}.errors"));
+        let read_command = command.replace('*', "read");
+        let reader =
+            spawn(format!(r#"TOKEN_FILE={app}.token exec {read_command} "$SOCKET" >{app}.read 2>>{app}.errors"#));
+        Self { app, home, write_command, writer, _reader: reader, sent: 0 }
+    }
+
+    fn read_log(&self, extension: &str) -> String {
+        fs::read_to_string(self.home.join(self.app).with_extension(extension)).unwrap_or_default()
+    }
+
+    fn send_burst(&mut self) {
+        for _ in 0..BURST {
+            self.sent += 1;
+            writeln!(self.writer.0.stdin.as_ref().unwrap(), "user-{0} password-{0}", self.sent).unwrap();
         }
-    };
-
-    send(1);
-    for index in 0..commands.len() {
-        wait_for_version(index, 1).await;
     }
 
-    // Kill the leader while writes are in flight.
-    for number in 2..WRITES {
-        send(number);
-    }
-    wait_for_version(0, 3).await;
-    fleet.kill(&leader);
-    send(WRITES);
-
-    // Each write must have created exactly one version.
-    for (index, (writer, command)) in writers.iter_mut().zip(commands).enumerate() {
-        drop(writer.0.stdin.take());
-        let status =
-            until("the writer to exit", async || writer.0.try_wait().unwrap().ok_or_else(|| read_log(index))).await;
-        assert!(
-            status.success() && read_log(index).contains(&format!("version {WRITES} is live on 1 edges")),
-            "{command}: {}",
-            read_log(index)
-        );
-
-        assert_eq!(wait_for_version(index, WRITES).await, WRITES);
-        let name = format!("KEY{index}");
-        let found = fleet.reader("edge-1").get_at(&name, operator.bind(&name, &name).await).await.unwrap();
-        assert_eq!(found.value, format!("value {WRITES}").as_bytes());
-
-        // A second run updates the secret, and an error names its reason.
-        let again = run_script(programs, 0, &format!("{command} default {name}")).await;
-        assert!(again.stdout.contains(&format!("version {} is live", WRITES + 1)), "{again:?}");
-        let empty = run_script(programs, 1, &format!("echo | {command} default {name}")).await;
-        assert!(empty.stderr.to_lowercase().contains("empty"), "{empty:?}");
+    async fn wait_for_last_write(&self) {
+        until(self.app, async || {
+            let is_written = self.read_log("written").lines().count() == self.sent;
+            let is_read = self.read_log("read").ends_with(&format!("password-{}\n", self.sent));
+            (is_written && is_read).then_some(()).ok_or_else(|| self.read_log("errors"))
+        })
+        .await;
     }
 
-    // With a default rollout plan, the examples must report that the new version is not live yet.
-    fleet.cli.ok(&["rollout", "default", "default", "--stages", "50%,100%", "--soak", "1h"]).await;
-    for (index, command) in commands.iter().enumerate() {
-        let staged = run_script(programs, 1, &format!("printf 'one\\ntwo\\n' | {command} default STAGED{index}")).await;
-        assert!(staged.stderr.contains("version 2 is being rolled out"), "{staged:?}");
+    fn check_logs(&self) {
+        for (version, line) in (1..).zip(self.read_log("written").lines()) {
+            assert!(line.starts_with(&format!("version {version} is live")), "{}: write {version}: {line}", self.app);
+        }
+
+        let mut last = 1;
+        for line in self.read_log("read").lines() {
+            let number = (last..=self.sent).find(|number| line == format!("user-{number} password-{number}"));
+            last = number.unwrap_or_else(|| panic!("{}: the reader held {line:?} after write {last}", self.app));
+        }
+    }
+}
+
+async fn write_during(pairs: &mut [Pair], fault: impl Future<Output = ()>) {
+    pairs.iter_mut().for_each(Pair::send_burst);
+    fault.await;
+    for pair in pairs {
+        pair.wait_for_last_write().await;
+    }
+}
+
+async fn run_through_faults(fleet: &mut Fleet, programs: &Programs, commands: &[(&'static str, &str)]) {
+    let mut pairs = Vec::new();
+    for (app, command) in commands {
+        pairs.push(Pair::start(fleet, programs, app, command).await);
+    }
+    write_during(&mut pairs, async {}).await;
+
+    for _ in 0..2 {
+        // Finding the leader takes long enough for the first writes to be under way.
+        let mut leader = String::new();
+        write_during(&mut pairs, async {
+            leader = fleet.leader().await;
+            fleet.kill(&leader);
+        })
+        .await;
+        fleet.start_node(&leader).await;
+    }
+
+    for node in [fleet.names(Role::Control), fleet.names(Role::Edge)].concat() {
+        write_during(&mut pairs, async {
+            fleet.stop(&node).await;
+            fleet.start_node(&node).await;
+        })
+        .await;
+    }
+
+    for pair in &pairs {
+        pair.check_logs();
+        let empty = run_script(programs, 1, &format!("echo user | {}", pair.write_command)).await;
+        assert!(empty.stderr.contains("empty"), "{empty:?}");
+
+        fleet.cli.ok(&["rollout", "default", pair.app, "--stages", "100%", "--soak", "100ms"]).await;
+        let staged = run_script(programs, 0, &format!("echo staged pair | {}", pair.write_command)).await;
+        assert!(staged.stdout.contains("is staged on 1 of 1 edges"), "{staged:?}");
+    }
+
+    // The readers report what they use, so the rollouts finish.
+    for pair in &pairs {
+        let secret = format!("{}/DB_PASSWORD", pair.app);
+        until("the promotion", async || {
+            let shown = fleet.cli.ok(&["--format", "json", "secret", "show", &secret]).await.json();
+            (shown["version"] == pair.sent + 1).then_some(()).ok_or_else(|| shown.to_string())
+        })
+        .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn examples_write_exactly_once_through_failover() {
+async fn examples_keep_pairs_together_through_kills_and_restarts() {
     let mut fleet = Fleet::start(3, 1).await;
     let programs = prepare_project(&fleet).await;
-    let rust = std::env::current_exe().unwrap().with_file_name("../examples/write");
-    write_through_failover(&mut fleet, &programs, &["python3 write.py", "node write.mjs", rust.to_str().unwrap()])
-        .await;
+    let rust = std::env::current_exe().unwrap().with_file_name("../examples/*");
+    let commands = [("python", "python3 *.py"), ("node", "node *.mjs"), ("rust", rust.to_str().unwrap())];
+    run_through_faults(&mut fleet, &programs, &commands).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn standard_grpc_services_and_error_details_work() {
     let edge = format!("\n[certificates]\nnames = ['{}.', 'edge.example']\n", CONTROL_SERVER_NAME.to_uppercase());
-    let fleet = Fleet::start_with(1, 1, FleetOptions { edge, ..Default::default() }).await;
+    let mut fleet = Fleet::start_with(1, 2, FleetOptions { edge, ..Default::default() }).await;
+    fleet.operator().until_live(fleet.operator().create_bound("KEY", b"1").await).await;
+    fleet.kill("edge-2");
 
     // An edge's certificate never gets the control nodes' server name.
     let names = PeerCertificate::read_pem(&fleet.data("edge-1").join("identity/node.pem"))
@@ -164,9 +215,11 @@ async fn heavy_go_example_and_grpcurl_work() {
         export PATH=$GOROOT/bin:$CLIENTS/go/bin:$CLIENTS/ecosystem/files/bin:$PATH
         export GO111MODULE=off CGO_ENABLED=0 GOCACHE=$CLIENTS/cache/go
         python3 -m grpc_tools.protoc -I proto --go_out=. --go-grpc_out=. proto/cinnabar/v1/*.proto
-        gofmt write.go | diff write.go -
-        go build write.go
-        go vet write.go
+        for file in write.go read.go; do
+            gofmt $file | diff $file -
+            go build $file
+            go vet $file
+        done
         export TOKEN=$(cat token)
         for what in describe grpc.health.v1.Health/Check; do
             grpcurl -cacert ca.pem -expand-headers -H 'authorization: Bearer ${TOKEN}' "${CONTROL%%,*}" $what
@@ -174,7 +227,8 @@ async fn heavy_go_example_and_grpcurl_work() {
     let run = run_script(&programs, 0, script).await;
     assert!(run.stdout.contains("rpc SetValue") && run.stdout.contains("\"SERVING\""), "{run:?}");
 
-    write_through_failover(&mut fleet, &programs, &["./write"]).await;
+    // Debian's gRPC for Go is from before retries were on by default.
+    run_through_faults(&mut fleet, &programs.with(&[("GRPC_GO_RETRY", "on")]), &[("go", "./*")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
