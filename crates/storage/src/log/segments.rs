@@ -16,8 +16,13 @@ use super::{
     marks::{HighWaterMark, MarkFile, SlotValue},
 };
 
-/// The log preallocates a segment in parts of this size.
-const PART_BYTES: u64 = 1 << 20;
+/// The log preallocates a segment in this many parts, if their size is within the bounds below.
+const PARTS: u64 = 64;
+const PART_BYTES_MIN: u64 = 64 << 10;
+const PART_BYTES_MAX: u64 = 1 << 20;
+/// Once a segment is half full, the next one grows by this many bytes for each that is appended. All nodes get there at
+/// the same change, so zeroing it in one go would stall those that share a disk.
+const SPARE_GROWTH: u64 = 3;
 
 pub(super) enum Operation {
     /// Adds entries. `first` must be the next index of the log.
@@ -318,8 +323,9 @@ impl SegmentLog {
 
     /// True if [`SegmentLog::prepare_spare`] has work to do.
     pub(super) fn wants_spare(&self) -> bool {
-        self.spare.as_ref().is_none_or(|spare| spare.filled < spare.len)
-            && self.active().is_some_and(|segment| self.offset > segment.len / 2 && self.spare_failed != segment.number)
+        let Some(active) = self.active().filter(|segment| segment.number != self.spare_failed) else { return false };
+        let due = self.offset.saturating_sub(active.len / 2) * SPARE_GROWTH;
+        self.spare.as_ref().map_or(due > 0, |spare| spare.filled < due.min(spare.len))
     }
 
     /// Preallocates a part of the next segment early, so that no write has to wait for a whole segment to be zeroed. If
@@ -330,7 +336,8 @@ impl SegmentLog {
         let len = self.segment_bytes.next_multiple_of(ALIGN);
 
         let begun = self.spare.take().map_or_else(|| Preallocated::create(&*self.disk, &path, len), Ok);
-        let filled = begun.and_then(|mut spare| spare.fill(&path, spare.filled + PART_BYTES).map(|()| spare));
+        let part = (len / PARTS).clamp(PART_BYTES_MIN, PART_BYTES_MAX);
+        let filled = begun.and_then(|mut spare| spare.fill(&path, spare.filled + part).map(|()| spare));
         match filled {
             Ok(spare) => self.spare = Some(spare),
             Err(error) => {
@@ -384,9 +391,10 @@ impl Preallocated {
     /// Fills the file with zeros up to `end`, but not past its length. Each part has its own sync, because one large
     /// sync would delay every other sync on the disk.
     fn fill(&mut self, path: &PathBuf, end: u64) -> Result<(), LogError> {
-        let zeros = vec![0; (self.len - self.filled).min(PART_BYTES) as usize];
-        while self.filled < end.min(self.len) {
-            let count = (self.len - self.filled).min(PART_BYTES);
+        let end = end.min(self.len);
+        let zeros = vec![0; (end - self.filled).min(PART_BYTES_MAX) as usize];
+        while self.filled < end {
+            let count = (end - self.filled).min(PART_BYTES_MAX);
             self.file.write_all_at(&zeros[..count as usize], self.filled).map_err(LogError::io("preallocate", path))?;
             self.file.sync_data().map_err(LogError::io("sync", path))?;
             self.filled += count;

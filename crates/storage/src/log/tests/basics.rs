@@ -368,3 +368,20 @@ proptest! {
         while Record::decode(&mut fields).is_some() {}
     }
 }
+
+#[test]
+fn next_segment_is_zeroed_gradually_and_in_time() {
+    const SEGMENT_BYTES: usize = 1 << 20;
+    let disk = SimDisk::new();
+    let options = LogOptions { segment_bytes: SEGMENT_BYTES as u64, ..LogOptions::new(DIR) };
+    let (log, _) = LogWriter::open(Arc::new(disk.clone()), options, Drive::Inline).unwrap();
+
+    let mut zeroed = 0;
+    for index in 0..110 {
+        append(&log, index, vec![entry(index, 8000)]).unwrap();
+        let spare = disk.read(&Path::new(DIR).join("0000000000000002.new")).unwrap_or_default();
+        assert!(spare.len() - zeroed <= 64 << 10);
+        zeroed = spare.len();
+    }
+    assert_eq!(zeroed, SEGMENT_BYTES);
+}
