@@ -112,6 +112,7 @@ impl StoreWatch {
         let open = |channel, request| async move { SecretsClient::new(channel).watch(request).await };
         let parts = self.link.receive_update(&self.request, open, |part| part.complete).await?;
         self.request.after = parts.last().and_then(|last| last.position);
+        self.request.history = parts.last().map_or(0, |last| last.history);
         Ok(parts)
     }
 }

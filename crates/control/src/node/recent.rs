@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use parking_lot::Mutex;
 use state::{ChangeSet, TypedKey};
 use tokio::sync::watch;
-use types::{Position, SecretId, SecretName, StoreId};
+use types::{Hash, Position, SecretId, SecretName, StoreId};
 
 /// The maximum number of tracked secrets. When it is exceeded, the oldest change is evicted. Every untracked secret is
 /// then assumed to have last changed at the evicted change's position.
@@ -42,6 +42,13 @@ struct Inner {
     events: VecDeque<StoreEvent>,
     /// `events` is complete after this position.
     events_floor: Position,
+    /// Each of the latest positions but the newest, with its [`identify_history`].
+    histories: VecDeque<(Position, u64)>,
+}
+
+/// Tells two histories apart that have reached the same position.
+pub(crate) fn identify_history(chain_hash: Hash) -> u64 {
+    u64::from_be_bytes(chain_hash.as_bytes().first_chunk().copied().unwrap_or_default())
 }
 
 impl RecentChanges {
@@ -54,7 +61,12 @@ impl RecentChanges {
     /// Remembers the secrets that a change set has changed.
     pub(crate) fn applied(&self, set: &ChangeSet) {
         let position = set.position();
+        let previous = *self.tracked.borrow();
         let mut inner = self.lock();
+        if inner.histories.len() == SECRETS_MAX {
+            inner.histories.pop_front();
+        }
+        inner.histories.push_back((previous, identify_history(set.header.previous)));
 
         for change in &set.changes {
             let secret = match change.key.decode() {
@@ -65,6 +77,11 @@ impl RecentChanges {
                 }
                 Ok(TypedKey::Store { store } | TypedKey::StoreScopes { store }) => {
                     inner.events.push_back(StoreEvent { position, store, removed: None });
+                    continue;
+                }
+                // A new feature level can change what every secret shows, such as its etag.
+                Ok(TypedKey::Settings) => {
+                    inner.events_floor = position;
                     continue;
                 }
                 _ => continue,
@@ -84,11 +101,17 @@ impl RecentChanges {
             inner.floor = inner.floor.max(oldest);
         }
         while inner.events.len() > SECRETS_MAX {
-            inner.events_floor = inner.events.pop_front().map_or(position, |oldest| oldest.position);
+            let Some(oldest) = inner.events.pop_front() else { break };
+            inner.events_floor = inner.events_floor.max(oldest.position);
         }
 
         drop(inner);
         self.tracked.send_replace(position);
+    }
+
+    /// Whether this node knows that it has passed through `position` with this history.
+    pub(crate) fn has_passed(&self, position: Position, history: u64) -> bool {
+        self.lock().histories.binary_search(&(position, history)).is_ok()
     }
 
     pub(crate) fn watch_tracked(&self) -> watch::Receiver<Position> {

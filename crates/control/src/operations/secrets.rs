@@ -59,6 +59,7 @@ use crate::{
     core::Core,
     error::{ApiError, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
+    node::recent::identify_history,
     operations::{
         legacy::{self, scopes::scopes_for_level},
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
@@ -516,6 +517,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
             secrets: lists::show_secrets(&core, &state, &found.items)?,
             next_page: page_token(found.next),
             readers_since_ms: state.readers_since()?.map_or(0, UnixMillis::get),
+            history: identify_history(state.chain_hash()),
             filter: message.filter,
             position: Some(state.position().into()),
         })

@@ -42,13 +42,19 @@ async fn watch_continues_a_list_until_its_token_is_revoked() {
     let listed =
         follower.list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() }).await.unwrap();
     client.write_secrets(write(&[("A", "2")], &["B"])).await.unwrap();
-    let mut watch = follower.watch_secrets(v1::WatchSecretsRequest { store: store("default"), after: listed.position });
+    let follow =
+        |after, history| follower.watch_secrets(v1::WatchSecretsRequest { store: store("default"), after, history });
+    let mut watch = follow(listed.position, listed.history);
     assert_eq!(receive(&mut watch).await, ["-B", "A@2"]);
 
     client.write_secrets(write(&[("B", "again"), ("D", "1")], &["A"])).await.unwrap();
     assert_eq!(receive(&mut watch).await, ["-A", "B@1", "D@1"]);
-    let mut fresh = follower.watch_secrets(v1::WatchSecretsRequest { store: store("default"), after: None });
-    assert_eq!(receive(&mut fresh).await, ["*", "B@1", "C@1", "D@1"]);
+
+    // Without a position, or with one from a history that this cluster lacks, a watch starts over.
+    let future = Some(v1::Position { generation: 1, revision: 99_999 });
+    for (after, history) in [(None, 0), (listed.position, !listed.history), (future, 0)] {
+        assert_eq!(receive(&mut follow(after, history)).await, ["*", "B@1", "C@1", "D@1"]);
+    }
 
     client.revoke_token(v1::RevokeTokenRequest { token_id: token.token_id, ..Default::default() }).await.unwrap();
     client.write_secrets(write(&[("UNSEEN", "1")], &[])).await.unwrap();

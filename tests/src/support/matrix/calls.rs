@@ -200,7 +200,7 @@ fn secrets() -> Vec<Call> {
             v1::ListSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()
         }),
         call("Secrets.Watch", |tenant, _| {
-            v1::WatchSecretsRequest { store: tenant.store(), after: None }.encode_to_vec()
+            v1::WatchSecretsRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()
         }),
         call("Secrets.Browse", |tenant, _| {
             v1::BrowseSecretsRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()

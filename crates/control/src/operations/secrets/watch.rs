@@ -11,14 +11,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use state::{Key, Right, State};
+use state::{Feature, Key, Right, State};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::{Position, SecretName, StoreId, TokenId};
 use wire::{
     ErrorKind,
-    parse::{self, FieldError, IdOrName, StoreTarget},
+    parse::{self, IdOrName, StoreTarget},
     v1,
 };
 
@@ -30,9 +30,11 @@ use crate::{
     },
     core::Core,
     error::{ApiError, shutting_down},
+    node::recent::identify_history,
     operations::{
         lists,
         resolve::{self, parse_required},
+        write::require_feature,
     },
 };
 
@@ -81,13 +83,19 @@ async fn start(
 
     let (caller, state) = core.identify_on_newest(&call).await?;
     let store = resolve::store(&state, &caller, &target)?;
-    if after > state.position() {
-        return Err(FieldError::new("after", format_args!("is {after}, which does not exist yet")).into());
-    }
+    require_feature(&state, Feature::Etags, "this call")?;
     let permits = (call.begin_wait()?, core.watches.acquire(&caller)?);
 
+    let mut tracked = core.recent.watch_tracked();
+    tracked.wait_for(|tracked| *tracked >= state.position()).await.map_err(|_| shutting_down())?;
+    let can_continue = match message.history {
+        0 => after <= state.position(),
+        history if after == state.position() => history == identify_history(state.chain_hash()),
+        history => core.recent.has_passed(after, history),
+    };
+
     let mut watch = StoreWatch {
-        tracked: core.recent.watch_tracked(),
+        tracked,
         core: core.clone(),
         call,
         // A name could come to mean another store.
@@ -95,7 +103,7 @@ async fn start(
             account: Some(IdOrName { id: Some(store.account), name: None }),
             store: IdOrName { id: Some(store.id), name: None },
         },
-        seen: after,
+        seen: if can_continue { after } else { Position::default() },
         unsent: BTreeSet::new(),
         listing: Listing::Done,
         owes_part: true,
@@ -226,6 +234,7 @@ impl StoreWatch {
             removed,
             complete,
             position: complete.then(|| self.seen.into()),
+            history: if complete { identify_history(state.chain_hash()) } else { 0 },
         })
     }
 }
