@@ -122,7 +122,17 @@ async fn plan_stages_updates_but_not_creations_and_excludes_deletions() {
         assert_eq!(error.reason, "deletion_beside_rollout");
     }
 
-    let staged = client.write_secrets(write(&[("A", "2"), ("NEW", "1")], &[])).await.unwrap();
+    let send = async |message| {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("authorization", node.bearer().parse().unwrap());
+        let response = v1::secrets_client::SecretsClient::new(node.channel(None)).write(request).await.unwrap();
+        let warning = response.metadata().get(wire::WARNING_METADATA).unwrap().to_str().unwrap();
+        assert!(warning.contains("NEW is not part of the rollout"), "{warning}");
+        response.into_inner()
+    };
+    let split = write(&[("A", "2"), ("NEW", "1")], &[]);
+    send(dry(&split)).await;
+    let staged = send(split).await;
     assert!(staged.rollout.is_some() && staged.secrets[0].staged && !staged.secrets[1].staged);
     assert_eq!(show(&client, "A").await.unwrap().current_version, 1);
     client.write_secrets(write(&[("NEWER", "1")], &["OLD"])).await.unwrap();

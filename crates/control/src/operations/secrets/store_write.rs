@@ -191,7 +191,7 @@ impl Request {
         let needs_newest = |resolved: &Resolved<'_>| resolved.updates.iter().any(|(_, found)| found.is_json_object);
         let (_, reply) = commit_confirmed(core, call, find, needs_newest, plan).await?;
 
-        let mut response = self.build_response(&core.consensus.local_state(), &reply)?;
+        let mut response = self.build_response(call, &core.consensus.local_state(), &reply)?;
         if waiting.is_some()
             && let Ok(counter) = self.prepare_counter(core, call)
         {
@@ -230,7 +230,7 @@ impl Request {
         let reply = dry_run(core, call, &state, caller.principal(), planned).await?;
 
         // The new ids and etags exist only in the copy of the state.
-        let mut secrets = self.build_response(&state, &reply)?.secrets;
+        let mut secrets = self.build_response(call, &state, &reply)?.secrets;
         for (put, shown) in self.puts.iter().zip(&mut secrets) {
             (shown.id, shown.etag) = match state.secret_by_name(resolved.store.id, &put.name)? {
                 Some((id, record)) => (id.to_string(), state.compute_etag(id, record.stamp()).to_string()),
@@ -355,10 +355,14 @@ impl Request {
     }
 
     /// The response depends only on the request and the reply, so a retry gets the same one.
-    fn build_response(&self, state: &State, reply: &Reply) -> Result<v1::WriteSecretsReply, ApiError> {
+    fn build_response(&self, call: &Call, state: &State, reply: &Reply) -> Result<v1::WriteSecretsReply, ApiError> {
         let ReplyBody::SecretsWritten { secrets, rollout, .. } = &reply.body else { return Err(wrong_reply()) };
         let sorted: BTreeSet<_> = self.puts.iter().map(|put| &put.name).collect();
         let by_name: BTreeMap<_, _> = sorted.into_iter().zip(secrets.iter().copied()).collect();
+
+        if rollout.is_some() {
+            call.lock_trace().warnings.extend(warn_about_unstaged(&by_name, reply));
+        }
 
         let mut shown = Vec::new();
         for Put { name, .. } in &self.puts {
@@ -380,6 +384,22 @@ impl Request {
             live: None,
         })
     }
+}
+
+/// The writer may expect readers to get all its values together.
+fn warn_about_unstaged(written: &BTreeMap<&SecretName, WrittenSecret>, reply: &Reply) -> Option<String> {
+    let has_changed_at_once =
+        |secret: &WrittenSecret| !secret.is_staged && secret.stamp.revision == reply.position.revision;
+    let mut unstaged = written.iter().filter(|(_, secret)| has_changed_at_once(secret));
+
+    let (first, _) = unstaged.next()?;
+    let names = match unstaged.count() {
+        0 => first.to_string(),
+        more => format!("{first} and {more} more"),
+    };
+    Some(format!(
+        "the change to {names} is not part of the rollout: it applies at once, and stays if the rollout fails"
+    ))
 }
 
 fn forget_comparisons(mut body: CommandBody) -> CommandBody {
