@@ -190,6 +190,10 @@ fn build_status(code: Code, error: PublicError) -> Status {
     let message = std::mem::take(&mut detail.message);
     let mut metadata = MetadataMap::new();
     metadata.insert_bin(ERROR_METADATA, BinaryMetadataValue::from_bytes(&detail.encode_to_vec()));
+    // A full quota has the same code as `busy`, which retry policies list. A negative delay makes them give up.
+    if code == Code::ResourceExhausted && standard.retry_info().is_none() {
+        metadata.insert("grpc-retry-pushback-ms", tonic::metadata::MetadataValue::from_static("-1"));
+    }
 
     // Omit the standard `google.rpc` details from a large error. They repeat everything in Base64, and many clients
     // accept only 8 KiB of headers.
@@ -319,6 +323,14 @@ mod tests {
                 response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum::<usize>()
                     < 8192
             );
+        }
+    }
+
+    #[test]
+    fn only_permanent_exhaustion_stops_retry_policies() {
+        for (kind, stops) in [(ErrorKind::QuotaExceeded, true), (ErrorKind::Busy, false)] {
+            let status = Status::from(PublicError::new(kind, "no room"));
+            assert_eq!(status.metadata().contains_key("grpc-retry-pushback-ms"), stops);
         }
     }
 }
