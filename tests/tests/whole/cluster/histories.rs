@@ -39,6 +39,7 @@ const KEYS: u32 = 4;
 const READERS: u32 = 2;
 /// Total number of operations between two faults.
 const PHASE_OPERATIONS: usize = 60;
+const CREATE_ATTEMPTS_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for one request. It is longer than an election, and shorter than the injected partition.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -112,8 +113,13 @@ impl Caller {
     /// All clients try to create every key. Only one of them can succeed.
     async fn create_all(mut self) -> Self {
         for key in 0..KEYS {
-            let value = self.value();
-            self.run_operation(key, Op::Create { value }).await;
+            // An attempt without a response may have created nothing.
+            for _ in 0..CREATE_ATTEMPTS_MAX {
+                let value = self.value();
+                if self.run_operation(key, Op::Create { value }).await != Outcome::Unknown {
+                    break;
+                }
+            }
         }
         self
     }
@@ -137,7 +143,7 @@ impl Caller {
     }
 
     /// Runs one operation and records it.
-    async fn run_operation(&mut self, key: u32, op: Op) {
+    async fn run_operation(&mut self, key: u32, op: Op) -> Outcome {
         let began = self.fixture.recorder.begin();
         let outcome = self.send(key, op).await.unwrap_or_else(|error| outcome_of_error(&error));
         self.fixture.recorder.record_call(self.number, key, op, began, outcome);
@@ -151,6 +157,7 @@ impl Caller {
             Outcome::Seen(version) => _ = self.seen.insert(key, version),
             _ => {}
         }
+        outcome
     }
 
     async fn send(&self, key: u32, op: Op) -> Result<Outcome, ClientError> {
