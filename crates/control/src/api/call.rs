@@ -109,7 +109,7 @@ pub(crate) struct Trace {
     pub(crate) token: Option<TokenId>,
     /// What the caller should know about a change that has succeeded, one sentence each.
     pub(crate) warnings: Vec<String>,
-    /// Counts a write among the concurrent ones. A write that goes on to wait drops it early.
+    /// Counts a write among the concurrent ones. It is released before the write waits for edges.
     pub(crate) change_permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
