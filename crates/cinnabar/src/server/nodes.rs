@@ -1,7 +1,7 @@
 //! Runs `control`, `edge` and `config`. A server loads its configuration, opens its keys, joins its cluster if
 //! necessary, serves, and drains. SIGHUP reloads its rules.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, fs::File, path::PathBuf, time::Duration};
 
 use cli_core::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, failed, misused};
 use control::{Control, ControlOptions};
@@ -9,7 +9,7 @@ use edge::{Edge, EdgeOptions};
 use keeper::KeyStore;
 use node_admin::snapshot::read_recovery_key;
 use runtime::{
-    RealClock, config,
+    RealClock, RealDisk, config,
     config::{Checks, ControlConfig, EdgeConfig, LogConfig, WorkersConfig},
     listen::PassedSockets,
     process,
@@ -17,7 +17,7 @@ use runtime::{
     telemetry,
     telemetry::Metrics,
 };
-use seams::Clock;
+use seams::{Clock, Disk};
 use startup::{
     joining,
     preflight::{Preflight, find_program, require_socket},
@@ -37,6 +37,7 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     let deadline = config.shutdown.deadline;
     let metrics = start_telemetry(&config.log)?;
     let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+    tokio::spawn(log_while_disk_hangs(config.node.data_dir.clone()));
 
     // Decrypt the node's keys, and join the cluster if necessary.
     let keys = tokio::select! {
@@ -115,6 +116,7 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
         reject_clients_on_failure(config::load(&arguments.config).map_err(misused), &passed).await?;
     let metrics = reject_clients_on_failure(start_telemetry(&config.log), &passed).await?;
     let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+    tokio::spawn(log_while_disk_hangs(config.node.data_dir.clone()));
 
     let starting = async {
         let store = KeyStore::edge(&config).with_config_file(&arguments.config);
@@ -165,6 +167,25 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
         ));
     }
     drained.map_err(failed)
+}
+
+/// Startup writes to the data directory before it opens the health endpoint, so only the log can say why it waits.
+async fn log_while_disk_hangs(data: PathBuf) {
+    const FIRST_PAUSE: Duration = Duration::from_secs(3);
+    const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+    let dir = data.clone();
+    // A frozen file system blocks changes, and a stalled device blocks syncs.
+    let mut probe = tokio::task::spawn_blocking(move || {
+        let opened = File::open(&dir)?;
+        opened.set_modified(opened.metadata()?.modified()?)?;
+        RealDisk.sync_dir(&dir)
+    });
+
+    let mut backoff = types::Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+    while seams::timeout(&RealClock::new(), backoff.next_pause(), &mut probe).await.is_none() {
+        tracing::error!(data_dir = %data.display(), "startup is waiting for the disk, which hangs or is frozen");
+    }
 }
 
 /// If `step` failed, rejects the clients queued on the sockets that systemd holds. An edge that fails at every start

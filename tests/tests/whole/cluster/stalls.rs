@@ -88,6 +88,22 @@ async fn edges_with_hung_disks_still_enforce_revocations() {
     assert!(!log(&fleet, "relay").contains("share an identity"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_starts_on_a_hung_disk_says_so() {
+    let mut fleet = start_cluster(1, 1).await;
+    fleet.kill("edge-1");
+    fleet.delay_syncs("edge-1", HUNG);
+    fleet.launch("edge-1");
+
+    until("the reason", async || {
+        let log = log(&fleet, "edge-1");
+        if log.contains("startup is waiting for the disk") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    fleet.delay_syncs("edge-1", Duration::ZERO);
+    fleet.until_health("edge-1", "/readyz", 200).await;
+}
+
 /// Restarts an edge, and starts a copy of its data directory beside it.
 async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server {
     let name = format!("{edge}-clone");
