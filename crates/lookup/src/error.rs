@@ -287,6 +287,7 @@ impl From<RecordError> for LookupError {
                 tracing::error!(%error, cause = %source, "cannot read a record: the replica is corrupt");
                 Self::Corrupt
             }
+            RecordError::Read(_) => Self::Unreadable,
             RecordError::Unreadable { source, .. } => {
                 tracing::warn!(%error, cause = %source, "a large value is temporarily unreadable");
                 Self::Unreadable

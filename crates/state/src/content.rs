@@ -31,6 +31,8 @@ const PREFETCH_OFFSET: usize = 19;
 /// The bucket number of a record that has not been hashed yet. Such a record's bucket and hash are computed on every
 /// access.
 const UNHASHED: u16 = u16::MAX;
+/// The bucket number that marks a deletion in an overlay.
+const TOMBSTONE: u16 = u16::MAX - 1;
 
 /// A record with its key. Clones share the same allocation.
 #[derive(Clone)]
@@ -110,8 +112,8 @@ impl Content {
         })))
     }
 
-    /// Like [`Content::copied`], but leaves the hashing to [`Content::store_hashes`], which another thread may call.
-    pub(crate) fn unhashed(key: Key, bytes: &[u8]) -> Self {
+    /// Like [`Content::copied`], for a record that is hashed later or never.
+    pub fn unhashed(key: Key, bytes: &[u8]) -> Self {
         let needed = bytes.len() + if key.is_propagated() { HASH_BYTES } else { 0 };
         macro_rules! smallest_of {
             ($($capacity:literal),*) => {
@@ -132,6 +134,15 @@ impl Content {
             leaf: OnceLock::new(),
             location: Location::Memory(Bytes::copy_from_slice(bytes)),
         })))
+    }
+
+    /// Creates the marker that hides a record in the layers below an overlay. It has no bucket and no hash.
+    pub(crate) fn tombstone(key: Key) -> Self {
+        Self(Repr::Short(Arc::new(Short { key, bucket: TOMBSTONE, len: 0, buffer: [0; PREFETCH_OFFSET + 1] })))
+    }
+
+    pub(crate) fn is_tombstone(&self) -> bool {
+        self.stored_bucket() == Some(TOMBSTONE)
     }
 
     /// Computes and caches the bucket and hash of a propagated record. Call this before the record is shared.
@@ -180,6 +191,16 @@ impl Content {
             Repr::Short(short) => &short.key,
             Repr::Long(long) => &long.key,
         }
+    }
+
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
+        self.inline().unwrap_or_default()
+    }
+
+    /// Returns the bytes, copying them for a short record.
+    pub fn to_bytes(&self) -> Bytes {
+        self.bytes(self.key()).unwrap_or_default()
     }
 
     /// The bytes, if they are in memory.

@@ -73,6 +73,28 @@ pub(crate) fn hash_list(label: &str, parts: &[&[u8]], hashes: impl IntoIterator<
     to_hash(&flushed.finish())
 }
 
+/// Computes [`hash_list`] from hashes that arrive one at a time.
+pub(crate) struct ListHasher(Context);
+
+impl ListHasher {
+    pub(crate) fn new(label: &str, part: &[u8]) -> Self {
+        let mut context = Context::new(&SHA256);
+        for part in [label.as_bytes(), part] {
+            context.update(&(part.len() as u32).to_be_bytes());
+            context.update(part);
+        }
+        Self(context)
+    }
+
+    pub(crate) fn add(&mut self, hash: Hash) {
+        self.0.update(hash.as_bytes());
+    }
+
+    pub(crate) fn finish(self) -> Hash {
+        to_hash(&self.0.finish())
+    }
+}
+
 /// The hash of a record, which is a leaf of the state's Merkle tree.
 pub fn leaf(key: &Key, value: &[u8]) -> Hash {
     hash_parts("cinnabar record v1", &[key.as_bytes(), value])

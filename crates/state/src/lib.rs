@@ -87,10 +87,10 @@ pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKi
 pub use large::{LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
-    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, ServedState, StateLoader, bucket_hash,
-    state_root_of_buckets,
+    BUCKETS, Basis, BucketSizes, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode, RecordError,
+    ServedState, StateLoader, bucket_hash, merge_entries, state_root_of_buckets,
 };
-pub use reads::{Read, trace_reads};
+pub use reads::{Read, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody, WrittenSecret};
 pub use state::{

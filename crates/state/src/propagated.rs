@@ -17,7 +17,9 @@
 mod accept;
 mod buckets;
 mod changed;
+mod layers;
 mod load;
+mod merge;
 mod readers;
 
 use std::sync::Arc;
@@ -25,13 +27,15 @@ use std::sync::Arc;
 use types::{ChainId, Generation, Hash, Position, UnixMillis, debug_invariant};
 
 pub use accept::ChainError;
-pub use buckets::{BUCKETS, bucket_hash, state_root_of_buckets};
+pub use buckets::{BUCKETS, BucketSizes, bucket_hash, state_root_of_buckets};
 pub use changed::Basis;
+pub use layers::{Entries, Layer, ReadError, ReadMode};
 pub use load::StateLoader;
+pub use merge::merge_entries;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content};
 
-use crate::{BatchStatement, ChangeSet, Content, Key, LargeValues, Prefix, Signed, map::Records};
+use crate::{BatchStatement, ChangeSet, Content, Key, Keyspace, LargeValues, Prefix, Signed, map::Records};
 
 /// The end of a chain of change sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,12 +58,25 @@ impl Default for ChainHead {
 /// The propagated records at one position.
 #[derive(Clone, Default)]
 pub struct Propagated {
+    /// All records on a control node, and the resident ones on an edge.
     pub(crate) records: Records,
-    buckets: buckets::Buckets,
+    layout: Layout,
     changed: changed::ChangeTracker,
     head: ChainHead,
     /// The backend for large values; `None` if all values are in memory.
     backend: Option<Arc<dyn LargeValues>>,
+}
+
+#[derive(Clone)]
+enum Layout {
+    InMemory(buckets::Buckets),
+    Layered(layers::Stack),
+}
+
+impl Default for Layout {
+    fn default() -> Self {
+        Self::InMemory(buckets::Buckets::default())
+    }
 }
 
 /// The state that an edge serves, with the verified signature that covers it.
@@ -113,9 +130,12 @@ impl Propagated {
     }
 
     /// The root of the Merkle tree over all records. The first call after a change rehashes the modified buckets, and
-    /// all clones share the result.
+    /// all clones share the result. On an edge it is the [assumed](Propagated::assume_root) root.
     pub fn state_root(&self) -> Hash {
-        self.buckets.state_root()
+        match &self.layout {
+            Layout::InMemory(buckets) => buckets.state_root(),
+            Layout::Layered(stack) => stack.root.unwrap_or(Hash::ZERO),
+        }
     }
 
     /// The size of all keys and values, excluding map overhead. An offloaded value counts as
@@ -132,13 +152,26 @@ impl Propagated {
         self.len() == 0
     }
 
-    pub fn get(&self, key: &Key) -> Option<&Content> {
-        self.records.get(key)
+    /// The map with the records under a key or prefix. An edge must use the fallible readers for paged records.
+    #[inline]
+    fn map_for(&self, key: &[u8]) -> &Records {
+        assert!(self.stack_for(key).is_none(), "a paged record was expected in memory");
+        &self.records
     }
 
-    /// Records whose keys start with `prefix`, sorted by key.
+    fn buckets(&self) -> &buckets::Buckets {
+        let Layout::InMemory(buckets) = &self.layout else { unreachable!("an edge's state has no buckets") };
+        buckets
+    }
+
+    /// Finds a record in memory. On an edge, it must be resident.
+    pub fn get(&self, key: &Key) -> Option<&Content> {
+        self.map_for(key.as_bytes()).get(key)
+    }
+
+    /// Records whose keys start with `prefix`, sorted by key. On an edge, they must be resident.
     pub fn scan<'a>(&'a self, prefix: &'a Prefix) -> impl Iterator<Item = (&'a Key, &'a Content)> {
-        self.records.scan(prefix.as_bytes(), None)
+        self.map_for(prefix.as_bytes()).scan(prefix.as_bytes(), None)
     }
 
     /// Like [`Propagated::scan`], but starts after the key `after`.
@@ -147,7 +180,7 @@ impl Propagated {
         prefix: &'a Prefix,
         after: Option<&'a Key>,
     ) -> impl Iterator<Item = (&'a Key, &'a Content)> {
-        self.records.scan(prefix.as_bytes(), after.map(Key::as_bytes))
+        self.map_for(prefix.as_bytes()).scan(prefix.as_bytes(), after.map(Key::as_bytes))
     }
 
     /// Like [`Propagated::scan`], but skips the first `skip` records. It also returns how many records it could skip.
@@ -156,30 +189,40 @@ impl Propagated {
         prefix: &'a Prefix,
         skip: usize,
     ) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
-        self.records.scan_skipping(prefix.as_bytes(), skip)
+        self.map_for(prefix.as_bytes()).scan_skipping(prefix.as_bytes(), skip)
     }
 
     /// Lists the keys whose records differ in another version of this state. Returns `None` if finding them would take
     /// more than a few milliseconds, as it does after a snapshot.
     pub fn list_changed_keys(&self, other: &Self) -> Option<Vec<Key>> {
         const NODES_MAX: usize = 8192;
-        self.records.list_differences(&other.records, NODES_MAX)
+        let mut keys = self.records.list_differences(&other.records, NODES_MAX)?;
+        match (self.stack(), other.stack()) {
+            (None, None) => {}
+            (Some(own), Some(other)) if Arc::ptr_eq(&own.layers, &other.layers) => {
+                keys.extend(own.overlay.list_differences(&other.overlay, NODES_MAX)?);
+            }
+            // The same records have only moved to other layers.
+            _ if self.head == other.head => {}
+            _ => return None,
+        }
+        Some(keys)
     }
 
-    /// All records, sorted by key.
+    /// All records of a control node, sorted by key. An edge uses [`Propagated::read_all`].
     pub fn records(&self) -> impl Iterator<Item = (&Key, &Content)> {
-        self.records.iter()
+        self.map_for(&[Keyspace::Value.number()]).iter()
     }
 
     /// The records of a range of buckets, by bucket and then by key. This is a chunk of a snapshot. The state root
     /// covers [`Propagated::bucket_hashes`], so each bucket can be verified by itself.
     pub fn bucket_records(&self, range: std::ops::Range<u16>) -> impl Iterator<Item = (&Key, &Content)> {
-        self.buckets.records(range)
+        self.buckets().records(range)
     }
 
     /// The hashes of all buckets, in order. [`state_root_of_buckets`] computes the state root from them.
     pub fn bucket_hashes(&self) -> Vec<Hash> {
-        self.buckets.hashes()
+        self.buckets().hashes()
     }
 
     /// The statement that a control node signs for a batch that ends in this state.
@@ -202,8 +245,7 @@ impl Propagated {
         debug_invariant!(set.header.previous == self.head.hash, "a change set does not continue the hash chain");
         debug_invariant!(set.header.position > self.head.position, "a position was used again");
         for change in &set.changes {
-            let content = change.value.clone().map(|value| Content::new(&change.key, value, self.backend.as_ref()));
-            self.change(&change.key, content);
+            self.change(&change.key, change.value.as_deref());
         }
 
         let header = &set.header;
@@ -211,13 +253,27 @@ impl Propagated {
     }
 
     /// Sets the record under `key`. `None` removes it.
-    fn change(&mut self, key: &Key, content: Option<Content>) {
+    fn change(&mut self, key: &Key, value: Option<&[u8]>) {
         self.changed.record_change(key);
-        if let Some(content) = content {
-            self.buckets.bucket_mut(content.bucket()).insert(content.clone());
-            self.records.insert(content);
-        } else if let Some(removed) = self.records.remove(key) {
-            self.buckets.bucket_mut(removed.bucket()).remove(key);
+        match (&mut self.layout, value) {
+            (Layout::InMemory(buckets), Some(value)) => {
+                let content = Content::copied(key.clone(), value).moved_to(self.backend.as_ref());
+                buckets.bucket_mut(content.bucket()).insert(content.clone());
+                self.records.insert(content);
+            }
+            (Layout::InMemory(buckets), None) => {
+                if let Some(removed) = self.records.remove(key) {
+                    buckets.bucket_mut(removed.bucket()).remove(key);
+                }
+            }
+            (Layout::Layered(stack), _) => {
+                stack.root = None;
+                match value {
+                    _ if Keyspace::is_paged(key.as_bytes()) => stack.set(key, value),
+                    Some(value) => self.records.insert(Content::unhashed(key.clone(), value)),
+                    None => drop(self.records.remove(key)),
+                }
+            }
         }
     }
 }

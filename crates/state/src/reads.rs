@@ -1,12 +1,14 @@
 //! Traces which records a query reads, for cache invalidation ([`Basis`](crate::Basis)) and for tests that compare two
 //! queries. With tracing off, the overhead is about a nanosecond per read.
+//!
+//! [`guard_reads`] decides whether a query may wait for an edge's disk, and notices every read that fails.
 
 use std::{
     cell::{Cell, RefCell},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
 };
 
-use crate::Keyspace;
+use crate::{Keyspace, ReadError, ReadMode};
 
 /// One traced read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +25,35 @@ pub struct Read {
 thread_local! {
     static IS_TRACING: Cell<bool> = const { Cell::new(false) };
     static TRACED_READS: RefCell<Vec<Read>> = const { RefCell::new(Vec::new()) };
+    static READ_MODE: Cell<ReadMode> = const { Cell::new(ReadMode::Blocking) };
+    static FIRST_FAILURE: Cell<Option<ReadError>> = const { Cell::new(None) };
+}
+
+/// Runs `query` with all its reads in `mode`. Without a guard, reads block. Calls must not be nested.
+///
+/// # Errors
+/// Fails if any read did, whatever `query` made of that. So a failed read cannot pass for a missing record.
+#[inline]
+pub fn guard_reads<T>(mode: ReadMode, query: impl FnOnce() -> T) -> Result<T, ReadError> {
+    READ_MODE.set(mode);
+    FIRST_FAILURE.set(None);
+    let result = query();
+    READ_MODE.set(ReadMode::Blocking);
+    FIRST_FAILURE.take().map_or(Ok(result), Err)
+}
+
+/// Whether the running query has missed the cache. It will then run again, so it should record nothing.
+pub fn has_missed_cache() -> bool {
+    FIRST_FAILURE.get() == Some(ReadError::NotCached)
+}
+
+pub(crate) fn current_mode() -> ReadMode {
+    READ_MODE.get()
+}
+
+pub(crate) fn record_failure(error: ReadError) -> ReadError {
+    FIRST_FAILURE.set(FIRST_FAILURE.get().or(Some(error)));
+    error
 }
 
 /// Stops tracing on drop, even if the query panics.

@@ -85,8 +85,11 @@ impl Conditions {
     }
 
     fn matches_secret(&self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
-        let is_due =
-            |by| Ok(state.reminder(record.store, id)?.and_then(|reminder| reminder.due()).is_some_and(|due| due <= by));
+        let is_due = |by| {
+            state
+                .reminder(record.store, id)
+                .map(|reminder| reminder.and_then(|it| it.due()).is_some_and(|due| due <= by))
+        };
         Ok(self.matches_text(record)
             && self.due_by.map_or(Ok(true), is_due)?
             && self.unused.as_ref().map_or(Ok(true), |unused| unused.matches(state, id, record))?)

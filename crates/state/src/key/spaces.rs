@@ -393,6 +393,15 @@ impl Keyspace {
         Self::ALL.iter().copied().find(|keyspace| keyspace.number() == number)
     }
 
+    /// The keyspaces that grow with the number of secrets, in order. An edge reads them from disk.
+    pub(crate) const PAGED: [Self; 5] = [Self::Secret, Self::SecretName, Self::Value, Self::Binding, Self::Destroyed];
+
+    /// Whether an edge reads the records under this key or prefix from disk. All others are *resident* in its memory.
+    #[inline]
+    pub fn is_paged(key: &[u8]) -> bool {
+        key.first().is_some_and(|first| Self::PAGED.iter().any(|keyspace| keyspace.number() == *first))
+    }
+
     /// Returns whether this keyspace's records are replicated to edges.
     pub const fn is_propagated(self) -> bool {
         self.number() < 0x80

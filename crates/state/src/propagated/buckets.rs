@@ -18,13 +18,20 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use bytes::Bytes;
 use types::Hash;
 
-use crate::{Content, Key, digest::hash_list, map::Records, parallel};
+use crate::{
+    Content, Key,
+    digest::{ListHasher, bucket_of, hash_list, leaf},
+    map::Records,
+    parallel,
+};
 
 /// The number of buckets. The state root depends on it, so it can never change.
 pub const BUCKETS: u16 = 4096;
 const FANOUT: usize = 16;
+const BUCKET_LABEL: &str = "cinnabar bucket v1";
 
 /// The hash of a bucket with these records, which must be sorted by key.
 pub fn bucket_hash<'a>(records: impl IntoIterator<Item = &'a Content>) -> Hash {
@@ -44,8 +51,45 @@ pub fn state_root_of_buckets(hashes: &[Hash]) -> Option<Hash> {
     parent_hashes(&parent_hashes(&parent_hashes(hashes))).first().copied()
 }
 
+/// Hashes a state that is not in memory. A bucket's hash begins with its number of records, so that takes two passes.
+pub struct BucketSizes(Vec<u32>);
+
+impl Default for BucketSizes {
+    fn default() -> Self {
+        Self(vec![0; BUCKETS.into()])
+    }
+}
+
+impl BucketSizes {
+    /// The first pass, in any order. Returns the key's bucket.
+    pub fn count(&mut self, key: &Key) -> u16 {
+        let bucket = bucket_of(key);
+        self.0[usize::from(bucket)] += 1;
+        bucket
+    }
+
+    /// The second pass, in key order. Returns the hashes of all buckets.
+    pub fn hash_buckets<E>(&self, records: impl Iterator<Item = Result<(Key, Bytes), E>>) -> Result<Vec<Hash>, E> {
+        let mut hashers: Vec<Option<Box<ListHasher>>> = self.0.iter().map(|_| None).collect();
+        for record in records {
+            let (key, value) = record?;
+            let bucket = usize::from(bucket_of(&key));
+            let begin = || Box::new(ListHasher::new(BUCKET_LABEL, &self.0[bucket].to_be_bytes()));
+            hashers[bucket].get_or_insert_with(begin).add(leaf(&key, &value));
+        }
+
+        let empty = hash_of_leaves(0, []);
+        Ok(hashers.into_iter().map(|hasher| hasher.map_or(empty, |hasher| hasher.finish())).collect())
+    }
+
+    /// Like [`BucketSizes::hash_buckets`], but returns the state root.
+    pub fn compute_root<E>(&self, records: impl Iterator<Item = Result<(Key, Bytes), E>>) -> Result<Hash, E> {
+        Ok(state_root_of_buckets(&self.hash_buckets(records)?).unwrap_or(Hash::ZERO))
+    }
+}
+
 fn hash_of_leaves(count: usize, leaves: impl IntoIterator<Item = Hash>) -> Hash {
-    hash_list("cinnabar bucket v1", &[&(count as u32).to_be_bytes()], leaves)
+    hash_list(BUCKET_LABEL, &[&(count as u32).to_be_bytes()], leaves)
 }
 
 fn node_hash(children: impl Iterator<Item = Hash>) -> Hash {

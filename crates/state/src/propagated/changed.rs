@@ -122,14 +122,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{ChainHead, Content, Prefix, TypedKey};
+    use crate::{ChainHead, Prefix, TypedKey};
 
     fn key(node: u64) -> Key {
         TypedKey::Node { node: types::NodeId::new(node) }.encode()
     }
 
     fn set(state: &mut Propagated, node: u64, value: &[u8]) {
-        state.change(&key(node), Some(Content::copied(key(node), value)));
+        state.change(&key(node), Some(value));
     }
 
     #[test]

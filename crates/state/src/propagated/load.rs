@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{ChainHead, Propagated, buckets::Buckets};
+use super::{ChainHead, Layout, Propagated, buckets::Buckets};
 use crate::{Content, Key, large::is_large, map::Records, parallel};
 
 /// The number of records that a thread hashes at a time.
@@ -67,8 +67,8 @@ impl StateLoader {
         });
 
         Records::sort(&mut self.records);
-        let buckets = Buckets::from_sorted(&self.records);
-        Propagated { records: Records::from_sorted(self.records.into_iter()), buckets, head, ..self.empty }
+        let layout = Layout::InMemory(Buckets::from_sorted(&self.records));
+        Propagated { records: Records::from_sorted(self.records.into_iter()), layout, head, ..self.empty }
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
 
         for number in 0..18_000 {
             loader.put_bytes(key(number), &number.to_be_bytes());
-            grown.change(&key(number), Some(Content::copied(key(number), &number.to_be_bytes())));
+            grown.change(&key(number), Some(&number.to_be_bytes()));
         }
         let loaded = loader.finish(ChainHead::default());
 

@@ -1,5 +1,8 @@
 //! Typed reads of propagated records.
 
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
 use types::{
     AccountId, BindingName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, NodeId, Position,
     ScopeSet, SecretId, SecretName, SecretScopes, StoreId, StoreName, ValueId, Version, WorkerName, WorkerVersionId,
@@ -7,9 +10,10 @@ use types::{
 
 use super::Propagated;
 use crate::{
-    Content, FormatError, Key, Prefix, TypedKey, Unreadable,
+    Content, FormatError, Key, Prefix, ReadError, ReadMode, TypedKey, Unreadable,
     format::Stored,
     key::{self, RecordKey},
+    reads,
     record::{
         AccountRecord, AppRecord, BindingRecord, BindingTarget, ClusterNameRecord, ConsumerRecord, ConsumerTokenRecord,
         DekRecord, DomainSet, DroppedRecord, GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState,
@@ -29,6 +33,8 @@ pub enum RecordError {
         #[source]
         source: FormatError,
     },
+    #[error(transparent)]
+    Read(#[from] ReadError),
     /// The large value backend cannot currently read the bytes.
     #[error("the bytes of the record under {key:?} cannot be read")]
     Unreadable {
@@ -69,7 +75,35 @@ impl Propagated {
     }
 
     fn read_key<T: Stored>(&self, key: &Key) -> Result<Option<T>, RecordError> {
-        self.get(key).map(|content| decode_content(key, content)).transpose()
+        match self.stack_for(key.as_bytes()) {
+            Some(_) => self.read_bytes(key)?.map(|bytes| decode(key, &bytes)).transpose(),
+            None => self.records.get(key).map(|content| decode_content(key, content)).transpose(),
+        }
+    }
+
+    /// Visits the records under `prefix` that are above `after`, wherever they are.
+    pub(crate) fn visit_records(
+        &self,
+        prefix: &Prefix,
+        after: Option<&Key>,
+        mut visit: impl FnMut(&Key, &[u8]) -> Result<ControlFlow<()>, RecordError>,
+    ) -> Result<ControlFlow<()>, RecordError> {
+        let is_last = |flow: &Result<ControlFlow<()>, RecordError>| !matches!(flow, Ok(ControlFlow::Continue(())));
+        let last = match self.stack_for(prefix.as_bytes()) {
+            Some(stack) => {
+                let visit = |record: Result<(Key, Bytes), ReadError>| {
+                    let (key, bytes) = record.map_err(reads::record_failure)?;
+                    visit(&key, &bytes)
+                };
+                stack.scan(prefix.as_bytes(), after.map(Key::as_bytes), reads::current_mode()).map(visit).find(is_last)
+            }
+            None => self.scan_after(prefix, after).map(|(key, content)| visit(key, content.as_bytes())).find(is_last),
+        };
+        last.unwrap_or(Ok(ControlFlow::Continue(())))
+    }
+
+    pub(crate) fn has_records(&self, prefix: &Prefix) -> Result<bool, RecordError> {
+        Ok(self.visit_records(prefix, None, |_, _| Ok(ControlFlow::Break(())))?.is_break())
     }
 
     pub fn consumer(&self, consumer: &ConsumerRef) -> Result<Option<ConsumerRecord>, RecordError> {
@@ -155,6 +189,13 @@ impl Propagated {
         store_id(account: AccountId, name: &StoreName) -> StoreId = key::StoreName { account, name: name.clone() };
         /// The id of a secret by name. This also finds the secrets of a store that is being deleted.
         secret_id(store: StoreId, name: &SecretName) -> SecretId = key::SecretName { store, name: name.clone() };
+    }
+
+    /// A sealed value, but only if reading it needs no disk.
+    pub fn value_if_cached(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, RecordError> {
+        let key = TypedKey::Value { secret, value }.encode();
+        let Some(stack) = self.stack() else { return self.read_key(&key) };
+        stack.get(&key, ReadMode::CachedOnly).unwrap_or_default().map(|bytes| decode(&key, &bytes)).transpose()
     }
 
     /// A sealed value, but only if it is in memory.

@@ -142,9 +142,13 @@ impl Propagated {
         let mut words = variable.split('_');
         let mut spellings = Vec::from_iter(words.next().map(str::to_owned));
         for word in words {
-            let longer = spellings.iter().flat_map(|start| ['-', '_'].map(|joint| format!("{start}{joint}{word}")));
-            let is_in_use = |start: &String| self.scan(&Prefix::secret_names_from(store, start)).next().is_some();
-            spellings = longer.filter(is_in_use).collect();
+            for start in std::mem::take(&mut spellings) {
+                for longer in ['-', '_'].map(|joint| format!("{start}{joint}{word}")) {
+                    if self.has_records(&Prefix::secret_names_from(store, &longer))? {
+                        spellings.push(longer);
+                    }
+                }
+            }
         }
 
         let mut found = Vec::new();

@@ -4,13 +4,13 @@
 use types::{AccountId, BindingName, ConsumerRef, SecretId, StoreId};
 
 use crate::{
-    Prefix, Propagated, RecordError, TypedKey,
+    Prefix, RecordError, State, TypedKey,
     limits::PAGE_MAX,
     propagated::decode_content as decode,
     record::{BindingRecord, SecretRecord},
 };
 
-impl Propagated {
+impl State {
     /// How many secrets a store has, without those that are being deleted.
     pub fn count_secrets(&self, store: StoreId) -> Result<usize, RecordError> {
         Ok(match self.store(store)? {

@@ -1,6 +1,6 @@
 //! Paginated lists in ascending key order.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::ControlFlow};
 
 use types::{
     AccountId, AccountName, BindingName, ConsumerRef, Hash, KekEpoch, KeyDomain, NodeId, SecretId, StoreId, WorkerName,
@@ -11,7 +11,7 @@ use super::State;
 use crate::{
     Content, Key, Keyspace, Prefix, Propagated, RecordError, TypedKey,
     limits::PAGE_MAX,
-    propagated::decode_content as decode,
+    propagated::{decode as decode_bytes, decode_content as decode},
     record::{
         AccountRecord, BindingRecord, BoundTo, ConsumerRecord, ConsumerTokenRecord, DekRecord, JoinTokenRecord,
         KekEpochRecord, NodeRecord, SecretRecord, StoreRecord, WorkerRecord, WorkerVersionRecord,
@@ -34,20 +34,27 @@ pub(super) fn page<'a, T>(
     limit: usize,
     mut item: impl FnMut(&'a Key, &'a Content) -> Result<Option<T>, RecordError>,
 ) -> Result<Page<T>, RecordError> {
-    let limit = limit.clamp(1, PAGE_MAX);
-    let mut items = Vec::new();
-    let mut last = None;
-
+    let mut page = Page { items: Vec::new(), next: None };
     for (key, content) in records {
-        if let Some(item) = item(key, content)? {
-            if items.len() == limit {
-                return Ok(Page { items, next: last });
-            }
-            items.push(item);
-            last = Some(key.clone());
+        if page.add(key, item(key, content)?, limit).is_break() {
+            return Ok(page);
         }
     }
-    Ok(Page { items, next: None })
+    Ok(Page { next: None, ..page })
+}
+
+impl<T> Page<T> {
+    /// Breaks at the first item that belongs to the next page.
+    fn add(&mut self, key: &Key, item: Option<T>, limit: usize) -> ControlFlow<()> {
+        if let Some(item) = item {
+            if self.items.len() == limit.clamp(1, PAGE_MAX) {
+                return ControlFlow::Break(());
+            }
+            self.items.push(item);
+            self.next = Some(key.clone());
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 /// Reads a whole list, page by page.
@@ -83,6 +90,19 @@ pub fn read_all_pages<T>(
 }
 
 impl Propagated {
+    /// Like [`page`], for records that an edge may have to read from disk.
+    fn read_page<T>(
+        &self,
+        prefix: &Prefix,
+        after: Option<&Key>,
+        limit: usize,
+        mut item: impl FnMut(&Key, &[u8]) -> Result<Option<T>, RecordError>,
+    ) -> Result<Page<T>, RecordError> {
+        let mut page = Page { items: Vec::new(), next: None };
+        let flow = self.visit_records(prefix, after, |key, bytes| Ok(page.add(key, item(key, bytes)?, limit)))?;
+        Ok(if flow.is_break() { page } else { Page { next: None, ..page } })
+    }
+
     /// All nodes by number, revoked ones included.
     pub fn each_node(&self) -> impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>> {
         read_all_pages(|after| self.nodes(after, PAGE_MAX))
@@ -155,8 +175,8 @@ impl Propagated {
             return Ok(Page { items: Vec::new(), next: None });
         }
 
-        page(self.scan_after(&Prefix::secret_names(store), after), limit, |key, content| {
-            let secret: SecretId = decode(key, content)?;
+        self.read_page(&Prefix::secret_names(store), after, limit, |key, bytes| {
+            let secret: SecretId = decode_bytes(key, bytes)?;
             match self.secret_even_deleting(store, secret)? {
                 Some(record) if !record.deleting && keep(secret, &record)? => Ok(Some((secret, record))),
                 _ => Ok(None),
@@ -172,9 +192,9 @@ impl Propagated {
         limit: usize,
         keep: impl Fn(SecretId, &SecretRecord) -> Result<Option<T>, RecordError>,
     ) -> Result<Page<(SecretId, SecretRecord, T)>, RecordError> {
-        page(self.scan_after(&Prefix::keyspace(Keyspace::Secret), after), limit, |key, content| match key.decode() {
+        self.read_page(&Prefix::keyspace(Keyspace::Secret), after, limit, |key, bytes| match key.decode() {
             Ok(TypedKey::Secret { secret, .. }) => {
-                let record: SecretRecord = decode(key, content)?;
+                let record: SecretRecord = decode_bytes(key, bytes)?;
                 Ok(keep(secret, &record)?.map(|kept| (secret, record, kept)))
             }
             _ => Ok(None),
@@ -202,9 +222,9 @@ impl Propagated {
         limit: usize,
         keep: impl Fn(&BindingRecord) -> bool,
     ) -> Result<Page<(BindingName, BindingRecord)>, RecordError> {
-        page(self.scan_after(&Prefix::bindings(consumer), after), limit, |key, content| match key.decode() {
+        self.read_page(&Prefix::bindings(consumer), after, limit, |key, bytes| match key.decode() {
             Ok(TypedKey::Binding { name, .. }) => {
-                Ok(Some(decode(key, content)?).filter(&keep).map(|record| (name, record)))
+                Ok(Some(decode_bytes(key, bytes)?).filter(&keep).map(|record| (name, record)))
             }
             _ => Ok(None),
         })
@@ -218,9 +238,9 @@ impl Propagated {
         limit: usize,
         keep: impl Fn(&ConsumerRef, &BindingRecord) -> bool,
     ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, RecordError> {
-        page(self.scan_after(&Prefix::bindings_of_account(account), after), limit, |key, content| match key.decode() {
+        self.read_page(&Prefix::bindings_of_account(account), after, limit, |key, bytes| match key.decode() {
             Ok(TypedKey::Binding { consumer, name }) => {
-                let record = decode(key, content)?;
+                let record = decode_bytes(key, bytes)?;
                 Ok(keep(&consumer, &record).then_some((consumer, name, record)))
             }
             _ => Ok(None),
