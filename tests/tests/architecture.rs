@@ -28,6 +28,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // Control nodes and edges check signed identities with the same code.
     ("oidc", "types state"),
     ("storage", "types seams"),
+    ("table", "seams state"),
     ("wire", "types"),
     ("import_file", "types wire"),
     ("runtime", "types seams disk"),

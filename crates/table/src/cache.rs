@@ -1,0 +1,77 @@
+//! The verified pages of one table. Eviction gives a page a second chance if it was used again, and evicts nothing
+//! while the whole table fits.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+use crate::format::Page;
+
+pub(crate) struct Cache {
+    /// One for each page, so that hits on different pages share no lock.
+    slots: Box<[Mutex<Slot>]>,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Default)]
+struct Slot {
+    page: Option<Page>,
+    is_used: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The number and weight of each cached page, oldest first.
+    pages: VecDeque<(usize, u64)>,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl Cache {
+    /// The cache keeps nothing until it has a capacity.
+    pub(crate) fn new(pages: usize) -> Self {
+        Self { slots: (0..pages).map(|_| Mutex::default()).collect(), queue: Mutex::default() }
+    }
+
+    pub(crate) fn set_capacity(&self, bytes: u64) {
+        self.queue.lock().bytes_max = bytes;
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.queue.lock().bytes_max
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, number: usize) -> Option<Page> {
+        let mut slot = self.slots[number].lock();
+        slot.is_used = slot.page.is_some();
+        slot.page.clone()
+    }
+
+    pub(crate) fn insert(&self, number: usize, page: Page, weight: u64) {
+        let mut queue = self.queue.lock();
+        if self.slots[number].lock().page.replace(page).is_some() {
+            return;
+        }
+        queue.bytes += weight;
+
+        // The chances are counted, because readers could otherwise keep this loop going.
+        let mut chances = queue.pages.len();
+        while queue.bytes > queue.bytes_max {
+            let (oldest, weight) = queue.pages.pop_front().unwrap_or((number, weight));
+            let mut slot = self.slots[oldest].lock();
+            if std::mem::take(&mut slot.is_used) && chances > 0 && oldest != number {
+                chances -= 1;
+                queue.pages.push_back((oldest, weight));
+                continue;
+            }
+
+            slot.page = None;
+            queue.bytes -= weight;
+            if oldest == number {
+                return;
+            }
+        }
+        queue.pages.push_back((number, weight));
+    }
+}
