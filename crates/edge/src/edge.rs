@@ -535,7 +535,7 @@ impl Startup<'_> {
         let Self { config, lookup, source, .. } = *self;
         let workers = Workers {
             reports,
-            serving: Arc::clone(lookup.serving()),
+            lookup: Arc::clone(lookup),
             authenticator: rules.authenticator(),
             files,
             upstreams: self.upstreams.clone(),

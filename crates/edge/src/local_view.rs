@@ -13,7 +13,10 @@ use wire::local::LocalView;
 use crate::status::StatusSource;
 
 pub(crate) fn router(source: Arc<StatusSource>, authenticator: Authenticator) -> Router {
-    let handler = move |request: Request| std::future::ready(respond(&source, &authenticator, &request));
+    let handler = move |request: Request| async move {
+        let reading = tokio::task::spawn_blocking(move || respond(&source, &authenticator, &request));
+        reading.await.unwrap_or(Err(StatusCode::SERVICE_UNAVAILABLE))
+    };
     Router::new().route(LocalView::PATH, get(handler))
 }
 
@@ -75,7 +78,7 @@ fn explain_missing_domain(
         let Some((id, secret)) = state.secrets(binding.target.store(), None, 1)?.items.pop() else { continue };
         let Some(entry) = secret.version(secret.current) else { continue };
 
-        if let Some(value) = state.value_inline(id, entry.value_id)?
+        if let Some(value) = state.value(id, entry.value_id)?
             && foreign.contains(&value.domain)
         {
             return Ok(Some(format!(

@@ -20,7 +20,7 @@ use axum::{
     routing::{get, post},
 };
 use bytes::Bytes;
-use lookup::{Authenticator, Serving};
+use lookup::{Authenticator, Lookup};
 use runtime::{config::HostPort, listen::Peer, tls::ClientTls};
 use state::{
     Propagated, RecordError, ServedState,
@@ -47,7 +47,7 @@ const REPORT_BYTES_MAX: usize = 3 << 20;
 
 /// Serves plans and modules to `cinnabar worker run`.
 pub(crate) struct Workers {
-    pub(crate) serving: Arc<Serving>,
+    pub(crate) lookup: Arc<Lookup>,
     pub(crate) reports: Arc<RunnerReports>,
     pub(crate) authenticator: Authenticator,
     pub(crate) files: ScriptFiles,
@@ -85,33 +85,33 @@ impl Workers {
     }
 
     fn served(&self) -> Result<Arc<ServedState>, PublicError> {
-        if self.serving.is_revoked() {
+        if self.lookup.serving().is_revoked() {
             return Err(PublicError::new(ErrorKind::Revoked, "this edge has been revoked"));
         }
-        self.serving
+        self.lookup
+            .serving()
             .served_state()
             .ok_or_else(|| PublicError::new(ErrorKind::NotSynced, "this edge has not finished its initial sync"))
     }
 
-    fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
+    async fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
         let served = self.served()?;
         // Return no plan once the replica is too stale for lookups. The runner keeps per-Worker secrets in memory, and
         // would otherwise continue to use them.
-        if !self.serving.fresh_enough() {
+        if !self.lookup.serving().fresh_enough() {
             return Err(PublicError::new(
                 ErrorKind::TooStale,
                 "this edge has been disconnected from the control plane for longer than `edge_offline_max`",
             ));
         }
 
-        let unstored = self.serving.unstored_state();
-        let newest = unstored.as_ref().unwrap_or(&served.state);
-        let accounts = accounts
-            .iter()
-            .map(|account| account_plan(&served.state, newest, *account))
-            .collect::<Result<_, _>>()
-            .map_err(corrupt)?;
-        Ok(Plan { accounts })
+        let unstored = self.lookup.serving().unstored_state();
+        let accounts = accounts.clone();
+        let read_plans = move |_: &Lookup| {
+            let newest = unstored.as_ref().unwrap_or(&served.state);
+            accounts.iter().map(|account| Ok(account_plan(&served.state, newest, *account)?)).collect()
+        };
+        Ok(Plan { accounts: self.lookup.read(read_plans).await.map_err(corrupt)? })
     }
 
     /// Returns the bytes of a module, from the disk or from a control node.
@@ -163,7 +163,7 @@ fn scripts_unavailable(_: io::Error) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, "this edge cannot access its scripts directory: see its log")
 }
 
-fn corrupt(error: RecordError) -> PublicError {
+fn corrupt(error: impl std::error::Error + 'static) -> PublicError {
     tracing::error!(error = &error as &dyn std::error::Error, "cannot read which Workers to run");
     PublicError::new(ErrorKind::Unavailable, "this edge cannot read which Workers to run: see its log")
 }
@@ -190,15 +190,15 @@ async fn get_plan(State(workers): State<Arc<Workers>>, request: Request) -> Resu
     let known = request.headers().get(header::IF_NONE_MATCH).cloned();
     let wait = parse_wait(request.uri().query().unwrap_or_default())?;
 
-    let clock = workers.serving.clock();
+    let clock = workers.lookup.serving().clock();
     let deadline = clock.monotonic().saturating_add(wait);
-    let mut positions = workers.serving.watch_position();
+    let mut positions = workers.lookup.serving().watch_position();
     let shutting_down = || PublicError::new(ErrorKind::Unavailable, "this edge is shutting down");
 
     loop {
         positions.borrow_and_update();
         let accounts = workers.allowed_accounts(peer.as_ref())?;
-        let json = serde_json::to_vec(&workers.current_plan(&accounts)?).unwrap_or_default();
+        let json = serde_json::to_vec(&workers.current_plan(&accounts).await?).unwrap_or_default();
         let tag = format!("\"{}\"", hash_of_script(&json));
         let is_known = known.as_ref().is_some_and(|known| known.as_bytes() == tag.as_bytes());
         if !is_known {
@@ -243,7 +243,7 @@ async fn get_module(
     request: Request,
 ) -> Result<Response, JsonError> {
     let accounts = workers.allowed_accounts(request.extensions().get())?;
-    let plan = workers.current_plan(&accounts)?;
+    let plan = workers.current_plan(&accounts).await?;
 
     let unknown =
         || PublicError::new(ErrorKind::NotFound, "this module does not belong to any Worker that you may run");

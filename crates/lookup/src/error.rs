@@ -159,9 +159,7 @@ pub enum LookupError {
     #[error("cannot decrypt the value because this node's replica or keys are corrupt: use another node")]
     Corrupt,
     /// The value is on this node's disk and cannot be read now.
-    #[error(
-        "this node cannot read the value from disk and is repairing its replica: retry shortly, or use another node"
-    )]
+    #[error("this edge cannot read its replica from disk: retry shortly, or use another node")]
     Unreadable,
     #[error("this edge is overloaded, or its disk does not respond: reconnect, or use another edge")]
     WatchStalled,

@@ -1,6 +1,6 @@
 //! Authorizes and decrypts in one call. `path.rs` has the two steps.
 //!
-//! | method | reads large values on | callers |
+//! | method | reads the disk on | callers |
 //! |---|---|---|
 //! | [`Lookup::fetch`] | a blocking thread | the HTTP server, systemd credentials |
 //! | [`Lookup::fetch_many`] | a blocking thread | gRPC `GetMany` |
@@ -55,14 +55,14 @@ impl Lookup {
         let from_disk = if count == 0 {
             Vec::new()
         } else {
-            let caller = caller.clone();
+            let reader = caller.clone();
             let read_all = move |lookup: &Self| {
-                let queries = on_disk.iter().map(|wanted| Query { caller: &caller, wanted, freshness });
+                let queries = on_disk.iter().map(|wanted| Query { caller: &reader, wanted, freshness });
                 queries.map(|query| lookup.get_in_view(view.as_deref(), &query)).collect::<Vec<_>>()
             };
-            match self.run_blocking(count, read_all).await {
+            match self.wait_for_disk(count, read_all).await {
                 Ok(values) => values,
-                Err(error) => (0..count).map(|_| Err(error.clone())).collect(),
+                Err(error) => (0..count).map(|_| Err(self.deny(caller, None, error.clone()))).collect(),
             }
         };
 
@@ -71,7 +71,7 @@ impl Lookup {
         outcomes.into_iter().filter_map(|outcome| outcome.or_else(|| from_disk.next())).collect()
     }
 
-    /// Like [`Lookup::fetch`], but blocks on the disk if the value is large.
+    /// Like [`Lookup::fetch`], but may block on the disk.
     pub fn get(
         &self,
         caller: &Caller,

@@ -21,7 +21,7 @@ use seams::{
     sim::{ManualClock, SimEntropy},
 };
 use state::{
-    ChainHead, Change, ChangeSet, Key, LargeValues, Propagated, ServedState, Signed, TypedKey,
+    ChainHead, Change, ChangeSet, Key, Propagated, ServedState, Signed, TypedKey,
     record::{
         BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, DekRecord, DekState, SecretRecord,
         SettingsRecord, StoreRecord, ValueRecord, VersionEntry, WrappedDek,
@@ -56,7 +56,7 @@ pub struct Fixture {
     pub lookup: Arc<Lookup>,
     pub records: BTreeMap<Key, Bytes>,
     /// Where states published from now on store their large values. `None` keeps them in memory.
-    pub backend: Option<Arc<dyn LargeValues>>,
+    pub backend: Option<Arc<Disk>>,
     /// The last published state, and its records.
     published: Option<Published>,
     entropy: SimEntropy,
@@ -177,17 +177,17 @@ impl Fixture {
 
     /// Builds a state from scratch, as an edge does from a snapshot.
     fn load_snapshot(&self, position: Position) -> Propagated {
-        let mut loading = self.backend.clone().map_or_else(Propagated::empty, Propagated::empty_with).load();
-        for (key, bytes) in &self.records {
-            loading.put_bytes(key.clone(), bytes);
-        }
-        loading.finish(ChainHead { position, hash: Hash::from_bytes([9; 32]), time: START, ..ChainHead::default() })
+        let head = ChainHead { position, hash: Hash::from_bytes([9; 32]), time: START, ..ChainHead::default() };
+        let resident = self.records.iter().filter(|(key, _)| !state::Keyspace::is_paged(key.as_bytes()));
+        let resident = resident.map(|(key, bytes)| state::Content::unhashed(key.clone(), bytes)).collect();
+        let table = disk::FakeTable { records: self.records.clone(), disk: self.backend.clone().unwrap_or_default() };
+        Propagated::from_layers(head, resident, vec![Arc::new(table)])
     }
 
     /// Builds a state from the previous one, as an edge does with each change set. Returns `None` if the changes cannot
     /// be applied as one set.
     fn apply_changes(&self, position: Position) -> Option<Propagated> {
-        // Tests replace the backend for large values, which requires a full load.
+        // Changes would stay in memory, but these tests need all records on the disk.
         if self.backend.is_some() {
             return None;
         }

@@ -25,6 +25,7 @@ mod access;
 mod age;
 mod caller;
 mod counters;
+mod disk_reads;
 mod error;
 mod fetch;
 mod found;

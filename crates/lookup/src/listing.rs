@@ -1,4 +1,5 @@
-//! Lists which secrets a consumer may read, and which consumers have a binding.
+//! Lists which secrets a consumer may read, and which consumers have a binding. Async callers must go through
+//! [`Lookup::read`], because these methods may read the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -259,10 +260,10 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
             // Omit a secret that is no longer bound, or no longer visible in its bound store. After any other denial,
             // keep the secret in the list. The service then gets an error when it reads the secret, and does not
             // silently start without it.
-            if let Err(LookupError::NotBound { .. } | LookupError::NoSuchSecret { .. }) =
-                check_not_revoked(view, consumer, &wanted, id)
-            {
-                return Ok(true);
+            match check_not_revoked(view, consumer, &wanted, id) {
+                Err(LookupError::NotBound { .. } | LookupError::NoSuchSecret { .. }) => return Ok(true),
+                Err(LookupError::Unreadable) => return Err(LookupError::Unreadable),
+                _ => {}
             }
         }
 

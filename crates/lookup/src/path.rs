@@ -5,24 +5,21 @@
 //! | method | use | callers |
 //! |---|---|---|
 //! | [`Lookup::authorize`] | the default; may wait for the disk | gRPC `Get`, watches, stream lookups that must wait |
-//! | [`Lookup::try_authorize`] | returns `None` instead of waiting | streams, frames, the HTTP fast path |
+//! | [`Lookup::try_authorize`] | returns `None` instead of waiting | streams, frames |
+//! | [`Lookup::authorize_if_allowed`] | like `authorize`, but records no denial | the HTTP fast path |
 //! | [`Lookup::authorize_cached`] | cache hits only; takes unparsed names | frames, the HTTP fast path |
 //! | [`Lookup::decrypt`] | returns an owned plaintext | gRPC, watches, the Vault API |
 //! | [`Lookup::decrypt_into`] | writes into a response buffer | frames, the HTTP fast path |
-//! | [`Lookup::resolve_version`] | a dry run that yields no value | watches, long polls, systemd, the HTTP fast path |
+//! | [`Lookup::resolve_version`] | a dry run that yields no value | watches, long polls, systemd |
 //!
 //! `fetch.rs` combines both steps for all other callers. The checks themselves are in `prepare.rs`, and `prepared.rs`
 //! caches their results.
 //!
-//! **Concurrency**: everything is in memory except large values, which an edge keeps in a table on disk. Reading one
-//! takes microseconds if its page is cached. Otherwise the read waits for the disk, or for the table to finish copying
-//! itself. Async methods therefore read large values on a blocking thread.
+//! **Concurrency**: an edge may have to read its disk. Async methods do that on a blocking thread (`disk_reads.rs`).
 
 use std::{sync::Arc, time::Duration};
 
 use seal::SealError;
-use tokio::sync::Semaphore;
-use tokio_util::task::AbortOnDropHandle;
 use types::{ConsumerRef, Generation, NodeName, Position, SecretId, UnixMillis, Version};
 use wire::{
     ErrorKind,
@@ -34,17 +31,15 @@ use crate::{
     Age, Caller, LookupError, OpenedValue, Origin, Reader, Serving, Tag, UnreportedReads,
     access::table::Row,
     counters::{Counters, is_sample_due},
+    disk_reads::{DISK_READS_MAX, Pool, read_blocking, read_cached},
     prepare::{
-        Chosen, Delivery, DiskRead, Query, check_domain, check_freshness, check_permission, choose_version,
-        convert_seal_error, prepare, require_view,
+        Chosen, Delivery, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error,
+        prepare, require_view,
     },
     prepared::{Prepared, RawTarget},
     serving::View,
 };
 
-/// The maximum number of large values that are read from disk concurrently. This bounds memory use, because each value
-/// is held both encrypted and decrypted. A larger batch counts as this many values.
-const DISK_READS_MAX: usize = 64;
 /// The maximum number of watches that go through many names at once, as all do after a restart.
 const SCANS_MAX: usize = 4;
 
@@ -65,8 +60,10 @@ pub enum LookupStage {
 pub struct Lookup {
     serving: Arc<Serving>,
     counters: Counters,
-    disk_reads: Arc<Semaphore>,
-    scans: Arc<Semaphore>,
+    pub(crate) disk_reads: Arc<Pool>,
+    pub(crate) scans: Arc<Pool>,
+    /// For Vault requests that need no disk.
+    pub(crate) trees: Arc<Pool>,
 }
 
 impl Lookup {
@@ -75,8 +72,9 @@ impl Lookup {
         Self {
             serving,
             counters: Counters::new(node),
-            disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)),
-            scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            disk_reads: Pool::new(DISK_READS_MAX),
+            scans: Pool::new(SCANS_MAX),
+            trees: Pool::new(DISK_READS_MAX),
         }
     }
 
@@ -95,21 +93,33 @@ impl Lookup {
 
     /// Authorizes a lookup in the current state. Fails instead of waiting if that state is behind `min_position`.
     pub async fn authorize(self: &Arc<Self>, query: &Query<'_>) -> Result<Authorized, LookupError> {
-        if let Some(outcome) = self.authorize_in_memory(self.serving.view().as_deref(), query) {
+        self.authorize_if_allowed(query).await.map_err(|error| self.deny(query.caller, Some(query.wanted), error))
+    }
+
+    /// Like [`Lookup::authorize`], but leaves it to the caller to record a denial.
+    pub async fn authorize_if_allowed(self: &Arc<Self>, query: &Query<'_>) -> Result<Authorized, LookupError> {
+        let authorize =
+            |lookup: &Self, query: &Query<'_>| lookup.find_or_prepare(lookup.serving.view().as_deref(), query, |_| ());
+        if let Some(outcome) = read_cached(|| authorize(self, query)) {
             return outcome;
         }
 
-        // The value must be read from disk, so repeat the authorization on a thread that can block.
+        // A sample includes the wait for a thread.
         let sampled_at = self.begin_sample();
+        Ok(Authorized { sampled_at, ..Box::pin(self.query_disk(query, authorize)).await? })
+    }
+
+    async fn query_disk<T: Send + 'static>(
+        self: &Arc<Self>,
+        query: &Query<'_>,
+        run: fn(&Self, &Query<'_>) -> Result<T, LookupError>,
+    ) -> Result<T, LookupError> {
         let caller = query.caller.clone();
         let wanted = query.wanted.clone();
         let freshness = query.freshness;
-        let authorize = move |lookup: &Self| {
-            let query = Query { caller: &caller, wanted: &wanted, freshness };
-            lookup.authorize_blocking(lookup.serving.view().as_deref(), &query, |_| ())
-        };
-        // A sample includes the wait for that thread.
-        Ok(Authorized { sampled_at, ..self.run_blocking(1, authorize).await?? })
+        let work =
+            move |lookup: &Self| read_blocking(|| run(lookup, &Query { caller: &caller, wanted: &wanted, freshness }));
+        self.wait_for_disk(1, work).await?
     }
 
     /// Authorizes a lookup without waiting. Returns `None` if the lookup needs a later position or a disk read, and
@@ -138,39 +148,34 @@ impl Lookup {
         Some(Authorized { prepared, position: view.position(), age, sampled_at })
     }
 
-    /// Authorizes a lookup in `view`. Returns `None` if the value is on disk, and then records no read or denial.
+    /// Authorizes a lookup in `view`. Returns `None` if it needs the disk, and then records no read or denial.
     pub(crate) fn authorize_in_memory(
         &self,
         view: Option<&View>,
         query: &Query<'_>,
     ) -> Option<Result<Authorized, LookupError>> {
-        self.find_or_prepare(view, query, DiskRead::Skip, |_| ())
-            .map_err(|error| self.deny(query.caller, Some(query.wanted), error))
-            .transpose()
+        let outcome = read_cached(|| self.find_or_prepare(view, query, |_| ()))?;
+        Some(outcome.map_err(|error| self.deny(query.caller, Some(query.wanted), error)))
     }
 
-    /// Authorizes a lookup in `view`, and reads a large value on the calling thread.
+    /// Authorizes a lookup in `view`, and reads the disk on the calling thread.
     pub(crate) fn authorize_blocking(
         &self,
         view: Option<&View>,
         query: &Query<'_>,
         end_stage: impl FnMut(LookupStage),
     ) -> Result<Authorized, LookupError> {
-        // `DiskRead::Block` never yields `None`, so `Unreadable` is only a placeholder.
-        self.find_or_prepare(view, query, DiskRead::Block, end_stage)
-            .and_then(|authorized| authorized.ok_or(LookupError::Unreadable))
+        read_blocking(|| self.find_or_prepare(view, query, end_stage))
             .map_err(|error| self.deny(query.caller, Some(query.wanted), error))
     }
 
-    /// The core of authorization. Returns `None` if the value is on disk and `disk` is [`DiskRead::Skip`].
-    /// Only the benchmark passes an `end_stage` that does anything.
+    /// The core of authorization. Only the benchmark passes an `end_stage` that does anything.
     pub(crate) fn find_or_prepare(
         &self,
         view: Option<&View>,
         query: &Query<'_>,
-        disk: DiskRead,
         mut end_stage: impl FnMut(LookupStage),
-    ) -> Result<Option<Authorized>, LookupError> {
+    ) -> Result<Authorized, LookupError> {
         let sampled_at = self.begin_sample();
         let serving = &*self.serving;
         let view = require_view(serving, view, query)?;
@@ -182,10 +187,7 @@ impl Lookup {
         // Otherwise run all checks, and cache the result.
         let prepared = match cached {
             Some(cached) => cached,
-            None => match prepare(serving, view, query, disk, Delivery::Requested)? {
-                Some(prepared) => serving.prepared().insert(prepared),
-                None => return Ok(None),
-            },
+            None => serving.prepared().insert(prepare(serving, view, query, Delivery::Requested)?),
         };
         end_stage(LookupStage::Prepare);
 
@@ -193,15 +195,14 @@ impl Lookup {
         let age = check_freshness(serving, view, query.freshness)?;
         end_stage(LookupStage::Fresh);
 
-        Ok(Some(Authorized { prepared, position: view.position(), age, sampled_at }))
+        Ok(Authorized { prepared, position: view.position(), age, sampled_at })
     }
 
-    /// Reads a value for a watch on all names, and blocks if it is on disk. It bypasses the cache, where it would only
-    /// displace the values that are read often.
-    pub(crate) fn open_watched(&self, view: &View, query: &Query<'_>) -> Result<OpenedValue, LookupError> {
-        let prepared = prepare(&self.serving, view, query, DiskRead::Block, Delivery::Watched)?;
-        let prepared = Arc::new(prepared.ok_or(LookupError::Unreadable)?);
-        self.decrypt(&Authorized { prepared, position: view.position(), age: self.serving.age(), sampled_at: None })
+    /// Authorizes a value for a watch on all names. It bypasses the cache of lookups, where it would only displace the
+    /// values that are read often.
+    pub(crate) fn authorize_watched(&self, view: &View, query: &Query<'_>) -> Result<Authorized, LookupError> {
+        let prepared = Arc::new(prepare(&self.serving, view, query, Delivery::Watched)?);
+        Ok(Authorized { prepared, position: view.position(), age: self.serving.age(), sampled_at: None })
     }
 
     /// Decrypts the value of an authorized lookup, and counts the read.
@@ -231,14 +232,21 @@ impl Lookup {
     ///
     /// # Errors
     /// Returns the errors of a lookup, except those from reading the value from disk or decrypting it.
-    pub fn resolve_version(&self, query: &Query<'_>) -> Result<ResolvedVersion, LookupError> {
+    pub async fn resolve_version(self: &Arc<Self>, query: &Query<'_>) -> Result<ResolvedVersion, LookupError> {
+        match read_cached(|| self.find_version(query)) {
+            Some(resolved) => resolved,
+            None => Box::pin(self.query_disk(query, Self::find_version)).await,
+        }
+    }
+
+    pub(crate) fn find_version(&self, query: &Query<'_>) -> Result<ResolvedVersion, LookupError> {
         let view = self.serving.view();
         let view = require_view(&self.serving, view.as_deref(), query)?;
 
         let permitted = check_permission(&self.serving, view, query)?;
         let Chosen { version, value_id, .. } = choose_version(&permitted, query.wanted)?;
         if !view.foreign.is_empty()
-            && let Some(record) = view.state.value_inline(permitted.id, value_id)?
+            && let Some(record) = view.state.value_if_cached(permitted.id, value_id)?
         {
             check_domain(view, &record)?;
         }
@@ -274,6 +282,10 @@ impl Lookup {
     /// Counts a denial in the metrics and the access log, and returns the error.
     pub fn deny(&self, caller: &Caller, wanted: Option<&LookupTarget>, error: impl Into<LookupError>) -> LookupError {
         let error = error.into();
+        if state::has_missed_cache() {
+            return error;
+        }
+
         let view = self.serving.view();
         self.counters.count_rejection(error.kind());
 
@@ -302,47 +314,6 @@ impl Lookup {
             queue
         };
         *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();
-    }
-
-    /// Runs `work` on a blocking thread, with permits to read `values` values. Cancelling the future does not stop work
-    /// that has started.
-    pub(crate) async fn run_blocking<T: Send + 'static>(
-        self: &Arc<Self>,
-        values: usize,
-        work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, LookupError> {
-        let permits = u32::try_from(values.min(DISK_READS_MAX)).unwrap_or(1);
-        self.run_with_permits(self.disk_reads.clone(), permits, work).await
-    }
-
-    /// Like [`Lookup::run_blocking`], for work on many names that needs no disk.
-    pub(crate) async fn run_scan<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, LookupError> {
-        self.run_with_permits(self.scans.clone(), 1, work).await
-    }
-
-    /// A task of its own takes the permits. The caller may be a response stream, which is not polled while its reader
-    /// is slow, and would keep them from all other readers.
-    async fn run_with_permits<T: Send + 'static>(
-        self: &Arc<Self>,
-        pool: Arc<Semaphore>,
-        count: u32,
-        work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, LookupError> {
-        let lookup = Arc::clone(self);
-        let task = tokio::spawn(async move {
-            let permits = pool.acquire_many_owned(count).await.ok()?;
-            let working = tokio::task::spawn_blocking(move || {
-                let _permits = permits;
-                work(&lookup)
-            });
-            working.await.ok()
-        });
-
-        // The tasks fail only when the runtime shuts down, so report that the node is stopping.
-        AbortOnDropHandle::new(task).await.ok().flatten().ok_or(LookupError::Stopping)
     }
 }
 

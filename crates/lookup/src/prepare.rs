@@ -35,13 +35,6 @@ pub struct Query<'a> {
     pub freshness: FreshnessTarget,
 }
 
-/// What to do if the value is on disk.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DiskRead {
-    Block,
-    Skip,
-}
-
 /// How a reader gets a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Delivery {
@@ -65,21 +58,19 @@ pub(crate) fn require_view<'a>(
     view.ok_or_else(|| not_synced(query.caller, query.wanted))
 }
 
-/// Runs all checks of a lookup, and makes its value ready to decrypt. Returns `None` if the value is on disk and `disk`
-/// is [`DiskRead::Skip`].
+/// Runs all checks of a lookup, and makes its value ready to decrypt.
 pub(crate) fn prepare(
     serving: &Serving,
     view: &View,
     query: &Query<'_>,
-    disk: DiskRead,
     delivery: Delivery,
-) -> Result<Option<Prepared>, LookupError> {
+) -> Result<Prepared, LookupError> {
     let Query { caller, wanted, .. } = *query;
 
     // Track the keys and records that the checks depend on, so that a change invalidates the cached result.
     let removals = serving.keys().removals();
-    let (checked, basis) = view.state.with_basis(|| check_and_unlock(serving, view, query, disk));
-    let Some(Unlocked { permitted, chosen, value, expires }) = checked? else { return Ok(None) };
+    let (checked, basis) = view.state.with_basis(|| check_and_unlock(serving, view, query));
+    let Unlocked { permitted, chosen, value, expires } = checked?;
     let Chosen { version, written, rollout, .. } = chosen;
     let reader = permitted.reader.clone();
     let id = permitted.id;
@@ -88,7 +79,7 @@ pub(crate) fn prepare(
 
     let client = Client { caller: caller.clone_for_cache(serving), consumer: reader };
 
-    Ok(Some(Prepared {
+    Ok(Prepared {
         client: serving.prepared().clients.share(client),
         wanted: wanted.clone(),
         basis,
@@ -101,7 +92,7 @@ pub(crate) fn prepare(
         candidate: rollout.map(|rollout| Box::new(Candidate { rollout, fallback })),
         value,
         usage: Usage::default(),
-    }))
+    })
 }
 
 /// Registers the reader with rollout health, and returns its row in the access table.
@@ -133,25 +124,16 @@ struct Unlocked<'a> {
     expires: Option<UnixMillis>,
 }
 
-fn check_and_unlock<'a>(
-    serving: &Serving,
-    view: &'a View,
-    query: &Query<'_>,
-    disk: DiskRead,
-) -> Result<Option<Unlocked<'a>>, LookupError> {
+fn check_and_unlock<'a>(serving: &Serving, view: &'a View, query: &Query<'_>) -> Result<Unlocked<'a>, LookupError> {
     let permitted = check_permission(serving, view, query)?;
     let chosen = choose_version(&permitted, query.wanted)?;
 
-    let Some((record, dek)) = read_sealed(&permitted, chosen.value_id, disk)? else { return Ok(None) };
+    let (record, dek) = read_sealed(&permitted, chosen.value_id)?;
     check_domain(view, &record)?;
-    if disk == DiskRead::Block {
-        // Repeat this check, because `choose_version` ran it without reading large values from disk.
-        check_version_remains(&permitted, chosen.version, disk)?;
-    }
 
     let value = unlock_key(serving, &permitted, chosen.value_id, record, &dek)?;
     let expires = query.caller.expires(serving, &view.state)?;
-    Ok(Some(Unlocked { permitted, chosen, value, expires }))
+    Ok(Unlocked { permitted, chosen, value, expires })
 }
 
 /// A secret that the caller may read, and the state in which that was checked.
@@ -217,11 +199,7 @@ pub(crate) fn check_not_revoked(
 
 /// If the edge has received a newer state that it could not write to disk, checks that the newer state has not
 /// destroyed this version or moved it to a key domain that the edge does not hold.
-pub(crate) fn check_version_remains(
-    permitted: &Permitted<'_>,
-    version: Version,
-    disk: DiskRead,
-) -> Result<(), LookupError> {
+fn check_version_remains(permitted: &Permitted<'_>, version: Version) -> Result<(), LookupError> {
     let Some(newer) = &permitted.view.unstored else { return Ok(()) };
     let secret = newer.secret(permitted.store, permitted.id)?.ok_or(LookupError::Unstored)?;
     // An evicted version was not withdrawn. It is the best that this edge has, if it may read the secret's newer values.
@@ -233,16 +211,14 @@ pub(crate) fn check_version_remains(
     let value_id = entry.ok_or(LookupError::Unstored)?.value_id;
 
     let Some(edge) = permitted.view.edge else { return Ok(()) };
-    let record = match disk {
-        DiskRead::Block => newer.value(permitted.id, value_id)?,
-        DiskRead::Skip => newer.value_inline(permitted.id, value_id)?,
-    };
-    match record {
-        Some(ValueRecord { domain, .. }) if newer.foreign_domains(edge)?.contains(&domain) => {
-            Err(LookupError::ForeignDomain { domain })
-        }
-        _ => Ok(()),
+    let foreign = newer.foreign_domains(edge)?;
+    if !foreign.is_empty()
+        && let Some(ValueRecord { domain, .. }) = newer.value(permitted.id, value_id)?
+        && foreign.contains(&domain)
+    {
+        return Err(LookupError::ForeignDomain { domain });
     }
+    Ok(())
 }
 
 /// The error before the initial sync. Without a state, the node must not report anything as absent.
@@ -494,34 +470,22 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
         secret: wanted.secret.clone(),
         wanted: wanted.which,
     })?;
-    check_version_remains(permitted, entry.version, DiskRead::Skip)?;
+    check_version_remains(permitted, entry.version)?;
 
     let rollout = staged.filter(|(candidate, _)| *candidate == entry.version).map(|(_, rollout)| rollout);
     Ok(Chosen { version: entry.version, value_id: entry.value_id, written: entry.created, rollout })
 }
 
-/// Reads the encrypted value and its wrapped data key. Returns `None` if the value is on disk and `disk` is
-/// [`DiskRead::Skip`]. Every state has both records for each value, so a missing one means that the replica is corrupt.
-fn read_sealed(
-    permitted: &Permitted<'_>,
-    value: ValueId,
-    disk: DiskRead,
-) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
+/// Reads the encrypted value and its wrapped data key. Every state has both records for each value, so a missing one
+/// means that the replica is corrupt.
+fn read_sealed(permitted: &Permitted<'_>, value: ValueId) -> Result<(ValueRecord, DekRecord), LookupError> {
     let state = &permitted.view.state;
-    let record = match disk {
-        DiskRead::Block => state.value(permitted.id, value)?,
-        DiskRead::Skip => state.value_inline(permitted.id, value)?,
-    };
-    let record = match record {
-        Some(record) => record,
-        None if disk == DiskRead::Skip && state.value_is_large(permitted.id, value) => return Ok(None),
-        None => return Err(LookupError::corrupt("a version's value is missing")),
-    };
-
+    let record =
+        state.value(permitted.id, value)?.ok_or_else(|| LookupError::corrupt("a version's value is missing"))?;
     let dek = state
         .dek(permitted.secret.account, record.dek)?
         .ok_or_else(|| LookupError::corrupt("a value's data key is missing"))?;
-    Ok(Some((record, dek)))
+    Ok((record, dek))
 }
 
 /// Checks that this node holds the value's key domain. While a store moves between domains, its values can be in
@@ -561,7 +525,9 @@ fn unlock_key(
     let key =
         serving.keys().derive_value_key(&context, wrap).map_err(|error| convert_seal_error(permitted.id, error))?;
 
-    let stored = permitted.view.state.get(&TypedKey::Value { secret: permitted.id, value: value_id }.encode());
+    let state = &permitted.view.state;
+    let value_key = || TypedKey::Value { secret: permitted.id, value: value_id }.encode();
+    let stored = if state.is_layered() { None } else { state.get(&value_key()) };
     Ok(ReadyValue::new(key, record.sealed, stored))
 }
 

@@ -36,7 +36,7 @@ pub(crate) const CACHE_BYTES_DEFAULT: u64 = 16 << 20;
 /// uses a third of them, so collisions are rare.
 const BYTES_PER_SLOT: usize = 256;
 /// What an entry counts besides its names. That covers its allocations and a share of its caller. The encrypted value
-/// belongs to the replica.
+/// is not counted, so that its size does not decide how many lookups fit.
 const ENTRY_BYTES: usize = 640;
 /// An eighth of the cache is for the expanded keys of busy entries.
 const EXPANDED_SHARE: usize = 8;

@@ -15,9 +15,9 @@ pub(crate) struct ReadyValue {
 }
 
 enum SealedBytes {
-    /// The last `len` bytes of a record in the replica.
+    /// The last `len` bytes of a record in a control node's state.
     Shared { record: Content, len: u32 },
-    /// A value that was read from disk.
+    /// A copy, which does not keep an edge's page in memory.
     Owned(Box<[u8]>),
 }
 

@@ -22,8 +22,8 @@ use std::{
 
 use parking_lot::Mutex;
 use state::{
-    EdgeEvidence, HealthReport, Propagated, RecordError,
-    record::{HealthOutcome, StagedRecord},
+    EdgeEvidence, HealthReport,
+    record::{HealthOutcome, SecretRecord, StagedRecord},
 };
 use types::{ConsumerRef, Position, SecretId, escape_invisible};
 use wire::ReaderKind;
@@ -178,14 +178,9 @@ impl RolloutObservations {
     }
 
     /// Fails the rollout if a service keeps exiting early with one of its candidates.
-    fn check_runs(
-        &mut self,
-        state: &Propagated,
-        secrets: &[(SecretId, StagedRecord)],
-        runs: &[Run],
-    ) -> Result<(), RecordError> {
-        for (secret, staged) in secrets {
-            let Some(record) = state.secret(staged.store, *secret)? else { continue };
+    fn check_runs(&mut self, secrets: &[(SecretId, StagedRecord)], records: &[Option<SecretRecord>], runs: &[Run]) {
+        for ((secret, staged), record) in secrets.iter().zip(records) {
+            let Some(record) = record else { continue };
             let Some(candidate) = record.version(staged.version) else { continue };
             let soak = Duration::from_millis(staged.soak_ms);
 
@@ -200,7 +195,6 @@ impl RolloutObservations {
                 }
             }
         }
-        Ok(())
     }
 
     /// Judges a rollout that began at feature level 8, where any read counts as evidence that the candidate works.
@@ -261,6 +255,9 @@ impl Serving {
             let soak = Duration::from_millis(*soak_ms);
             let needs_evidence = view.state.selection(rollout)?.is_some();
             let is_reached = view.state.is_reached(rollout, reach, edge)?;
+            // Read the disk before taking the lock, which lookups need.
+            let records = secrets.iter().map(|(secret, staged)| view.state.secret(staged.store, *secret));
+            let records = records.collect::<Result<Vec<_>, _>>()?;
 
             let mut health = self.health.0.lock();
             let observed = health.entry(rollout).or_default();
@@ -272,7 +269,7 @@ impl Serving {
 
             // Report a failure, or the health of a rollout that needs no evidence.
             observed.check_errors(soak);
-            observed.check_runs(&view.state, &secrets, &runs)?;
+            observed.check_runs(&secrets, &records, &runs);
             let has_soaked =
                 is_reached && observed.time_stage(stage, soak, now.monotonic) && observed.failure.is_none();
             let outcome = if has_soaked && !needs_evidence {

@@ -26,7 +26,8 @@ pub(crate) use self::branches::BranchCache;
 use self::branches::{Branch, Branches};
 use crate::{
     Authorized, Caller, FreshnessTarget, Lookup, LookupError, LookupTarget, Query, VersionChoice,
-    prepare::{DiskRead, check_permission, choose_version},
+    disk_reads::{read_blocking, read_cached},
+    prepare::{check_permission, choose_version},
     serving::View,
 };
 
@@ -50,11 +51,11 @@ pub struct History {
 
 impl Lookup {
     /// Runs `work` on a thread that may block, because it reads all of the caller's bindings, and perhaps a whole
-    /// store.
+    /// store. It runs a second time if it needs the disk.
     pub async fn with_tree<T: Send + 'static>(
         self: &Arc<Self>,
         caller: Caller,
-        work: impl FnOnce(&Tree<'_>) -> Result<T, LookupError> + Send + 'static,
+        work: impl Fn(&Tree<'_>) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
         let run = move |lookup: &Self| {
             let consumer = lookup.identify_if_serving(&caller)?;
@@ -65,7 +66,10 @@ impl Lookup {
             };
             work(&Tree { lookup, view: &view, caller: &caller, consumer, branches })
         };
-        self.run_blocking(1, run).await?
+        match self.trees.run(self, 1, move |lookup| (read_cached(|| run(lookup)), run)).await? {
+            (Some(result), _) => result,
+            (None, run) => self.wait_for_disk(1, move |lookup| read_blocking(|| run(lookup))).await?,
+        }
     }
 
     /// Runs `work` on this thread, if the caller's bindings are cached. Nothing has checked yet that this node may
@@ -75,7 +79,7 @@ impl Lookup {
         let view = view.as_deref().filter(|view| view.unstored.is_none())?;
         let consumer = view.identify(self.serving(), caller).ok()?;
         let branches = self.serving().branches.find(&view.state, &consumer)?;
-        work(&Tree { lookup: self, view, caller, consumer, branches })
+        read_cached(|| Ok(work(&Tree { lookup: self, view, caller, consumer, branches })))?.ok()?
     }
 }
 
@@ -112,10 +116,11 @@ impl Tree<'_> {
     pub fn authorize(&self, path: &str, which: VersionChoice) -> Result<Authorized, LookupError> {
         let wanted = LookupTarget { which, ..self.resolve(path)? };
         let query = Query { caller: self.caller, wanted: &wanted, freshness: FreshnessTarget::default() };
-        self.lookup.authorize_blocking(Some(self.view), &query, |_| ())
+        let authorized = self.lookup.find_or_prepare(Some(self.view), &query, |_| ());
+        authorized.map_err(|error| self.lookup.deny(self.caller, Some(&wanted), error))
     }
 
-    /// Like [`Tree::authorize`], but returns `None` instead of waiting for the disk or recording a denial.
+    /// Like [`Tree::authorize`], but returns `None` instead of recording a denial.
     ///
     /// It assumes that the preferred binding and name lead to a secret. The lookup succeeds only if they do, and then
     /// `authorize` would have chosen the same.
@@ -128,7 +133,7 @@ impl Tree<'_> {
 
         let wanted = LookupTarget { binding: branch.binding.clone(), secret, which };
         let query = Query { caller: self.caller, wanted: &wanted, freshness: FreshnessTarget::default() };
-        self.lookup.find_or_prepare(Some(self.view), &query, DiskRead::Skip, |_| ()).ok()?
+        self.lookup.find_or_prepare(Some(self.view), &query, |_| ()).ok()
     }
 
     pub fn read_history(&self, path: &str) -> Result<History, LookupError> {

@@ -88,7 +88,7 @@ impl Watch {
         let query = Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness };
 
         // Most new states do not affect this secret, so compare versions before decrypting.
-        let expected = match self.lookup.resolve_version(&query) {
+        let expected = match self.lookup.resolve_version(&query).await {
             Ok(ResolvedVersion { secret, version, generation, .. }) => {
                 Fingerprint::Value { secret, version, generation }
             }

@@ -22,10 +22,11 @@ use tokio::sync::watch;
 use types::{ConsumerRef, Position, Version, to_millis};
 use wire::{ReaderKind, v1};
 
-use self::names::{Affected, Entry, Name, NameSet, Readable, may_read_disk};
+use self::names::{Affected, Entry, Name, NameSet, Readable};
 pub use self::resume::ResumeToken;
 use crate::{
-    Age, Caller, FreshnessTarget, Lookup, LookupError, Query,
+    Age, Authorized, Caller, FreshnessTarget, Lookup, LookupError, Query,
+    disk_reads::{read_blocking, read_cached},
     journal::Watcher,
     prepare::{Delivery, check_freshness, check_granted, choose_version, identify_caller, register_reader},
     serving::View,
@@ -115,13 +116,19 @@ impl WatchAll {
 
     async fn run_step(&self, effort: Effort) -> Result<Step, LookupError> {
         let session = self.session.clone();
-        let step = move |lookup: &Lookup| session.lock().step(lookup, effort);
+        let step = move |lookup: &Lookup| {
+            let step = || session.lock().step(lookup, effort);
+            match effort {
+                Effort::Disk => read_blocking(step),
+                _ => read_cached(step).unwrap_or(Ok(Step::Needs(Effort::Disk))),
+            }
+        };
         match effort {
             Effort::Inline => step(&self.lookup),
             // A scan has no timeout: on a busy edge, its reader would only come back and queue the same work again.
-            Effort::Scan => self.lookup.run_scan(step).await?,
+            Effort::Scan => self.lookup.scans.run(&self.lookup, 1, step).await?,
             Effort::Disk => {
-                let reading = self.lookup.run_blocking(1, step);
+                let reading = self.lookup.disk_reads.run(&self.lookup, 1, step);
                 let finished = seams::timeout(&**self.lookup.serving().clock(), DISK_TIMEOUT, reading).await;
                 finished.ok_or(LookupError::WatchStalled)??
             }
@@ -148,6 +155,7 @@ struct Unfinished {
 }
 
 impl Session {
+    /// It ends at the first read that fails, and can then be repeated.
     fn step(&mut self, lookup: &Lookup, effort: Effort) -> Result<Step, LookupError> {
         let serving = lookup.serving();
         let now = serving.clock().monotonic();
@@ -159,20 +167,22 @@ impl Session {
             && let Some(old) = old.upgrade()
         {
             let age_ms = age.millis().map(|age| age + to_millis(now - *began));
-            if let Ok(step) = self.send_part(lookup, &old.restricted_by(view.newest()), age_ms, effort) {
-                return Ok(step);
+            let sent = self.send_part(lookup, &old.restricted_by(view.newest()), age_ms, effort);
+            if matches!(sent, Ok(_) | Err(LookupError::Unreadable)) {
+                return sent;
             }
         }
         self.unfinished = None;
 
         let affected = self.names.find_affected(&serving.journal, &view)?;
-        let needed = estimate_update(&view, &affected);
+        let needed = estimate_update(&affected);
         if needed > effort {
             return Ok(Step::Needs(needed));
         }
         self.names.update(&view, affected)?;
-        if let Some(token) = self.resume.take() {
+        if let Some(token) = self.resume {
             self.skip_held_values(lookup, &view, token)?;
+            self.resume = None;
         }
         if self.names.unsent.is_empty() && now < self.part_due_at {
             return Ok(Step::Idle);
@@ -230,9 +240,8 @@ impl Session {
         age_ms: Option<u64>,
         effort: Effort,
     ) -> Result<Step, LookupError> {
-        let needed = self.estimate_part(effort);
-        if needed > effort {
-            return Ok(Step::Needs(needed));
+        if effort == Effort::Inline && self.names.unsent.len() > INLINE_NAMES_MAX {
+            return Ok(Step::Needs(Effort::Scan));
         }
 
         let mut part = self.read_unsent(lookup, view)?;
@@ -252,27 +261,18 @@ impl Session {
         Ok(Step::Part(part))
     }
 
-    fn estimate_part(&self, effort: Effort) -> Effort {
-        let NameSet { unsent, entries, .. } = &self.names;
-        if effort == Effort::Inline && unsent.len() > INLINE_NAMES_MAX {
-            return Effort::Scan;
-        }
-
-        let mut readable = unsent.iter().filter_map(|name| entries.get(name)?.outcome.as_ref().ok());
-        if readable.any(|value| value.is_on_disk) { Effort::Disk } else { Effort::Inline }
-    }
-
     fn read_unsent(&self, lookup: &Lookup, view: &View) -> Result<v1::WatchAllReply, LookupError> {
         let mut part = v1::WatchAllReply::default();
         let mut bytes = 0;
+        let mut values = Vec::new();
         for name in &self.names.unsent {
             bytes += ENTRY_BYTES + name.path.len() + name.variable.len();
             match self.names.entries.get(name) {
                 Some(Entry { wanted, outcome: Ok(readable), .. }) => {
                     let query = Query { caller: &self.caller, wanted, freshness: FreshnessTarget::default() };
-                    let value = read_value(lookup, view, &query, name, readable)?;
-                    bytes += value.value.len();
-                    part.changed.push(value);
+                    let authorized = lookup.authorize_watched(view, &query)?;
+                    bytes += authorized.value_bytes();
+                    values.push((authorized, name, readable));
                 }
                 Some(Entry { outcome: Err(error), .. }) => {
                     let reason = error.to_string();
@@ -287,27 +287,29 @@ impl Session {
                 break;
             }
         }
+
+        // Decrypt last, so that a step that is repeated counts no read twice.
+        for (authorized, name, readable) in values {
+            part.changed.push(decrypt_value(lookup, &authorized, name, readable)?);
+        }
         Ok(part)
     }
 }
 
-fn estimate_update(view: &View, affected: &Affected) -> Effort {
+fn estimate_update(affected: &Affected) -> Effort {
     match affected {
-        Affected::Variables(names) if names.is_empty() => Effort::Inline,
-        _ if may_read_disk(view) => Effort::Disk,
         Affected::Variables(names) if names.len() <= INLINE_NAMES_MAX => Effort::Inline,
         Affected::Variables(_) | Affected::All => Effort::Scan,
     }
 }
 
-fn read_value(
+fn decrypt_value(
     lookup: &Lookup,
-    view: &View,
-    query: &Query<'_>,
+    authorized: &Authorized,
     name: &Name,
     expected: &Readable,
 ) -> Result<v1::WatchedValue, LookupError> {
-    let found = lookup.open_watched(view, query)?;
+    let found = lookup.decrypt(authorized)?;
     // A newer state has dropped the candidate that this update was sending.
     if found.tag != expected.tag {
         return Err(LookupError::Unstored);

@@ -147,11 +147,12 @@ impl Dispatcher {
     ) -> Option<BytesMut> {
         let peer = accepted.peer().clone();
         let proved = convert_peer(&peer);
+        let keep_slot = |token: Option<&[u8]>| peer.keep_slot_of(token);
+        let serving =
+            self.service.serve_plain_gets(first, accepted, self.limits, &*self.responder, &proved, &keep_slot);
         tokio::select! {
             biased;
-            unhandled = self.service.serve_plain_gets(first, accepted, self.limits, |request, out| {
-                self.responder.write_response(request, &|token| peer.keep_slot_of(token), &proved, out)
-            }) => unhandled,
+            unhandled = serving => unhandled,
             () = wait_for_cutoff(&self.stop, &*self.clock) => None,
         }
     }

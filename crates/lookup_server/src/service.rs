@@ -38,7 +38,7 @@ use std::{
 };
 
 use futures::{Stream, stream};
-use lookup::{Authenticator, BoundName, Caller, Lookup, LookupError, OpenedValue, Query, Watch};
+use lookup::{Authenticator, BoundName, Caller, Listing, Lookup, LookupError, OpenedValue, Query, Watch};
 use runtime::listen::WaitPermit;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -305,6 +305,12 @@ impl Service {
         v1::GetManyReply { outcomes: outcomes.collect() }
     }
 
+    async fn read_listing(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<Listing, LookupError> {
+        let reader = caller.clone();
+        let listed = self.lookup.read(move |lookup| lookup.list(&reader, freshness)).await;
+        listed.map_err(|error| self.lookup.deny(caller, None, error))
+    }
+
     async fn list_bound(
         &self,
         credential: Credential,
@@ -319,7 +325,7 @@ impl Service {
         let caller = self.verify_caller(&credential, consumer)?;
         self.catch_up(&credential, &caller, freshness).await?;
 
-        let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
+        let listed = self.read_listing(&caller, freshness).await?;
         let bytes = listed.bytes();
 
         let ConsumerRef { account, kind, name } = listed.consumer;
@@ -463,9 +469,11 @@ impl v1::lookup_server::Lookup for Service {
 
         let consumer =
             request.get_ref().consumer.clone().map(ConsumerTarget::try_from).transpose().map_err(LookupError::from);
-        let reply = consumer.and_then(|named| {
-            self.lookup.report_use(&credential.verify_caller(&self.authenticator, named)?, request.get_ref())
-        });
+        let report = request.into_inner();
+        let reply = match consumer.and_then(|named| credential.verify_caller(&self.authenticator, named)) {
+            Ok(caller) => self.lookup.read(move |lookup| lookup.report_use(&caller, &report)).await,
+            Err(error) => Err(error),
+        };
         reply.map(Response::new).map_err(|error| self.report_error("report_use", call_id.text(), &error))
     }
 

@@ -10,11 +10,11 @@
 //! Exited processes are merged into one holder per credential. A gateway or Worker is removed from the list when it
 //! exits. A supervisor reports its own exit.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use seams::Clock;
 use serde::{Deserialize, Serialize};
-use state::{Propagated, limits::VERSIONS_MAX};
+use state::{Basis, Propagated, limits::VERSIONS_MAX};
 use types::{ConsumerRef, Position, SecretId, StoreId, UnixMillis, Version};
 use wire::{ReaderKind, v1};
 
@@ -146,6 +146,9 @@ pub(crate) struct Holding {
     pub(crate) reread_at: Option<Duration>,
     #[serde(skip)]
     sequence: u64,
+    /// Set while the version is known to be current, so that an edge need not read the secret from disk again.
+    #[serde(skip)]
+    current_as_of: RefCell<Option<Basis>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,16 +174,24 @@ impl Holding {
             is_untried: false,
             reread_at: None,
             sequence: 0,
+            current_as_of: RefCell::default(),
         }
     }
 
     /// Returns whether the held version is the secret's current one, or `None` if it was destroyed. The versions of a
     /// deleted secret do not count as destroyed, because the secret can be undeleted.
     fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
-        let Ok(Some(record)) = state.secret(self.store, secret) else { return Some(true) };
+        if self.current_as_of.borrow().as_ref().is_some_and(|basis| state.is_unchanged_since(basis)) {
+            return Some(true);
+        }
+        let (Ok(Some(record)), basis) = state.with_basis(|| state.secret(self.store, secret)) else {
+            return Some(true);
+        };
 
         if let Some(entry) = record.version(self.version) {
-            return Some(entry.value_id.tag() == self.tag && record.current == self.version);
+            let is_current = entry.value_id.tag() == self.tag && record.current == self.version;
+            self.current_as_of.replace(basis.filter(|_| is_current));
+            return Some(is_current);
         }
 
         // A version that was lost in a restore, or evicted by newer versions, does not count as destroyed. An

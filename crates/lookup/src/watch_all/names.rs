@@ -19,7 +19,7 @@ use crate::{
     LookupError, LookupTarget, Tag, VersionChoice,
     journal::Journal,
     listing::{LISTED_MAX, list_readable},
-    prepare::{DiskRead, check_domain, check_granted, check_version_remains, choose_version, is_uncovered},
+    prepare::{check_domain, check_granted, choose_version, is_uncovered},
     serving::View,
 };
 
@@ -41,7 +41,6 @@ pub(super) struct Readable {
     pub(super) rollout: Option<Position>,
     /// This name supplies its variable.
     pub(super) is_passed: bool,
-    pub(super) is_on_disk: bool,
     /// The revision since which every edge has served this value, if that is known.
     pub(super) since: Option<Revision>,
 }
@@ -182,6 +181,7 @@ impl NameSet {
         // This stops at the limit, before a huge store is loaded.
         list_readable(view, &self.consumer, |_, _| ())?;
 
+        self.edition = None;
         self.bindings = Bindings::default();
         for (binding, target) in view.state.list_binding_targets(&self.consumer)? {
             let whole = self.bindings.stores.entry(target.store()).or_default();
@@ -208,9 +208,10 @@ impl NameSet {
         variable: &str,
         sources: Option<&Variable<BoundSecret>>,
     ) -> Result<(), LookupError> {
-        let mut before = self.take_group(variable);
         let passed = if let Some(sources) = sources { self.find_passed(view, sources)? } else { None };
 
+        // Read everything first, so that a failed read leaves the group as it was.
+        let mut group = Vec::new();
         for (wanted, secret) in self.list_targets(variable, sources) {
             let outcome = match self.evaluate(view, &wanted, passed.as_ref() == Some(&wanted)) {
                 Ok(readable) => Ok(readable),
@@ -224,14 +225,17 @@ impl NameSet {
                 Some(secret) => format!("{}/{secret}", wanted.binding),
                 None => wanted.binding.to_string(),
             };
-            let name = Name { variable: variable.to_owned(), path };
-            let entry = Entry { wanted, secret, outcome };
+            group.push((Name { variable: variable.to_owned(), path }, Entry { wanted, secret, outcome }));
+        }
+
+        let mut before = self.take_group(variable);
+        for (name, entry) in group {
             if !before.remove(&name).is_some_and(|old| old.looks_like(&entry)) {
                 self.unsent.insert(name.clone());
             }
 
             self.digest.add(&name, &entry);
-            self.variables_by_secret.insert((secret, variable.to_owned()));
+            self.variables_by_secret.insert((entry.secret, variable.to_owned()));
             self.entries.insert(name, entry);
         }
 
@@ -281,15 +285,14 @@ impl NameSet {
         Ok(Some(make_target(&source.secret.binding, secret)))
     }
 
-    /// Reads from disk only if [`may_read_disk`] holds.
     fn evaluate(&self, view: &View, wanted: &LookupTarget, is_passed: bool) -> Result<Readable, LookupError> {
         let permitted = check_granted(view, self.consumer.clone(), wanted)?;
         let chosen = choose_version(&permitted, wanted)?;
-        if may_read_disk(view)
+        // Only a value's own record says whether it is in a key domain that the edge lacks.
+        if !view.foreign.is_empty()
             && let Some(record) = view.state.value(permitted.id, chosen.value_id)?
         {
             check_domain(view, &record)?;
-            check_version_remains(&permitted, chosen.version, DiskRead::Block)?;
         }
 
         // A stage reaches an edge without changing the secret's record.
@@ -298,15 +301,9 @@ impl NameSet {
             tag: chosen.value_id.into(),
             rollout: chosen.rollout,
             is_passed,
-            is_on_disk: view.state.value_is_large(permitted.id, chosen.value_id),
             since: stamp.map(|stamp| stamp.revision),
         })
     }
-}
-
-/// Only a value's own record says whether it is in a key domain that the edge lacks.
-pub(super) fn may_read_disk(view: &View) -> bool {
-    !view.foreign.is_empty()
 }
 
 fn make_target(binding: &BindingName, secret: Option<types::SecretName>) -> LookupTarget {

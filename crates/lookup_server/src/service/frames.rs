@@ -21,7 +21,7 @@ use zeroize::Zeroize;
 use super::{
     Service,
     credential::Credential,
-    pipeline::{StreamLookups, TaggedOutcome, is_lookup},
+    pipeline::{Finished, StreamLookups, TaggedOutcome, is_lookup},
 };
 
 /// The buffer space for one read.
@@ -142,7 +142,10 @@ impl Service {
                 biased;
                 () = &mut stop, if !stopping => stopping = true,
                 () = &mut age_max_reached => return Err(CloseReason::WithError(LookupError::ConnectionOld)),
-                Some(decided) = lookups.waiting.next() => write_reply(&self, decided, &mut found, out),
+                Some(finished) = lookups.waiting.next() => match finished {
+                    Finished::Lookup(decided) => write_reply(&self, decided, &mut found, out),
+                    Finished::Report(reply) => frames::append(&*reply, out),
+                },
                 read = io.read_buf(&mut received), if reading => is_eof = read? == 0,
             }
         }
@@ -227,7 +230,9 @@ fn handle_frames(
             None => match frames::decode::<v1::StreamRequest>(frame)? {
                 request if request.tag == frames::TAG_OF_CONNECTION => return Err(FrameError::Malformed),
                 request if !is_lookup(&request) => {
-                    frames::append(&lookups.handle_non_lookup(request), out);
+                    if let Some(reply) = lookups.handle_non_lookup(request) {
+                        frames::append(&reply, out);
+                    }
                     None
                 }
                 request => lookups.begin(request, plain.map(|request| request.consumer)),

@@ -161,9 +161,13 @@ impl Service {
             let _waiting = self.begin_wait(&credential)?;
 
             let query = Query { caller: &caller, wanted, freshness: target.freshness };
-            let is_unchanged = || {
+            let is_unchanged = || async {
                 self.confirm_caller(&caller)?;
-                self.lookup.resolve_version(&query).map(|resolved| matches_etag(headers, resolved.tag)).map_err(deny)
+                self.lookup
+                    .resolve_version(&query)
+                    .await
+                    .map(|resolved| matches_etag(headers, resolved.tag))
+                    .map_err(deny)
             };
             self.wait_while(wait, POLL_INTERVAL, is_unchanged).await?;
         }
@@ -195,7 +199,7 @@ impl Service {
             .as_ref()
             .ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
         let caller = self.find_http_caller(credential, target).await?;
-        self.lookup.report_result(&caller, wanted, result)?;
+        self.lookup.report(&caller, wanted, result).await?;
 
         let mut response = http::Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
@@ -270,8 +274,7 @@ impl Service {
 
     async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, HttpError> {
         let caller = self.find_http_caller(credential, target).await?;
-        let listed =
-            self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
+        let listed = self.read_listing(&caller, target.freshness).await?;
 
         let row = |bound: &BoundName| {
             let name = join_name(&bound.binding, bound.secret.as_ref());

@@ -27,8 +27,13 @@ pub(super) struct Pipeline {
 pub(super) struct StreamLookups {
     pub(super) service: Service,
     callers: CallerCache,
-    /// The lookups that wait for a position or for the disk.
-    pub(super) waiting: FuturesUnordered<BoxFuture<'static, TaggedOutcome>>,
+    /// The requests that wait for a position or for the disk.
+    pub(super) waiting: FuturesUnordered<BoxFuture<'static, Finished>>,
+}
+
+pub(super) enum Finished {
+    Lookup(TaggedOutcome),
+    Report(Box<v1::StreamReply>),
 }
 
 /// A request's tag, and the outcome of its authorization.
@@ -51,10 +56,14 @@ impl Pipeline {
                 () = self.lookups.service.stop.cancelled() => {
                     return self.end_with(LookupError::Stopping.public().into());
                 }
-                Some(decided) = self.lookups.waiting.next() => decided,
+                Some(finished) = self.lookups.waiting.next() => match finished {
+                    Finished::Lookup(decided) => decided,
+                    Finished::Report(reply) => return Some((Ok(*reply), self)),
+                },
                 request = self.requests.message(), if reading => match request {
                     Ok(Some(request)) if !is_lookup(&request) => {
-                        return Some((Ok(self.lookups.handle_non_lookup(request)), self));
+                        let Some(reply) = self.lookups.handle_non_lookup(request) else { continue };
+                        return Some((Ok(reply), self));
                     }
                     Ok(Some(request)) => match self.lookups.begin(request, None) {
                         Some(decided) => decided,
@@ -118,12 +127,12 @@ impl StreamLookups {
             service.wait_for_position(&caller, freshness, service.options.position_timeout).await?;
             service.lookup.authorize(&Query { caller: &caller, wanted: &wanted, freshness }).await
         };
-        waiting.push(wait.map(move |outcome| TaggedOutcome { tag, outcome }).boxed());
+        waiting.push(wait.map(move |outcome| Finished::Lookup(TaggedOutcome { tag, outcome })).boxed());
         None
     }
 
-    /// Handles an identity request, or a report about a candidate.
-    pub(super) fn handle_non_lookup(&mut self, request: v1::StreamRequest) -> v1::StreamReply {
+    /// Handles an identity request, or a report about a candidate. Returns `None` if it was added to `waiting`.
+    pub(super) fn handle_non_lookup(&mut self, request: v1::StreamRequest) -> Option<v1::StreamReply> {
         let result = request.result();
         let v1::StreamRequest { tag, get, identify, failure, reader, .. } = request;
         if !reader.is_empty() {
@@ -132,22 +141,34 @@ impl StreamLookups {
         }
 
         if let Some(request) = identify {
-            return self.handle_identify(tag, request, get.and_then(|get| get.freshness?.min_position).map(Into::into));
+            let wanted = get.and_then(|get| get.freshness?.min_position).map(Into::into);
+            return Some(self.handle_identify(tag, request, wanted));
         }
-
-        let result = match (result, failure.as_deref()) {
-            (v1::UseResult::Suspect, reason) => CandidateResult::Suspect(reason.unwrap_or_default()),
-            (_, Some(reason)) => CandidateResult::Failure(reason),
-            (v1::UseResult::Success, None) => CandidateResult::Success,
-            (_, None) => CandidateResult::Error,
-        };
 
         let Self { service, callers, .. } = self;
         let get = GetTarget::try_from(get.unwrap_or_default()).map_err(LookupError::from);
-        let reported = get.and_then(|get| {
-            service.lookup.report_result(callers.caller(service, get.consumer, None)?, &get.wanted, result)
+        let parsed = get.and_then(|get| Ok((callers.caller(service, get.consumer, None)?.clone(), get.wanted)));
+        let service = service.clone();
+        let mut report = Box::pin(async move {
+            let result = match (result, failure.as_deref()) {
+                (v1::UseResult::Suspect, reason) => CandidateResult::Suspect(reason.unwrap_or_default()),
+                (_, Some(reason)) => CandidateResult::Failure(reason),
+                (v1::UseResult::Success, None) => CandidateResult::Success,
+                (_, None) => CandidateResult::Error,
+            };
+            let reported = match parsed {
+                Ok((caller, wanted)) => service.lookup.report(&caller, &wanted, result).await,
+                Err(error) => Err(error),
+            };
+            let outcome = reported.err().map(|error| service.encode_outcome(Err(error)));
+            v1::StreamReply { tag, outcome, identity: None }
         });
-        v1::StreamReply { tag, outcome: reported.err().map(|error| service.encode_outcome(Err(error))), identity: None }
+
+        let reply = (&mut report).now_or_never();
+        if reply.is_none() {
+            self.waiting.push(report.map(|reply| Finished::Report(Box::new(reply))).boxed());
+        }
+        reply
     }
 
     /// Identifies the owner of a token that a client has presented to a proxy.

@@ -12,9 +12,10 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
+use futures::future::BoxFuture;
 use httparse::{EMPTY_HEADER, Header, Request, Status};
 use httpdate::HttpDate;
-use lookup::{Authorized, Origin, ProvenPeer, Query};
+use lookup::{Authorized, Caller, FreshnessTarget, LookupTarget, Origin, ProvenPeer, Query};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use wire::{ReaderKind, v1};
 use zeroize::Zeroize;
@@ -41,6 +42,8 @@ pub(crate) struct PlainGet<'a> {
     pub(crate) bytes: usize,
 }
 
+type OnSuccess<'a> = dyn Fn(Option<&[u8]>) + Sync + 'a;
+
 /// An API that has a fast path.
 pub(crate) trait PlainResponder: Send + Sync {
     /// Appends a successful response to `out`, and passes its token to `on_success`. Returns `None`, and counts no
@@ -52,6 +55,17 @@ pub(crate) trait PlainResponder: Send + Sync {
         connection: &ProvenPeer,
         out: &mut Vec<u8>,
     ) -> Option<()>;
+
+    /// A second attempt, which may wait for the disk.
+    fn write_uncached<'a>(
+        &'a self,
+        _request: &'a PlainGet<'a>,
+        _on_success: &'a OnSuccess<'a>,
+        _connection: &'a ProvenPeer,
+        _out: &'a mut Vec<u8>,
+    ) -> BoxFuture<'a, Option<()>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 impl Service {
@@ -63,7 +77,9 @@ impl Service {
         first: &[u8],
         io: &mut S,
         limits: FrameLimits,
-        respond: impl Fn(&PlainGet<'_>, &mut Vec<u8>) -> Option<()>,
+        responder: &dyn PlainResponder,
+        connection: &ProvenPeer,
+        on_success: &OnSuccess<'_>,
     ) -> Option<BytesMut> {
         let clock = self.lookup.serving().clock();
         // At half its maximum age, hand the connection to the HTTP server, which notifies the client before closing it.
@@ -85,7 +101,11 @@ impl Service {
             while !received.is_empty() {
                 let mut headers = [EMPTY_HEADER; HEADERS_MAX];
                 let Some(request) = PlainGet::read(&received, &mut headers) else { return Some(received) };
-                if clock.monotonic() >= hand_over_at || respond(&request, &mut out).is_none() {
+                let is_answered = clock.monotonic() < hand_over_at
+                    && (responder.write_response(&request, on_success, connection, &mut out).is_some()
+                        || out.is_empty()
+                            && responder.write_uncached(&request, on_success, connection, &mut out).await.is_some());
+                if !is_answered {
                     return Some(received);
                 }
 
@@ -97,49 +117,22 @@ impl Service {
         }
     }
 
-    /// Returns `None`, and counts no denial, if the request is not allowed or its value is on disk.
-    fn authorize_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Authorized> {
+    /// Returns `None`, and counts no denial, if the request needs the HTTP server.
+    fn parse_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<(Caller, LookupTarget)> {
         if request.target.contains('?') || request.header("accept").is_some_and(wants_json) {
             return None;
         }
-        let UrlTarget { account: None, consumer, wanted, freshness, .. } = parse_path(request.target).ok()? else {
+        let UrlTarget { account: None, consumer, wanted: Some(wanted), .. } = parse_path(request.target).ok()? else {
             return None;
         };
 
         let authorization = request.header("authorization").unwrap_or_default();
         let credential = request.add_marks(Credential::from_authorization(connection.clone(), authorization));
         let caller = credential.verify_caller(&self.authenticator, consumer).ok()?;
-
-        let wanted = wanted?;
-        if let Some(authorized) = self.lookup.authorize_cached(&caller, (&wanted).into()) {
-            return Some(authorized);
-        }
-
-        // Do a dry run first. Otherwise a denial would be counted both here and in the HTTP server.
-        let query = Query { caller: &caller, wanted: &wanted, freshness };
-        self.lookup.resolve_version(&query).ok()?;
-        self.lookup.try_authorize(&query)?.ok()
+        Some((caller, wanted))
     }
 
-    /// Writes the headers that every response has, and the empty line before the body.
-    pub(super) fn finish_head(&self, out: &mut Vec<u8>, content_type: &str, length: usize) -> Option<()> {
-        let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
-        write!(out, "content-type: {content_type}\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n")
-            .ok()?;
-        write!(out, "content-length: {length}\r\ndate: {date}\r\n\r\n").ok()
-    }
-}
-
-impl PlainResponder for Service {
-    fn write_response(
-        &self,
-        request: &PlainGet<'_>,
-        on_success: &dyn Fn(Option<&[u8]>),
-        connection: &ProvenPeer,
-        out: &mut Vec<u8>,
-    ) -> Option<()> {
-        let authorized = self.authorize_plain_get(request, connection)?;
-
+    fn write_value(&self, authorized: &Authorized, out: &mut Vec<u8>) -> Option<()> {
         let mut found = v1::Found::default();
         authorized.describe(&mut found);
         let tag = found.tag;
@@ -159,9 +152,47 @@ impl PlainResponder for Service {
 
         let head = out.len();
         out.resize(head + length, 0);
-        self.lookup.decrypt_into(&authorized, &mut out[head..]).ok()?;
+        self.lookup.decrypt_into(authorized, &mut out[head..]).ok()
+    }
+
+    /// Writes the headers that every response has, and the empty line before the body.
+    pub(super) fn finish_head(&self, out: &mut Vec<u8>, content_type: &str, length: usize) -> Option<()> {
+        let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
+        write!(out, "content-type: {content_type}\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n")
+            .ok()?;
+        write!(out, "content-length: {length}\r\ndate: {date}\r\n\r\n").ok()
+    }
+}
+
+impl PlainResponder for Service {
+    fn write_response(
+        &self,
+        request: &PlainGet<'_>,
+        on_success: &dyn Fn(Option<&[u8]>),
+        connection: &ProvenPeer,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
+        let (caller, wanted) = self.parse_plain_get(request, connection)?;
+        let authorized = self.lookup.authorize_cached(&caller, (&wanted).into())?;
+        self.write_value(&authorized, out)?;
         on_success(request.header("authorization"));
         Some(())
+    }
+
+    fn write_uncached<'a>(
+        &'a self,
+        request: &'a PlainGet<'a>,
+        on_success: &'a OnSuccess<'a>,
+        connection: &'a ProvenPeer,
+        out: &'a mut Vec<u8>,
+    ) -> BoxFuture<'a, Option<()>> {
+        Box::pin(async move {
+            let (caller, wanted) = self.parse_plain_get(request, connection)?;
+            let query = Query { caller: &caller, wanted: &wanted, freshness: FreshnessTarget::default() };
+            self.write_value(&self.lookup.authorize_if_allowed(&query).await.ok()?, out)?;
+            on_success(request.header("authorization"));
+            Some(())
+        })
     }
 }
 

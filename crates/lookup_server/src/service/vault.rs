@@ -152,7 +152,7 @@ impl VaultApi {
             Route::Capabilities => {
                 authenticate()?;
                 let paths = parse_capability_paths(&self.read_body(body).await??)?;
-                self.describe(&head, move |mounts, tree| encode_capabilities(mounts, tree, paths)).await?
+                self.describe(&head, move |mounts, tree| encode_capabilities(mounts, tree, paths.clone())).await?
             }
             Route::Kv(request) => {
                 let (caller, text) = self.read_kv(&head, request).await?;
@@ -175,7 +175,7 @@ impl VaultApi {
     async fn describe(
         self: &Arc<Self>,
         head: &Parts,
-        encode: impl FnOnce(Mounts<'_>, &Tree<'_>) -> String + Send + 'static,
+        encode: impl Fn(Mounts<'_>, &Tree<'_>) -> String + Send + 'static,
     ) -> Result<(Caller, String), LookupError> {
         let (caller, _) = self.authenticate(head, &Login::from_headers(&head.headers))?;
         let api = Arc::clone(self);

@@ -33,18 +33,18 @@ impl Service {
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
 
         let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();
-        self.wait_while(timeout, RETRY_INTERVAL, || Ok(self.lookup.resolve_version(&query).is_err_and(is_temporary)))
-            .await?;
+        let is_failing = || async { Ok(self.lookup.resolve_version(&query).await.is_err_and(is_temporary)) };
+        self.wait_while(timeout, RETRY_INTERVAL, is_failing).await?;
         self.lookup.fetch(&caller, wanted, query.freshness).await
     }
 
     /// Waits while `condition` holds, until `timeout` passes or the node stops. Rechecks on each new state or rule
     /// change, and at least once per `interval`.
-    pub(super) async fn wait_while(
+    pub(super) async fn wait_while<F: Future<Output = Result<bool, LookupError>>>(
         &self,
         timeout: Duration,
         interval: Duration,
-        condition: impl Fn() -> Result<bool, LookupError>,
+        condition: impl Fn() -> F,
     ) -> Result<(), LookupError> {
         let serving = self.lookup.serving();
         let clock = self.lookup.serving().clock();
@@ -55,7 +55,7 @@ impl Service {
         loop {
             positions.borrow_and_update();
             let remaining = deadline.saturating_sub(clock.monotonic());
-            if !condition()? || remaining.is_zero() || self.stop.is_cancelled() {
+            if !condition().await? || remaining.is_zero() || self.stop.is_cancelled() {
                 return Ok(());
             }
 

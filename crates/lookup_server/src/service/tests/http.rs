@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::codegen::http::{Request, Response, StatusCode};
 
 use super::grpc::{Grpc, grpc};
-use crate::service::{FrameLimits, PlainResponder, Service, ServiceOptions};
+use crate::service::{FrameLimits, Service, ServiceOptions};
 
 struct Http {
     grpc: Grpc,
@@ -43,9 +43,7 @@ impl Http {
 
         let left = self
             .service
-            .serve_plain_gets(&[], &mut server, limits, |request, out| {
-                self.service.write_response(request, &|_| (), &ProvenPeer::default(), out)
-            })
+            .serve_plain_gets(&[], &mut server, limits, &self.service, &ProvenPeer::default(), &|_| ())
             .await;
         drop(server);
         let mut responses = String::new();

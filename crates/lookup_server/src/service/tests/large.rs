@@ -12,7 +12,7 @@ use super::grpc::{get, grpc, kind, want};
 use crate::service::{Service, ServiceOptions};
 
 #[tokio::test]
-async fn stalled_disk_returns_504_instead_of_empty_value() {
+async fn stalled_disk_returns_503_instead_of_empty_value() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let (disk, _) = on_disk(&mut grpc.fixture);
     let node = "edge-1".parse().unwrap();
@@ -26,7 +26,7 @@ async fn stalled_disk_returns_504_instead_of_empty_value() {
     let (stall, stalled) = tokio::sync::oneshot::channel();
     let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
     let stalling = thread::spawn(move || {
-        let _inner = disk.0.lock().unwrap();
+        let _inner = disk.inner.lock().unwrap();
         stall.send(()).unwrap();
         let _ = released.recv();
     });
@@ -34,10 +34,10 @@ async fn stalled_disk_returns_504_instead_of_empty_value() {
 
     let response = tokio::spawn(async move { service.handle_http(&request, &|| {}).await });
     while !response.is_finished() {
-        grpc.fixture.advance(ServiceOptions::default().timeout_max);
+        grpc.fixture.advance(std::time::Duration::from_secs(1));
         tokio::task::yield_now().await;
     }
-    assert_eq!(response.await.unwrap().status(), http::StatusCode::GATEWAY_TIMEOUT);
+    assert_eq!(response.await.unwrap().status(), http::StatusCode::SERVICE_UNAVAILABLE);
 
     drop(release);
     stalling.join().unwrap();
@@ -76,7 +76,7 @@ async fn large_value_is_served_by_every_call() {
     assert_eq!(lens.into_values().collect::<Vec<_>>(), [value.len(), 5, value.len()]);
     assert!(disk.readers().iter().all(|thread| *thread != here));
 
-    disk.change(BTreeMap::clear);
+    disk.fail_after(0);
     let request = grpc.with_token(get("LARGE"));
     assert_eq!(kind(grpc.client.get(request).await.unwrap_err()), ErrorKind::Unavailable);
 }
