@@ -34,7 +34,7 @@ use wire::{
     parse::{ConsumerTarget, IdOrName},
 };
 
-use crate::{LookupError, Origin, Reader, Serving, pods::PodToken, prepared::hash_key};
+use crate::{LookupError, Origin, Reader, Serving, inference::InferenceCache, pods::PodToken, prepared::hash_key};
 
 /// The peer's identity, as authenticated by TLS or the UNIX socket. The server puts it into the extensions of each
 /// request. A request without it has no transport identity.
@@ -69,7 +69,7 @@ pub enum PeerPattern {
 }
 
 impl PeerPattern {
-    fn matches(&self, wanted: &ConsumerTarget) -> bool {
+    pub(crate) fn matches(&self, wanted: &ConsumerTarget) -> bool {
         match self {
             Self::Any => true,
             Self::Kind(kind) => *kind == wanted.kind,
@@ -100,6 +100,7 @@ struct SharedRules {
     /// the rules.
     edition: AtomicU64,
     replaced: watch::Sender<()>,
+    inferred: InferenceCache,
 }
 
 /// A verified caller. Only [`Authenticator::verify_caller`] creates it.
@@ -236,9 +237,12 @@ impl Authenticator {
         }
     }
 
-    /// Returns the accounts in which processes of `uid` may act as consumers.
-    pub fn list_accounts(&self, uid: u32) -> BTreeSet<AccountId> {
-        rules_for_uid(&self.0.peers.load(), uid).map(|rule| rule.account).collect()
+    pub(crate) fn list_rules(&self, uid: u32) -> Vec<LocalUserRule> {
+        rules_for_uid(&self.0.peers.load(), uid).cloned().collect()
+    }
+
+    pub(crate) fn inferred(&self) -> &InferenceCache {
+        &self.0.inferred
     }
 
     /// Returns the accounts in which processes of `uid` are allowed to act as any Worker. A runner needs this

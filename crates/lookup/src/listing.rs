@@ -1,7 +1,7 @@
-//! Lists which secrets a consumer may read, and which consumers have a binding. Async callers must go through
-//! [`Lookup::read`], because these methods may read the disk.
+//! Lists which secrets a consumer may read. Async callers must go through [`Lookup::read`],
+//! because these methods may read the disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use state::{
     Propagated, RecordError,
@@ -9,18 +9,17 @@ use state::{
     record::{BindingTarget, BoundTo, SecretRecord},
 };
 use types::{
-    AccountId, BindingName, ConsumerKind, ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes,
-    StoreId, Version,
+    BindingName, ConsumerKind, ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId,
+    Version,
 };
 use wire::{
-    parse::{AccountTarget, ConsumerTarget, FreshnessTarget, LookupTarget, VersionChoice},
+    parse::{FreshnessTarget, LookupTarget, VersionChoice},
     v1,
 };
 
 use crate::{
     Caller, Lookup, LookupError, Tag,
     access::holders::{Holding, UseReport},
-    caller::is_same_consumer,
     prepare::{check_freshness, check_not_revoked, find_staged, identify_caller},
     serving::View,
 };
@@ -118,42 +117,6 @@ impl Lookup {
         };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
         Ok(v1::ReportUseReply { has_candidate })
-    }
-
-    /// Lists the consumers that `may_act_as` accepts and that have the given binding. If no binding is given, any
-    /// binding qualifies. This is slow, because it reads all bindings in `accounts`. It is needed only for uids that
-    /// map to several consumers.
-    ///
-    /// Variables do not count. Otherwise a new binding of one consumer could take over a name that another one reads.
-    pub fn list_readers(
-        &self,
-        accounts: &BTreeSet<AccountId>,
-        only_account: Option<&AccountTarget>,
-        wanted: Option<&LookupTarget>,
-        may_act_as: impl Fn(&ConsumerRef) -> bool,
-        freshness: FreshnessTarget,
-    ) -> Result<BTreeSet<ConsumerRef>, LookupError> {
-        let view = self.serving().view();
-        let view = view.as_deref().ok_or(LookupError::NotSynced)?;
-        // Check freshness first, because a stale state may lack the binding.
-        check_freshness(self.serving(), view, freshness)?;
-
-        let state = &view.state;
-        let mut readers = BTreeSet::new();
-        for account in accounts {
-            for found in
-                state::read_all_pages(|after| state.bindings_of_account(*account, after, PAGE_MAX, |_, _| true))
-            {
-                let (consumer, name, _) = found?;
-                let named =
-                    ConsumerTarget { account: only_account.cloned(), kind: consumer.kind, name: consumer.name.clone() };
-                let has_binding = wanted.is_none_or(|wanted| name == wanted.binding);
-                if has_binding && may_act_as(&consumer) && is_same_consumer(&named, &consumer, state)? {
-                    readers.insert(consumer);
-                }
-            }
-        }
-        Ok(readers)
     }
 }
 

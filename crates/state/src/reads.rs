@@ -85,24 +85,26 @@ pub(crate) fn record_read(is_scan: bool, key: &[u8]) {
     }
 }
 
-/// Returns the prefix of the group that a key or prefix belongs to: one consumer's bindings, or one store's names. A
-/// lookup by variable name scans these, so changes to a group are tracked as a whole.
+/// Returns the prefix of the smallest group that a key or prefix belongs to: the bindings of one consumer or account,
+/// or one store's names. Lookups scan these, so changes to a group are tracked as a whole.
 pub(crate) fn find_group(key: &[u8]) -> Option<&[u8]> {
+    let owner = find_owner_group(key)?;
+    if owner[0] != Keyspace::Binding.number() {
+        return Some(owner);
+    }
+
+    // The account is followed by the consumer's kind, and its zero-terminated name.
+    let name_start = owner.len() + 1;
+    let name_bytes = key.iter().skip(name_start).position(|byte| *byte == 0);
+    name_bytes.map_or(Some(owner), |name_bytes| key.get(..=name_start + name_bytes))
+}
+
+/// Like [`find_group`], but returns the largest group.
+pub(crate) fn find_owner_group(key: &[u8]) -> Option<&[u8]> {
     /// The keyspace and an id.
     const OWNER_BYTES: usize = 1 + 16;
-    const BINDING: u8 = Keyspace::Binding.number();
-    const SECRET_NAME: u8 = Keyspace::SecretName.number();
-
-    match *key.first()? {
-        SECRET_NAME => key.get(..OWNER_BYTES),
-        BINDING => {
-            // The account is followed by the consumer's kind, and its zero-terminated name.
-            let name_start = OWNER_BYTES + 1;
-            let name_bytes = key.get(name_start..)?.iter().position(|byte| *byte == 0)?;
-            key.get(..=name_start + name_bytes)
-        }
-        _ => None,
-    }
+    key.get(..OWNER_BYTES)
+        .filter(|owner| [Keyspace::Binding, Keyspace::SecretName].map(Keyspace::number).contains(&owner[0]))
 }
 
 /// Hashes a key. The result is stable for the lifetime of the process.

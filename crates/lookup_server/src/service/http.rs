@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use lookup::{BoundName, Caller, CandidateResult, LookupError, OpenedValue, Query, Tag};
+use lookup::{BoundName, Caller, CandidateResult, Inferred, LookupError, OpenedValue, Query, Tag, UnnamedReader};
 use percent_encoding::percent_decode_str;
 use tonic::{
     body::Body,
@@ -230,46 +230,39 @@ impl Service {
                 self.confirm_caller(&caller)?;
                 Ok(caller)
             }
-            Err(uid) => self.infer_caller(credential, target, uid),
+            Err(uid) => self.infer_caller(credential, target, uid).await,
         }
     }
 
     /// Infers the consumer when `uid` maps to several and the request names none. Exactly one of them must have the
     /// requested binding, or any binding if the request is for a list. If the path names an account, only that
     /// account's consumers are considered.
-    fn infer_caller(&self, credential: &Credential, target: &UrlTarget, uid: u32) -> Result<Caller, HttpError> {
-        let account = target.account.as_ref();
-        let freshness = target.freshness;
-        let wanted = target.wanted.as_ref();
+    async fn infer_caller(&self, credential: &Credential, target: &UrlTarget, uid: u32) -> Result<Caller, HttpError> {
+        let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
+        let reader = UnnamedReader { uid, account: target.account.clone(), binding: binding.cloned() };
+        let inferred = self.lookup.infer_consumer(&self.authenticator, reader, target.freshness).await;
 
-        let may_act_as = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
-        let readers =
-            self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, wanted, may_act_as, freshness);
-        let readers = readers.map_err(|error| self.reject(credential, error))?;
-
-        let Some(first) = readers.first() else {
-            let what =
-                wanted.map_or_else(|| "any binding".to_owned(), |wanted| format!("a binding {}", wanted.binding));
-            let within = account.map(|account| format!(" in account {account}")).unwrap_or_default();
-            let message = format!(
-                "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar consumer \
-                 bind KIND/NAME VAR=STORE/NAME`. For an app's variable, name the app: \
-                 /v1/consumers/KIND/NAME/secrets/VAR"
-            );
-            self.lookup.deny_unidentified(credential.origin(), ErrorKind::NotBound);
-            return Err(HttpError::Request(PublicError::new(ErrorKind::NotBound, message)));
-        };
-        if readers.len() > 1 {
-            let ConsumerRef { kind, name, .. } = first;
-            let message = format!(
-                "uid {uid} may act as several consumers: specify one, as in /v1/consumers/{kind}/{name}/secrets"
-            );
-            return Err(HttpError::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
+        match inferred.map_err(|error| self.reject(credential, error))? {
+            Inferred::One(named) => Ok(self.verify_caller(credential, Some(named))?),
+            Inferred::Nobody => {
+                let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
+                let within =
+                    target.account.as_ref().map(|account| format!(" in account {account}")).unwrap_or_default();
+                let message = format!(
+                    "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar consumer \
+                     bind KIND/NAME VAR=STORE/NAME`. For an app's variable, name the app: \
+                     /v1/consumers/KIND/NAME/secrets/VAR"
+                );
+                self.lookup.deny_unidentified(credential.origin(), ErrorKind::NotBound);
+                Err(HttpError::Request(PublicError::new(ErrorKind::NotBound, message)))
+            }
+            Inferred::Several(ConsumerRef { kind, name, .. }) => {
+                let message = format!(
+                    "uid {uid} may act as several consumers: specify one, as in /v1/consumers/{kind}/{name}/secrets"
+                );
+                Err(HttpError::Request(PublicError::new(ErrorKind::InvalidArgument, message)))
+            }
         }
-
-        let account = Some(IdOrName { id: Some(first.account), name: None });
-        let named = ConsumerTarget { account, kind: first.kind, name: first.name.clone() };
-        Ok(self.verify_caller(credential, Some(named))?)
     }
 
     async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, HttpError> {

@@ -15,7 +15,9 @@ use bytes::{Buf, BytesMut};
 use futures::future::BoxFuture;
 use httparse::{EMPTY_HEADER, Header, Request, Status};
 use httpdate::HttpDate;
-use lookup::{Authorized, Caller, FreshnessTarget, LookupTarget, Origin, ProvenPeer, Query};
+use lookup::{
+    Authorized, Caller, FreshnessTarget, LookupError, LookupTarget, Origin, ProvenPeer, Query, UnnamedReader,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use wire::{ReaderKind, v1};
 use zeroize::Zeroize;
@@ -128,7 +130,15 @@ impl Service {
 
         let authorization = request.header("authorization").unwrap_or_default();
         let credential = request.add_marks(Credential::from_authorization(connection.clone(), authorization));
-        let caller = credential.verify_caller(&self.authenticator, consumer).ok()?;
+        let is_unnamed = consumer.is_none();
+        let caller = match credential.verify_caller(&self.authenticator, consumer) {
+            Err(LookupError::PeerAmbiguous { uid }) if is_unnamed => {
+                let reader = UnnamedReader { uid, account: None, binding: Some(wanted.binding.clone()) };
+                let inferred = self.lookup.try_infer_consumer(&self.authenticator, &reader)?;
+                credential.verify_caller(&self.authenticator, Some(inferred)).ok()?
+            }
+            verified => verified.ok()?,
+        };
         Some((caller, wanted))
     }
 

@@ -18,7 +18,7 @@ use std::sync::{
 use super::Propagated;
 use crate::{
     Key,
-    reads::{find_group, hash_of, trace_reads},
+    reads::{find_group, find_owner_group, hash_of, trace_reads},
 };
 
 /// The number of slots that keys are hashed into. At 100 writes per second of four records each, a cached result that
@@ -60,7 +60,7 @@ impl ChangeTracker {
     pub(super) fn record_change(&mut self, key: &Key) {
         self.last = next_sequence();
         self.mark_slot(key.as_bytes());
-        if let Some(prefix) = find_group(key.as_bytes()) {
+        for prefix in find_group(key.as_bytes()).into_iter().chain(find_owner_group(key.as_bytes())) {
             self.mark_slot(prefix);
         }
     }
@@ -91,7 +91,7 @@ pub struct Basis {
 
 impl Propagated {
     /// Runs a query that reads only this state, and returns its result and its read set. The read set is `None` if the
-    /// query scanned more than one consumer's bindings or one store's names, because any new record could then change
+    /// query scanned more than one account's bindings or one store's names, because any new record could then change
     /// the result.
     pub fn with_basis<T>(&self, query: impl FnOnce() -> T) -> (T, Option<Basis>) {
         let (result, reads) = trace_reads(query);
