@@ -30,5 +30,5 @@ pub use table::{
     Durable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_empty,
     open_or_set_aside,
 };
-pub use timer::{IoTimer, TimedIo};
+pub use timer::{IoTimer, Timed, TimedIo};
 pub use values::{SplitTable, ValueFiles};

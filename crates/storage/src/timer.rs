@@ -3,10 +3,10 @@
 //! A histogram records an operation only on completion, so it shows nothing while a disk hangs. Reading an [`IoTimer`]
 //! never waits for the disk.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use seams::Clock;
+use seams::{Clock, Disk, DiskFile, OpenMode};
 
 /// A slow operation affects the reported latency for this multiple of its duration: a 5 s write counts for 15 s. A slow
 /// disk completes few operations, so each measurement must last longer.
@@ -93,6 +93,75 @@ impl Drop for TimedIo {
         if sample.took >= measurements.peak.read_if_recent(now) {
             measurements.peak = sample;
         }
+    }
+}
+
+/// Times each change to a disk or a file by itself, so that long work is not mistaken for a slow disk.
+pub struct Timed<T> {
+    inner: T,
+    timer: IoTimer,
+}
+
+impl<T> Timed<T> {
+    pub const fn new(inner: T, timer: IoTimer) -> Self {
+        Self { inner, timer }
+    }
+
+    fn time<R>(&self, operation: impl FnOnce(&T) -> R) -> R {
+        let _timed = self.timer.start();
+        operation(&self.inner)
+    }
+}
+
+impl Disk for Timed<Arc<dyn Disk>> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(Timed::new(self.time(|disk| disk.open(path, mode))?, self.timer.clone())))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.inner.list(dir)
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.time(|disk| disk.create_dir_all(dir))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.time(|disk| disk.rename(from, to))
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.time(|disk| disk.remove_file(path))
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.time(|disk| disk.remove_dir(dir))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.time(|disk| disk.sync_dir(dir))
+    }
+}
+
+impl DiskFile for Timed<Box<dyn DiskFile>> {
+    fn len(&self) -> io::Result<u64> {
+        self.inner.len()
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.inner.read_exact_at(buffer, offset)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.time(|file| file.write_all_at(bytes, offset))
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.time(|file| file.set_len(bytes))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.time(|file| file.sync_data())
     }
 }
 

@@ -56,6 +56,11 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
         Ok(())
     }
 
+    /// Syncs what is written so far, so that finishing a large file is not one long operation.
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
     pub const fn written(&self) -> u64 {
         self.written
     }

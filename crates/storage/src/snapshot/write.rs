@@ -12,6 +12,9 @@ use super::{
 };
 use crate::sha256::Sha256;
 
+/// About 32 MiB.
+const CHUNKS_PER_SYNC: u32 = 128;
+
 /// Writes one file, record by record. All calls block. If it is dropped before [`SnapshotWriter::finish`], it removes
 /// the unfinished file.
 pub struct SnapshotWriter {
@@ -89,6 +92,9 @@ impl SnapshotWriter {
         chunk.clear();
         self.chunk = chunk;
         self.chunks += 1;
+        if self.chunks.is_multiple_of(CHUNKS_PER_SYNC) {
+            self.file.sync().map_err(SnapshotError::io("sync", &self.path))?;
+        }
         Ok(())
     }
 
