@@ -42,7 +42,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // need it. It uses `seal` for tokens and envelope keys, `state` for the signer set, `wire` for the protocol, and
     // `runtime` for TLS.
     ("enrol", "types seams seal state wire runtime keeper"),
-    ("feed", "types seams state storage wire"),
+    ("feed", "types seams state storage table wire"),
     ("lookup", "types seams seal state oidc storage wire"),
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.
     ("lookup_server", "types seams wire runtime lookup"),
@@ -57,7 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server \
          consensus backup",
     ),
-    ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup lookup_server workers"),
+    ("edge", "types seams seal state storage table wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
     // Reads keys from an edge like any other consumer, so it needs no crate that holds keys or state.
     ("gateway", "types seams wire runtime client"),

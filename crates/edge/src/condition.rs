@@ -34,7 +34,6 @@ pub(crate) struct ConditionWatch {
     pub(crate) tls: ServerTls,
     pub(crate) revived: Arc<RevivedTokens>,
     pub(crate) jobs: Jobs,
-    pub(crate) index_bytes_max: u64,
 }
 
 impl ConditionWatch {
@@ -45,9 +44,6 @@ impl ConditionWatch {
 
         NodeCondition {
             revived_tokens: served.as_ref().map(|served| self.revived.describe(&served.state)).unwrap_or_default(),
-            index_bytes: served.map_or(0, |served| served.state.bytes()),
-            index_bytes_max: self.index_bytes_max,
-            index_full: status.index_full,
             ..enrol::measure_condition(&self.data, &self.join, &self.tls, listeners, !status.can_store)
         }
     }
@@ -96,7 +92,6 @@ impl ConditionWatch {
             let now = clock.wall().get();
             reports.send_if_modified(|last| {
                 // A change in the space in use alone does not trigger a report.
-                last.index_bytes = condition.index_bytes;
                 last.disk_free_bytes = condition.disk_free_bytes;
                 last.disk_bytes = condition.disk_bytes;
 

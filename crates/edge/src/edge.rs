@@ -35,7 +35,6 @@ use self::identity::{NodeIdentity, PeerTls, list_reloaders};
 use crate::{
     EdgeError, EdgeOptions, EdgeStatus, FeedDial, Upstreams,
     condition::ConditionWatch,
-    follow::EdgeHost,
     keys::EdgeKeys,
     probe::probe_tunnel,
     publish::StatePublisher,
@@ -45,6 +44,7 @@ use crate::{
     },
     revoked::RevocationFlag,
     status::{self, Checks, StatusService, StatusSource},
+    table::open_tables,
     workers::Workers,
 };
 
@@ -136,6 +136,7 @@ impl Edge {
             .map(|relay_config| relay::open(relay_config, cluster, node, data.join("feed"), &clock, &disk));
 
         let lookup = Arc::new(Lookup::new(Arc::clone(&serving), &config.node.name));
+        let tables = open_tables(&config, Arc::clone(&disk), &pair);
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
         if config.only_relays() {
             keys.forget();
@@ -204,14 +205,9 @@ impl Edge {
         // Prepare replication and the calls to the control plane.
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
         let signer = Arc::clone(&identity.signer);
-        let host = EdgeHost {
-            disk: Arc::clone(&disk),
-            publisher: publisher.clone(),
-            data: data.clone(),
-            table_cache_bytes: config.limits.table_cache_bytes.bytes(),
-        };
         let supervisor = feed::Supervisor {
-            host: Arc::new(host),
+            host: Arc::new(publisher.clone()),
+            tables,
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
             options: FollowerOptions { level: level_max, ..follower_options(&config, cluster, node) },
             clock: Arc::clone(&clock),
@@ -454,7 +450,6 @@ impl Startup<'_> {
     /// Returns a channel with the latest condition of this machine.
     fn start_condition_watch(&self, jobs: &Jobs, publisher: &StatePublisher) -> watch::Receiver<NodeCondition> {
         let condition_watch = ConditionWatch {
-            index_bytes_max: self.config.limits.index_bytes_max.bytes(),
             revived: Arc::clone(&publisher.revived),
             jobs: jobs.clone(),
             source: Arc::clone(self.source),
@@ -575,14 +570,15 @@ impl Startup<'_> {
 
 fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, dir: PathBuf) -> CoreOptions {
     let limits = &config.limits;
+    let defaults = CoreOptions::new(cluster, anchor, dir);
     CoreOptions {
         segment_bytes: limits.log_segment_bytes.bytes(),
         // Use half of the log's size limit. The log is truncated at the older of two snapshot files, so it spans about
         // two snapshot intervals.
         snapshot_every_bytes: (limits.log_bytes_max.bytes() / 2).max(limits.log_segment_bytes.bytes()),
-        index_bytes_max: limits.index_bytes_max.bytes(),
+        resident_bytes_max: defaults.resident_bytes_max.max(limits.index_bytes_max.bytes()),
         unsigned_bytes_max: usize::try_from(limits.received_bytes_max.bytes()).unwrap_or(usize::MAX),
-        ..CoreOptions::new(cluster, anchor, dir)
+        ..defaults
     }
 }
 

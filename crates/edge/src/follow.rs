@@ -1,36 +1,18 @@
-//! Gives the follower its thread and its table, and describes its health.
+//! Gives the follower its thread, and describes its health.
 
-use std::{path::PathBuf, sync::Arc};
-
-use feed::{FeedError, Follower, FollowerHealth, FollowerHost, SyncState, Tables};
+use feed::{FeedError, Follower, FollowerHealth, FollowerHost, SyncState};
 use futures::future::BoxFuture;
-use seams::Disk;
 use tokio_util::sync::CancellationToken;
 
-use crate::{publish::StatePublisher, table::SledTables};
+use crate::publish::StatePublisher;
 
-pub(crate) const INDEX_FULL: &str = "this edge's index is full, so it gets no changes or revocations: delete secrets, \
-     or raise limits.index_bytes_max";
-
-pub(crate) struct EdgeHost {
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) publisher: StatePublisher,
-    /// The data directory, which contains the on-disk table of encrypted values.
-    pub(crate) data: PathBuf,
-    pub(crate) table_cache_bytes: u64,
-}
-
-impl FollowerHost for EdgeHost {
-    fn make_tables(&self) -> Box<dyn Tables> {
-        Box::new(SledTables::new(Arc::clone(&self.disk), &self.data, self.table_cache_bytes))
-    }
-
+impl FollowerHost for StatePublisher {
     fn run_follower(&self, follower: Follower, stop: CancellationToken) -> BoxFuture<'static, Result<(), FeedError>> {
         Box::pin(run_on_own_thread(follower, stop))
     }
 
     fn record_revocation(&self) -> bool {
-        self.publisher.revoke_node("a control node sent the signed revocation")
+        self.revoke_node("a control node sent the signed revocation")
     }
 }
 
@@ -59,15 +41,10 @@ pub(crate) fn describe_progress(health: &FollowerHealth) -> Option<String> {
     status.borrow().progress.as_ref().map(ToString::to_string)
 }
 
-pub(crate) fn is_index_full(health: &FollowerHealth) -> bool {
-    matches!(health, FollowerHealth::Running(status) if status.borrow().is_index_full)
-}
-
 /// Describes why replication is not running, if it is not.
 pub(crate) fn describe_problem(health: &FollowerHealth) -> Option<String> {
     match health {
         FollowerHealth::Opening => None,
-        FollowerHealth::Running(_) if is_index_full(health) => Some(INDEX_FULL.to_owned()),
         FollowerHealth::Running(status) => {
             let status = status.borrow();
             let why = status.last_error.as_deref().unwrap_or("connecting");

@@ -92,12 +92,15 @@ impl Publish for StatePublisher {
 
         // Make the state visible to lookups.
         let position = served.state.position();
+        let is_new = self.serving.position() != Some(position);
         self.serving.publish(served);
 
         // Drop destroyed KEKs only now, because lookups needed them until the new state was published.
         self.keys.drop_old_keys();
 
-        if let Some(observer) = &self.observer {
+        if let Some(observer) = &self.observer
+            && is_new
+        {
             observer.readable(position);
         }
     }

@@ -22,7 +22,7 @@ const TEXT: &[u8] = b"The control plane has revoked this edge, with a signature 
 /// Whether an entry of the data directory belongs to the replica, the envelopes or the revocation flag. An edge that
 /// rejoins starts without these.
 pub fn is_replica_entry(name: &str) -> bool {
-    // The prefix matches corrupt tables that were set aside as `table.damaged-N`.
+    // The prefix matches corrupt tables that an older release set aside as `table.damaged-N`.
     matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | REVOKED_FILE) || name.starts_with("table.")
 }
 

@@ -23,11 +23,7 @@ use tonic::{Request, Response, Status};
 use types::{ClusterId, NodeId, NodeName, Position, roughly};
 use wire::v1;
 
-use crate::{
-    follow::{self, INDEX_FULL},
-    keys::EdgeKeys,
-    revoked::RevocationFlag,
-};
+use crate::{follow, keys::EdgeKeys, revoked::RevocationFlag};
 
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,8 +59,6 @@ pub struct EdgeStatus {
     pub can_store: bool,
     /// True if a write to the disk takes seconds, or has not returned.
     pub disk_stalled: bool,
-    /// Whether the edge rejects changes, because they would exceed `limits.index_bytes_max`.
-    pub index_full: bool,
     /// How far the wall clock is behind a time that is known to have passed.
     pub clock_behind: Duration,
     /// Whether the edge has the keys of all KEK epochs in use. A node that only relays needs none.
@@ -125,9 +119,12 @@ impl StatusSource {
             problems.push("this node's clock is behind: set the clock with `chronyc makestep`".to_owned());
         }
         if synced && !serving.fresh_enough() {
-            problems.push(
-                "the replica is too stale to serve: the control plane has been unreachable for too long".to_owned(),
-            );
+            let problem = if connected && !serving.has_caught_up() {
+                "the replica is not served yet: waiting for the control plane to confirm that it is current"
+            } else {
+                "the replica is too stale to serve: the control plane has been unreachable for too long"
+            };
+            problems.push(problem.to_owned());
         }
 
         let recent_rejections = self.listener_health.describe_recent_rejections();
@@ -150,7 +147,6 @@ impl StatusSource {
             connected,
             can_store: !matches!(*follower, FollowerHealth::Failed(_)),
             disk_stalled,
-            index_full: follow::is_index_full(&follower),
             clock_behind,
             recent_rejections,
             socket_lost: self.listener_health.is_lost(),
@@ -199,7 +195,6 @@ impl Checks {
             if is_ready { check.ready() } else { check.not_ready(reason) }
         };
         let progress = status.progress.as_ref().map(|progress| format!(": {progress}")).unwrap_or_default();
-        let progress = if status.index_full { format!(": {INDEX_FULL}") } else { progress };
         set(&self.synced, status.position.is_some(), &format!("initial sync is not complete{progress}"));
 
         if status.serving && status.clock_behind > CLOCK_BEHIND_MAX {
@@ -239,7 +234,6 @@ impl Checks {
                 self.following.ready_with_limits("new changes cannot be stored on this edge's disk: see the log")
             }
             (true, _) if status.disk_stalled => self.following.ready_with_limits(DISK_STALLED),
-            (true, _) if status.index_full => self.following.ready_with_limits(INDEX_FULL),
             (true, false) => self.following.ready_with_limits("not connected to the control plane: see the log"),
             (true, true) => self.following.ready(),
         }

@@ -3,7 +3,6 @@
 
 use std::{error::Error, fmt::Display, io};
 
-use seams::TableError;
 use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 use wire::internal::RefusedKind;
 
@@ -25,11 +24,6 @@ pub enum VerifyError {
     #[error("{what}: got {got} bytes, but at most {max} are allowed")]
     TooLarge { what: &'static str, got: u64, max: u64 },
     /// The new state would exceed this edge's memory limit. The edge continues to serve its current state.
-    #[error(
-        "the state at {at} needs {got} bytes of memory, but the limit is {max}: delete secrets, or raise \
-         limits.index_bytes_max"
-    )]
-    IndexFull { at: Position, got: u64, max: u64 },
     #[error("the data is signed for cluster {got}, but this node is in cluster {want}")]
     WrongCluster { got: ClusterId, want: ClusterId },
     #[error("it belongs to chain {got}, but this node follows {want}")]
@@ -132,7 +126,6 @@ impl VerifyError {
             Self::Malformed { .. } => "malformed",
             Self::Protocol(_) => "protocol",
             Self::TooLarge { .. } => "too_large",
-            Self::IndexFull { .. } => "index_full",
             Self::WrongCluster { .. } => "wrong_cluster",
             Self::WrongChain { .. } => "wrong_chain",
             Self::WrongGeneration { .. } => "wrong_generation",
@@ -211,14 +204,9 @@ pub enum FeedError {
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The on-disk table failed, so large values cannot be read. The `FollowerCore` must be reopened, which rebuilds
-    /// the table from the snapshot files and the log.
-    #[error("the table failed while it {operation}")]
-    Table {
-        operation: &'static str,
-        #[source]
-        source: TableError,
-    },
+    /// The `FollowerCore` must be reopened, which rebuilds the table from the snapshot files and the log.
+    #[error("the table cannot be read: {cause}")]
+    Table { cause: String },
     /// A snapshot file could not be written or read. A retry may have to download the whole snapshot again, so the
     /// `FollowerCore` stops, and its owner reopens it after a delay.
     #[error("snapshot file: {operation} failed")]
@@ -240,10 +228,6 @@ pub enum FeedError {
 }
 
 impl FeedError {
-    pub(crate) const fn is_index_full(&self) -> bool {
-        matches!(self, Self::VerifyError(VerifyError::IndexFull { .. }))
-    }
-
     /// Whether the upstream lacks something that this node holds. It may merely lag.
     pub(crate) fn disputes_history(&self) -> bool {
         match self {

@@ -129,13 +129,15 @@ pub(crate) struct Next {
     pub(crate) head: Position,
 }
 
-/// This node has no signatures that subscribers would accept.
+/// This node has nothing that subscribers would accept.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CannotServe {
     #[error("this control node may not sign changes yet, or it was revoked: use another control node")]
     NoSigner,
     #[error("this relay has not synced yet, or it was revoked: use another upstream")]
     NotSynced,
+    #[error("this relay cannot prepare a snapshot: {0}")]
+    Disk(std::io::Error),
 }
 
 impl Fanout {
@@ -232,6 +234,14 @@ impl Fanout {
             self.registry.change(|()| ());
         }
         self.wake_streams();
+    }
+
+    /// Takes the current state in other layers, so that the old ones can be deleted.
+    pub(crate) fn refresh(&self, state: &Propagated) {
+        let mut inner = self.lock();
+        if inner.state.position() == state.position() {
+            inner.state = state.clone();
+        }
     }
 
     fn may_serve_state(&self, state: &Propagated, is_signed: bool) -> bool {

@@ -3,12 +3,12 @@
 //!
 //! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`])
 //! and `verify.rs`. `run.rs` chooses the upstream, and `failover.rs` decides when to leave it. `recovery.rs` runs at
-//! startup, and `snapshots.rs` handles snapshots. `supervisor.rs` replaces a follower whose disk fails. This file
-//! defines what they need from the edge.
+//! startup, `snapshots.rs` handles snapshots, and `folding.rs` keeps the table up to date. `supervisor.rs` replaces a
+//! follower whose disk fails. This file defines what they need from the edge.
 
-mod backlog;
 mod core;
 mod failover;
+mod folding;
 mod forms;
 mod mark;
 mod mutated;
@@ -26,17 +26,16 @@ mod status;
 mod stream;
 mod stream_hook;
 mod supervisor;
-mod table;
 mod upstreams;
 mod upward;
-mod values;
 mod verify;
 
 use std::{path::PathBuf, sync::Arc};
 
-use seams::{Clock, Disk, Table, TableError};
+use seams::{Clock, Disk};
 use state::{Propagated, ServedState};
-use storage::{Drive, table::Visit};
+use storage::Drive;
+use table::TableDir;
 use types::{ClusterId, FeatureLevel, Position, UnixMillis};
 use wire::internal as proto;
 
@@ -51,7 +50,6 @@ pub use self::{
     status::{FollowerStatus, SyncState},
     stream_hook::StreamHook,
     supervisor::{DISK_STALLED_AFTER, FollowerHealth, FollowerHost, Supervisor},
-    values::LARGE_VALUE_KEY,
 };
 use crate::{Anchor, window::CHAIN_POINT_INTERVAL_REVISIONS};
 
@@ -62,21 +60,18 @@ pub struct CoreOptions {
     pub anchor: Anchor,
     /// The directory for the log, the snapshot files and the high-water mark.
     pub dir: PathBuf,
-    /// Decides which threads write the log and the table.
+    /// Decides which threads write the log.
     pub drive: Drive,
     pub segment_bytes: u64,
     /// A snapshot file is due after this many bytes of log.
     pub snapshot_every_bytes: u64,
     /// The maximum size of the change sets that are buffered until their signature arrives.
     pub unsigned_bytes_max: usize,
-    /// The maximum size of the records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is
-    /// rejected.
-    pub index_bytes_max: u64,
+    /// The limit on a snapshot's resident records, which take memory before its signer is known to be trusted.
+    pub resident_bytes_max: u64,
     /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher
     /// one is rejected.
     pub level_max: FeatureLevel,
-    /// The largest encrypted value that is kept in memory. Larger ones are read from the on-disk table.
-    pub inline_bytes_max: usize,
     /// The interval, in revisions, at which the edge keeps a chain hash for fork detection. It must be the same as on
     /// control nodes ([`WindowLimits`](crate::WindowLimits)).
     pub chain_point_every: u64,
@@ -92,9 +87,8 @@ impl CoreOptions {
             segment_bytes: 16 << 20,
             snapshot_every_bytes: 64 << 20,
             unsigned_bytes_max: 64 << 20,
-            index_bytes_max: u64::MAX,
+            resident_bytes_max: 1 << 30,
             level_max: state::FEATURE_LEVEL_MAX,
-            inline_bytes_max: state::LARGE_VALUE_BYTES,
             chain_point_every: CHAIN_POINT_INTERVAL_REVISIONS,
         }
     }
@@ -105,14 +99,15 @@ pub struct CoreParts {
     pub clock: Arc<dyn Clock>,
     /// The disk for the log, the snapshot files and the high-water mark.
     pub disk: Arc<dyn Disk>,
-    pub tables: Box<dyn Tables>,
+    pub tables: Arc<TableDir>,
     pub publish: Arc<dyn Publish>,
     pub keys: Arc<dyn KeyReceiver>,
 }
 
 /// Receives states that are verified and durable. Readers see the last one.
 pub trait Publish: Send + Sync + 'static {
-    /// Called with the state to serve from now on. Positions never decrease.
+    /// Called with the state to serve from now on. Positions never decrease, but one is repeated when its records
+    /// move to other layers.
     fn publish(&self, served: Arc<ServedState>);
 
     /// Called with each checkpoint, from which the replica's age is measured.
@@ -165,32 +160,5 @@ impl KeyReceiver for NoKeys {
 
     fn held_epochs(&self) -> Vec<proto::KeyEpoch> {
         Vec::new()
-    }
-}
-
-/// The result of [`Tables::open`].
-pub struct OpenTable {
-    pub table: Box<dyn Table>,
-    /// Why the old table was moved aside and this one is empty, or `None` if the table is intact. If set, the caller
-    /// must discard everything that `visit` has seen.
-    pub corruption: Option<TableError>,
-}
-
-/// Opens the table on disk.
-pub trait Tables: Send + Sync + 'static {
-    /// Opens or creates the table, and passes every entry to `visit` in key order. If the table is corrupt or `visit`
-    /// rejects an entry, the table is moved aside and replaced with an empty one.
-    ///
-    /// # Errors
-    /// [`TableError`] if not even an empty table can be opened. The follower then works with its log and snapshot files
-    /// alone.
-    fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError>;
-
-    /// Moves the table aside and opens an empty one. The caller must have dropped the old one.
-    fn reset(&mut self) -> Result<Box<dyn Table>, TableError>;
-
-    /// Like [`Tables::reset`], for a table that is only unfinished, and not worth keeping.
-    fn discard(&mut self) -> Result<Box<dyn Table>, TableError> {
-        self.reset()
     }
 }

@@ -1,5 +1,5 @@
 //! The encoding of the chain head. It is the prefix of a snapshot on the wire, of a snapshot file's metadata, and of
-//! the table's head record.
+//! the table's metadata.
 //!
 //! ```text
 //! 0       1      format: 1

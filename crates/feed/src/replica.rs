@@ -9,6 +9,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use state::{BatchStatement, CheckpointStatement, Propagated, Signed, Statement, record::SignerSetRecord};
+use table::Scratch;
 use types::{ClusterId, UnixMillis};
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
@@ -22,6 +23,7 @@ pub struct SignedReplica {
     pub state: Propagated,
     pub signed: Signed<BatchStatement>,
     pub checkpoint: Option<Signed<CheckpointStatement>>,
+    pub(crate) scratch: Scratch,
 }
 
 impl SignedReplica {
@@ -34,14 +36,16 @@ impl SignedReplica {
         }
     }
 
-    /// It may block on the disk. If a value cannot be read, chunks are missing, which the receiver notices.
+    /// It may block on the disk. If that fails, messages are missing, which the receiver notices.
     pub fn to_messages(&self) -> impl Iterator<Item = SubscribeDown> + use<> {
-        let cut = Cut::new(self.state.clone(), self.signed.encode(), None, CHUNK_BYTES);
-        let begin = Message::SnapshotBegin(cut.begin(0));
-        let chunks = (0..cut.chunks()).map_while(move |index| cut.make_chunk(index)).map(Message::SnapshotChunk);
+        let cut = Cut::plan(self.state.clone(), self.signed.encode(), None, CHUNK_BYTES, self.scratch.clone());
+        let cut = cut.inspect_err(|error| tracing::error!(%error, "cannot copy the replica")).ok();
+        let begin = cut.as_ref().map(|cut| Message::SnapshotBegin(cut.begin(0)));
+        let chunks = (0..).map_while(move |index| cut.as_ref()?.make_chunk(index)).map(Message::SnapshotChunk);
         let checkpoint = self.checkpoint.map(|signed| proto::Checkpoint { checkpoint_encoded: signed.encode() });
 
-        std::iter::once(begin)
+        begin
+            .into_iter()
             .chain(chunks)
             .chain(checkpoint.map(Message::Checkpoint))
             .chain([Message::SnapshotEnd(proto::SnapshotEnd {})])
@@ -100,10 +104,7 @@ impl ReplicaReader {
 
     pub fn finish(self) -> Result<SignedReplica, VerifyError> {
         let (state, _) = self.builder.finish(UnixMillis::default())?;
-        if state.state_root() != self.signed.statement.state_root {
-            return Err(VerifyError::SignedStateRoot { at: state.position() });
-        }
-        Ok(SignedReplica { state, signed: self.signed, checkpoint: self.checkpoint })
+        Ok(SignedReplica { state, signed: self.signed, checkpoint: self.checkpoint, scratch: Scratch::default() })
     }
 }
 

@@ -21,145 +21,26 @@
 //! proof of a chunk: the numbers of the complete buckets that it holds, 2 bytes each, ascending
 //! ```
 
-use std::collections::BTreeMap;
+mod cut;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Buf, Bytes};
 use seams::mutation::{self, Mutation};
 use state::{
-    BUCKETS, BatchStatement, ChainHead, Content, Key, LARGE_VALUE_BYTES, Propagated, Signed, bucket_hash,
-    record_weight, state_root_of_buckets,
+    BUCKETS, BatchStatement, BucketSizes, ChainHead, Content, Key, Keyspace, Propagated, ReadError, Signed,
+    bucket_hash, state_root_of_buckets,
 };
+use table::{Loader, Scratch};
 use types::{ClusterId, Hash, Position, UnixMillis};
 use wire::internal as proto;
 
+pub use self::cut::Cut;
 use crate::{
     VerifyError, head,
     messages::{CHAIN, ChainPoint, chain_points_from_proto},
     sign::{Anchor, Trust},
 };
-
-/// A snapshot that is ready to send: one immutable state at a signed position, divided into chunks. Streams share it.
-pub struct Cut {
-    state: Propagated,
-    signed: Bytes,
-    base: Option<Position>,
-    meta: Bytes,
-    chunks: Vec<Vec<u16>>,
-    records_bytes: u64,
-    memory_bytes: u64,
-}
-
-impl Cut {
-    /// Plans a snapshot of `state`, which `signed` covers. With a `base`, it has only the buckets that differ from
-    /// `base`, and only subscribers that hold `base` can use it. This reads all records.
-    pub fn new(state: Propagated, signed: Bytes, base: Option<(Position, &Propagated)>, chunk_bytes: usize) -> Self {
-        let hashes = state.bucket_hashes();
-        let held = base.map_or_else(|| Propagated::empty().bucket_hashes(), |(_, base)| base.bucket_hashes());
-
-        // Pack the buckets that differ into chunks.
-        let mut chunks = Vec::new();
-        let mut chunk = Vec::new();
-        let mut bytes = 0;
-        let mut records_bytes = 0;
-        let mut memory_bytes = 0;
-        for bucket in (0..BUCKETS).filter(|bucket| hashes[usize::from(*bucket)] != held[usize::from(*bucket)]) {
-            let mut size = 0;
-            for (key, content) in state.bucket_records(bucket..bucket + 1) {
-                size += key.as_bytes().len() + content.len() + 6;
-                memory_bytes += record_weight(key, content.len(), LARGE_VALUE_BYTES);
-            }
-
-            if !chunk.is_empty() && bytes + size > chunk_bytes {
-                chunks.push(std::mem::take(&mut chunk));
-                bytes = 0;
-            }
-            chunk.push(bucket);
-            bytes += size;
-            records_bytes += size as u64;
-        }
-        if !chunk.is_empty() {
-            chunks.push(chunk);
-        }
-
-        let meta = head::encode(&state.head(), hashes.iter().map(|hash| &hash.as_bytes()[..]));
-        Self { state, signed, base: base.map(|(position, _)| position), meta, chunks, records_bytes, memory_bytes }
-    }
-
-    /// The size of the index of an edge that holds this state.
-    pub(crate) const fn memory_bytes(&self) -> u64 {
-        self.memory_bytes
-    }
-
-    pub const fn position(&self) -> Position {
-        self.state.position()
-    }
-
-    pub const fn chain_hash(&self) -> Hash {
-        self.state.chain_hash()
-    }
-
-    pub fn state_root(&self) -> Hash {
-        self.state.state_root()
-    }
-
-    pub const fn state(&self) -> &Propagated {
-        &self.state
-    }
-
-    /// For a delta snapshot, the position that a subscriber must have to use it. `None` for a full snapshot.
-    pub const fn base(&self) -> Option<Position> {
-        self.base
-    }
-
-    pub fn chunks(&self) -> u32 {
-        u32::try_from(self.chunks.len()).unwrap_or(u32::MAX)
-    }
-
-    /// Whether this is the snapshot that a subscriber has partly received.
-    pub(crate) fn continues(&self, begun: &PartialSnapshot) -> bool {
-        (self.position(), self.state_root()) == (begun.position, begun.state_root)
-            && [0, self.chunks()].contains(&begun.chunks)
-    }
-
-    /// Returns the snapshot's header, which announces the chunks from `first_chunk` on. The caller fills in `marks`.
-    pub fn begin(&self, first_chunk: u32) -> proto::SnapshotBegin {
-        proto::SnapshotBegin {
-            position: Some(self.position().into()),
-            meta: self.meta.clone(),
-            chunks: self.chunks(),
-            first_chunk,
-            seal_encoded: self.signed.clone(),
-            records_bytes: self.records_bytes,
-            memory_bytes: self.memory_bytes,
-            marks: Vec::new(),
-        }
-    }
-
-    /// Builds one chunk. Returns `None` after the last chunk, or if a value cannot be read.
-    pub fn make_chunk(&self, index: u32) -> Option<proto::SnapshotChunk> {
-        let buckets = self.chunks.get(index as usize)?;
-        let mut records = BytesMut::new();
-        let mut proof = BytesMut::with_capacity(2 * buckets.len());
-
-        for bucket in buckets {
-            proof.put_u16_le(*bucket);
-            for (key, content) in self.state.bucket_records(*bucket..bucket + 1) {
-                let value = content.bytes(key).inspect_err(log_unreadable).ok()?;
-                let key = key.as_bytes();
-                records.put_u16_le(u16::try_from(key.len()).ok()?);
-                records.put_slice(key);
-                records.put_u32_le(u32::try_from(value.len()).ok()?);
-                records.put_slice(&value);
-            }
-        }
-
-        Some(proto::SnapshotChunk { index, records: records.freeze(), proof: proof.freeze() })
-    }
-}
-
-fn log_unreadable(error: &state::Unreadable) {
-    tracing::error!(%error, "cannot send a snapshot: a large value is unreadable");
-}
 
 /// A snapshot that a subscriber has partly received.
 #[derive(Clone, Copy)]
@@ -191,12 +72,13 @@ pub struct SnapshotBuilder {
     /// The edge's state when the snapshot began. Unchanged buckets of records are copied from it instead of being
     /// downloaded.
     base: Propagated,
-    /// The records of the verified buckets.
-    proven: BTreeMap<u16, Vec<Content>>,
+    /// The verified buckets, whose records are in `loader`.
+    proven: BTreeSet<u16>,
+    loader: Loader,
     state_root: Hash,
     chunks: u32,
     next: u32,
-    /// The memory used by the records so far.
+    /// The size of the resident records so far.
     bytes: u64,
     bytes_max: u64,
     /// The old positions and chain hashes that the sender attached for fork detection.
@@ -204,8 +86,8 @@ pub struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Begins to receive a snapshot, or resumes `before` if it is the same snapshot. Records may take at most
-    /// `bytes_max` of memory.
+    /// Begins to receive a snapshot, or resumes `before` if it is the same snapshot. Resident records may take at
+    /// most `bytes_max`.
     ///
     /// Checks the bucket hashes against the signed statement, and checks the signature if its signer set is already
     /// known. The caller must always check the signature at the end, once it can verify the signer set inside the
@@ -215,6 +97,7 @@ impl SnapshotBuilder {
         held: &Propagated,
         trust: &Trust,
         bytes_max: u64,
+        scratch: Scratch,
         before: Option<Self>,
     ) -> Result<Self, VerifyError> {
         let signed = Signed::<BatchStatement>::decode(&begin.seal_encoded)
@@ -240,11 +123,6 @@ impl SnapshotBuilder {
             trust.verify("batch", at, &signed)?;
         }
 
-        // Reject an oversized snapshot early. The sender could understate the size, so `add_chunk` enforces the limit
-        // too.
-        if begin.memory_bytes > bytes_max {
-            return Err(VerifyError::IndexFull { at, got: begin.memory_bytes, max: bytes_max });
-        }
         if state_root_of_buckets(&hashes) != Some(statement.state_root) {
             return Err(VerifyError::SnapshotWhole {
                 at,
@@ -264,7 +142,8 @@ impl SnapshotBuilder {
                 signed: begin.seal_encoded.clone(),
                 hashes,
                 base: held.clone(),
-                proven: BTreeMap::new(),
+                proven: BTreeSet::new(),
+                loader: Loader::new(scratch),
                 state_root: statement.state_root,
                 chunks: begin.chunks,
                 next: 0,
@@ -287,7 +166,7 @@ impl SnapshotBuilder {
         bytes_max: u64,
     ) -> Result<Self, VerifyError> {
         let anchor = Anchor { first_signer_set: Hash::ZERO, recovery: None };
-        Self::begin(begin, &Propagated::empty(), &Trust::new(cluster, anchor), bytes_max, None)
+        Self::begin(begin, &Propagated::empty(), &Trust::new(cluster, anchor), bytes_max, Scratch::default(), None)
     }
 
     pub const fn position(&self) -> Position {
@@ -314,7 +193,7 @@ impl SnapshotBuilder {
     ///
     /// # Errors
     /// [`VerifyError::SnapshotChunk`] if it is not the next chunk, is truncated, or has a bucket with a wrong hash.
-    /// [`VerifyError::IndexFull`] if its records exceed the memory limit.
+    /// [`VerifyError::TooLarge`] if its resident records exceed the memory limit.
     pub fn add_chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), VerifyError> {
         let reject = |detail: String| VerifyError::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
         if chunk.index != self.next || chunk.index >= self.chunks {
@@ -329,7 +208,7 @@ impl SnapshotBuilder {
         let mut buckets: BTreeMap<u16, Vec<Content>> = listed.map(|bucket| (bucket, Vec::new())).collect();
         // Each chunk must contain only new buckets, and at least one. Otherwise a sender could stall the edge forever
         // with useless chunks.
-        if buckets.is_empty() || buckets.keys().any(|bucket| self.proven.contains_key(bucket)) {
+        if buckets.is_empty() || buckets.keys().any(|bucket| self.proven.contains(bucket)) {
             return Err(reject("its bucket list is empty or repeats an earlier bucket".into()));
         }
 
@@ -338,16 +217,18 @@ impl SnapshotBuilder {
         let mut bytes = self.bytes;
         while !rest.is_empty() {
             let (key, value) = take_record(&mut rest).ok_or_else(|| reject("a record is truncated".into()))?;
-            bytes += record_weight(&key, value.len(), self.base.inline_max());
+            if !Keyspace::is_paged(key.as_bytes()) {
+                bytes += (key.as_bytes().len() + value.len()) as u64;
+            }
             if bytes > self.bytes_max {
-                return Err(VerifyError::IndexFull { at: self.head.position, got: bytes, max: self.bytes_max });
+                return Err(VerifyError::TooLarge {
+                    what: "a snapshot's records besides secrets",
+                    got: bytes,
+                    max: self.bytes_max,
+                });
             }
 
-            // Share unchanged records with the old state, which stays in memory until the snapshot is complete.
-            let content = match self.base.get(&key) {
-                Some(held) if held.inline() == Some(value) => held.clone(),
-                _ => Content::copied(key, value),
-            };
+            let content = Content::copied(key, value);
             let bucket = content.bucket();
             let records = buckets
                 .get_mut(&bucket)
@@ -365,7 +246,10 @@ impl SnapshotBuilder {
         }
 
         for (bucket, records) in buckets {
-            self.proven.insert(bucket, records.into_iter().map(|content| self.base.hold(content)).collect());
+            self.proven.insert(bucket);
+            for content in records {
+                self.loader.put(content.key().clone(), content.as_bytes());
+            }
         }
         self.bytes = bytes;
         self.next += 1;
@@ -385,34 +269,33 @@ impl SnapshotBuilder {
             return Err(missing(format!("only {} of {} chunks arrived", self.next, self.chunks)));
         }
 
-        let mut proven = self.proven;
-        let held = self.base.bucket_hashes();
-        let empty = bucket_hash(std::iter::empty());
-        let mut loading = self.base.emptied().load();
-        for bucket in 0..BUCKETS {
-            match proven.remove(&bucket) {
-                Some(records) => {
-                    for content in records {
-                        loading.put(content);
-                    }
-                }
-                // The sender leaves out buckets that are empty in the snapshot. They must become empty here too.
-                None if self.hashes[usize::from(bucket)] == empty => {}
-                None if held[usize::from(bucket)] == self.hashes[usize::from(bucket)] => {
-                    for (_, content) in self.base.bucket_records(bucket..bucket + 1) {
-                        loading.put(content.clone());
-                    }
-                }
-                None => return Err(missing(format!("bucket {bucket} is missing"))),
+        // The sender leaves out the buckets that are empty, and those that this edge already has.
+        let empty = bucket_hash([]);
+        let is_left_out = |bucket: &u16| !self.proven.contains(bucket) && self.hashes[usize::from(*bucket)] != empty;
+        let kept: BTreeSet<u16> = (0..BUCKETS).filter(is_left_out).collect();
+        if !kept.is_empty() {
+            let held = self.copy_from_base(&kept).map_err(|error| missing(error.to_string()))?;
+            if let Some(bucket) = kept.into_iter().map(usize::from).find(|bucket| held[*bucket] != self.hashes[*bucket])
+            {
+                return Err(missing(format!("bucket {bucket} is missing")));
             }
         }
 
-        let state = loading.finish(self.head);
-        if state.state_root() == self.state_root || mutation::is_on(Mutation::SnapshotUnproven) {
-            Ok((state, self.signed))
-        } else {
-            Err(VerifyError::SignedStateRoot { at })
+        let mut state = self.loader.finish(self.head);
+        state.assume_root(self.state_root);
+        Ok((state, self.signed))
+    }
+
+    /// Adds the old state's records in `buckets`. Returns all bucket hashes of the old state.
+    fn copy_from_base(&mut self, buckets: &BTreeSet<u16>) -> Result<Vec<Hash>, ReadError> {
+        let mut sizes = BucketSizes::default();
+        for record in self.base.read_all() {
+            let (key, value) = record?;
+            if buckets.contains(&sizes.count(&key)) {
+                self.loader.put(key, &value);
+            }
         }
+        sizes.hash_buckets(self.base.read_all())
     }
 }
 

@@ -14,14 +14,13 @@ use std::{
 use consensus::Drive;
 use feed::{
     Anchor, CoreOptions, FeedError, FollowerHealth, FollowerOptions, FollowerStatus, Handoff, Inline, KeyReceiver,
-    OpenTable, Publish, Relay, RelayOptions, RelayParts, Session, Supervisor, Tables, VerifiedCheckpoint,
-    serve_subscriber,
+    Publish, Relay, RelayOptions, RelayParts, Session, Supervisor, VerifiedCheckpoint, serve_subscriber,
 };
 use lookup::{Checkpoint, Lookup, Serving};
 use seal::KeyRing;
-use seams::{Entropy, Table, TableError, sim::SimEntropy};
+use seams::{Entropy, sim::SimEntropy};
 use state::ServedState;
-use storage::{MemTable, table::Visit};
+use table::{TableDir, TableOptions};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::NodeId;
@@ -51,53 +50,12 @@ pub(super) struct EdgeSizes {
     pub(super) serving: VoterSizes,
 }
 
-/// The table that stores the edge's replica. It survives restarts, unless a fault deletes it.
-#[derive(Clone, Default)]
-struct EdgeTable(Arc<Mutex<MemTable>>);
-
-impl EdgeTable {
-    fn image(&self) -> Self {
-        let mut copy = MemTable::default();
-        let mut batch = seams::TableBatch::default();
-        let copied = lock(&self.0).scan(&mut |key, value| {
-            batch.put(key, value);
-            Ok(())
-        });
-
-        copied.and_then(|()| copy.write(&batch)).and_then(|()| copy.flush()).expect("a table in memory");
-        Self(Arc::new(Mutex::new(copy)))
-    }
-}
-
-impl Tables for EdgeTable {
-    fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        let table = lock(&self.0).clone();
-        match table.scan(visit) {
-            Ok(()) => Ok(OpenTable { table: Box::new(table), corruption: None }),
-            Err(corruption) => Ok(OpenTable { table: self.reset()?, corruption: Some(corruption) }),
-        }
-    }
-
-    fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        let table = MemTable::default();
-        *lock(&self.0) = table.clone();
-        Ok(Box::new(table))
-    }
-}
-
-/// A copy of an edge's disk and table.
-pub(super) struct Backup {
-    disk: NodeDisk,
-    table: EdgeTable,
-}
-
-/// A simulated edge machine. Its disk and table survive restarts of its process.
+/// A simulated edge machine. Its disk survives restarts of its process.
 pub(super) struct Edge {
     pub(super) node: NodeId,
     pub(super) tree_node: TreeNode,
     pub(super) skew: Skew,
     disk: Mutex<NodeDisk>,
-    table: Mutex<EdgeTable>,
     sizes: EdgeSizes,
     anchor: Anchor,
     keys: Arc<KeyRing>,
@@ -175,7 +133,6 @@ impl Edge {
             tree_node,
             skew,
             disk: Mutex::default(),
-            table: Mutex::default(),
             sizes,
             anchor,
             keys,
@@ -225,8 +182,6 @@ impl Edge {
 
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");
         core.drive = Drive::Inline;
-        // Keep the limit low, so that most values are too large to be held inline.
-        core.inline_bytes_max = 32;
         core.segment_bytes = self.sizes.segment_bytes;
         core.snapshot_every_bytes = self.sizes.snapshot_every_bytes;
 
@@ -236,7 +191,6 @@ impl Edge {
         let host = Arc::new(SimHost {
             node: self.node,
             disk: self.disk(),
-            table: lock(&self.table).clone(),
             handoff: handoff.clone(),
             shared: self.shared.clone(),
             statuses: Mutex::default(),
@@ -250,6 +204,7 @@ impl Edge {
                 ..FollowerOptions::new(CLUSTER, self.node)
             },
             host: host.clone(),
+            tables: self.open_tables(),
             clock,
             entropy: Arc::new(SimEntropy::new(self.seeds.number())),
             disk: Arc::new(self.disk()),
@@ -297,6 +252,14 @@ impl Edge {
         });
         *lock(&self.running) = Some(running);
         Ok(())
+    }
+
+    /// The sizes are small, so that most values are large, snapshots take several runs, and the cache may hold nothing.
+    fn open_tables(&self) -> Arc<TableDir> {
+        let cache_bytes = [0, 2 << 10, 1 << 20][self.seeds.number() as usize % 3];
+        let options =
+            TableOptions { cache_bytes, inline_bytes_max: 32, run_bytes: 4 << 10, ..TableOptions::new("table") };
+        TableDir::new(Arc::new(self.disk()), options)
     }
 
     fn open_relay(&self, clock: Arc<SimClock>) -> Arc<Relay> {
@@ -368,7 +331,6 @@ impl Edge {
 
         let kept = lock(&self.disk).crash(entropy);
         self.shared.history.record_surviving_data(self.node, kept);
-        lock(&lock(&self.table).0).crash(entropy);
         if self.ignores_syncs.load(Ordering::Relaxed) {
             self.lose_table();
         }
@@ -376,13 +338,11 @@ impl Edge {
         self.shared.history.event(format_args!("edge {} crashed", self.node));
     }
 
-    /// Kills the process while the machine stays up. The next process sees all writes, synced or not. Only the table's
-    /// unflushed changes are lost.
-    pub(super) fn kill(&self, entropy: &dyn Entropy) {
+    /// Kills the process while the machine stays up. The next process sees all writes, synced or not.
+    pub(super) fn kill(&self) {
         self.kill_if_running();
 
         lock(&self.disk).recover_without_loss();
-        lock(&lock(&self.table).0).crash(entropy);
         if self.ignores_syncs.load(Ordering::Relaxed) {
             self.lose_table();
         }
@@ -399,7 +359,7 @@ impl Edge {
 
     /// Loses the table, as if its directory had been deleted. The edge must not be running.
     pub(super) fn lose_table(&self) {
-        *lock(&self.table) = EdgeTable::default();
+        self.disk().remove_dirs_named("table");
     }
 
     /// Loses the log and the table. The edge must not be running.
@@ -413,20 +373,18 @@ impl Edge {
     /// Loses the whole disk. The edge must not be running.
     pub(super) fn lose_disk(&self) {
         *lock(&self.disk) = NodeDisk::default();
-        self.lose_table();
         self.shared.network.sever(self.node);
         self.shared.oracle.on_edge_disk_lost(self.node);
     }
 
-    /// Copies the current contents of the disk and the table.
-    pub(super) fn backup(&self) -> Backup {
-        Backup { disk: self.disk().image(), table: lock(&self.table).image() }
+    /// Copies the current contents of the disk.
+    pub(super) fn backup(&self) -> NodeDisk {
+        self.disk().image()
     }
 
-    /// Replaces the disk and the table with a backup. The edge must not be running.
-    pub(super) fn restore(&self, backup: Backup) {
-        *lock(&self.disk) = backup.disk;
-        *lock(&self.table) = backup.table;
+    /// Replaces the disk with a backup. The edge must not be running.
+    pub(super) fn restore(&self, backup: NodeDisk) {
+        *lock(&self.disk) = backup;
         self.shared.network.sever(self.node);
         self.shared.oracle.on_edge_disk_lost(self.node);
     }

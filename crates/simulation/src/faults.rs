@@ -18,7 +18,8 @@ pub(crate) use self::storage::StorageFault;
 use super::{
     Simulation,
     clock::{elapsed, wait_until},
-    edge::{Backup, Edge},
+    disk::NodeDisk,
+    edge::Edge,
     net::{LinkConditions, LinkLimits},
     operator::Step,
     plan::BYTES_PER_SECOND_MIN,
@@ -495,7 +496,7 @@ impl<'a> Lane<'a> {
         network.limit_links(LinkLimits::None);
     }
 
-    async fn inject_edge_fault(&self, fault: EdgeFault, edge: &Arc<Edge>, backup: &mut Option<(NodeId, Backup)>) {
+    async fn inject_edge_fault(&self, fault: EdgeFault, edge: &Arc<Edge>, backup: &mut Option<(NodeId, NodeDisk)>) {
         let sim = self.sim;
         match fault {
             EdgeFault::Crash => {
@@ -583,7 +584,7 @@ impl<'a> Lane<'a> {
 
         if self.draw_kill_only() {
             sim.fleet.note_acknowledgements();
-            edge.kill(&self.entropy);
+            edge.kill();
         } else {
             sim.crash_edge(edge, &self.entropy);
         }

@@ -251,7 +251,7 @@ impl Oracle {
 
         if known.chain_hash() != state.chain_hash() || known.state_root() != state.state_root() {
             self.history.violated(guarantee, format_args!("{who} has another history or state root at {at}"));
-        } else if !known.records().eq(state.records()) {
+        } else if !known.read_all().eq(state.read_all()) {
             self.history.violated(guarantee, format_args!("{who} has other records than the voter had at {at}"));
         }
     }

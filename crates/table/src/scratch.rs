@@ -11,8 +11,8 @@ use crate::{
     store::{MemoryStore, Store},
 };
 
-/// The cache of a run whose replica does not fit into memory. It holds the pages of a few lookups.
-const SMALL_CACHE_BYTES: u64 = 128 << 10;
+/// The cache of a run whose replica does not fit into memory. It holds the pages of one lookup.
+const SMALL_CACHE_BYTES: u64 = 64 << 10;
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
 /// Where runs are written. The default keeps them all in memory.
@@ -170,7 +170,7 @@ impl Sorter {
         for (key, place) in &self.keys {
             writer.put(key, Some(&self.values[place.clone()]))?;
         }
-        writer.finish()
+        writer.finish().inspect(|run| run.cache.set_capacity(SMALL_CACHE_BYTES))
     }
 }
 

@@ -3,12 +3,13 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use table::Scratch;
 
 use super::{CannotServe, Fanout, SignatureSource, signing_point};
 use crate::{Cut, blocking::run_blocking, messages::ChainPoint, snapshot::PartialSnapshot};
 
 /// How long a snapshot is cached. Until then, a stream can resume it or get an incremental snapshot based on it. The
-/// limit exists because a snapshot keeps replaced records in memory.
+/// limit exists because a snapshot keeps replaced records in memory, or a copy of a relay's replica on its disk.
 const CUT_TTL: Duration = Duration::from_secs(600);
 /// How long a snapshot stays cached if it is too large for a subscriber. Without this delay, a fleet of full edges would
 /// cause a new snapshot for each of their attempts.
@@ -21,6 +22,8 @@ pub(super) struct Cuts {
     /// Lets only one stream prepare a snapshot at a time, so that the others can reuse it. Otherwise hundreds of
     /// streams could exhaust the blocking threads.
     planning: Arc<tokio::sync::Mutex<()>>,
+    /// Where a relay sorts its replica.
+    scratch: Mutex<Scratch>,
 }
 
 impl Fanout {
@@ -75,12 +78,9 @@ impl Fanout {
             let point = signing_point(&state, &SignatureSource::Own);
             self.sign_statement(&mut self.signed.lock().statements, point)
         });
-        let cut = Arc::new(Cut::new(
-            state,
-            signature,
-            base.map(|base| (base.position(), base.state())),
-            self.options.chunk_bytes,
-        ));
+        let scratch = self.cuts.scratch.lock().clone();
+        let cut = Cut::plan(state, signature, base.map(|base| &**base), self.options.chunk_bytes, scratch);
+        let cut = Arc::new(cut.map_err(CannotServe::Disk)?);
         metrics::counter!("cinnabar_feed_snapshots_cut_total").increment(1);
 
         let mut cuts = self.cuts.cached.lock();
@@ -105,8 +105,10 @@ impl Fanout {
         });
     }
 
-    /// Empties the snapshot cache. Call it when the table from which the snapshots read their large values is no longer
-    /// usable.
+    pub(crate) fn sort_snapshots_in(&self, scratch: Scratch) {
+        *self.cuts.scratch.lock() = scratch;
+    }
+
     pub(crate) fn drop_cuts(&self) {
         self.cuts.cached.lock().clear();
     }

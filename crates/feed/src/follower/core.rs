@@ -2,7 +2,8 @@
 //!
 //! [`FollowerCore::handle`] takes all messages that are buffered on the stream. It first verifies the batches in memory
 //! against their signed statements. A relay forwards them at this point. All verified batches together then cost one
-//! append with one fdatasync, one state swap, and one acknowledgement. The table on disk is updated later.
+//! append with one fdatasync, one state swap, and one acknowledgement. The table on disk is updated later
+//! (`folding.rs`).
 //!
 //! **Invariants**
 //! 1. `held` is verified and durable, in the log or in a snapshot file. In a standby it is only verified
@@ -15,17 +16,13 @@
 //!
 //! **Failure**: after [`FeedError::VerifyError`] or a rejection, the stream must be closed. After [`FeedError::Log`],
 //! [`FeedError::Disk`] or [`FeedError::Snapshot`], it is unknown what is durable, so the core must be dropped and
-//! reopened. A failed table is replaced immediately. If large values were lost with it, the error is
-//! [`FeedError::Table`], and the core must be reopened too.
+//! reopened. So it must after [`FeedError::Table`], because reopening rebuilds the table.
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use metrics::{Gauge, Histogram};
-use seams::{
-    TableError,
-    mutation::{self, Mutation},
-};
+use seams::mutation::{self, Mutation};
 use state::{ChangeSet, CheckpointStatement, Propagated, ServedState, Signed};
 use storage::{Done, LogError, LogReader, LogWriter, SnapshotDir};
 use types::{Hash, Position, UnixMillis, debug_invariant};
@@ -33,13 +30,12 @@ use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::
 
 use super::{
     CoreOptions, CoreParts, Handoff, VerifiedCheckpoint,
+    folding::Folding,
     mark::{HighWaterMark, MarkFile, STRIDE},
     mutated,
     past::{Past, PastFile},
     record,
     sender::Sender,
-    table::TableBehind,
-    values::Values,
     verify::{StagedChanges, VerifiedState, join_batches, read_change_set, verify_batch, verify_checkpoint},
 };
 use crate::{FeedError, Relay, SnapshotBuilder, VerifyError, blocking::block_on, sign::level_in_force};
@@ -84,9 +80,7 @@ pub struct FollowerCore {
     pub(super) files: Option<MetadataFiles>,
     pub(super) mark: HighWaterMark,
     pub(super) past: Past,
-    pub(super) table: TableBehind,
-    /// The large values of `held` and of all states derived from it.
-    pub(super) values: Arc<Values>,
+    pub(super) folding: Folding,
     /// The *held state*: the newest state that is verified and durable.
     pub(super) held: VerifiedState,
     /// The control plane's timestamp in the newest verified change set or checkpoint. `held` contains every change up
@@ -100,8 +94,6 @@ pub struct FollowerCore {
     /// The change sets of a batch whose signature has not arrived yet.
     pub(super) unsigned: Vec<Bytes>,
     pub(super) builder: Option<SnapshotBuilder>,
-    /// The position of `held` when newer data last overflowed the index.
-    pub(super) overflowed_at: Option<Position>,
     pub(super) sender: Sender,
     pub(super) relay: Option<Arc<Relay>>,
     pub(super) handoff: Option<Arc<Handoff>>,
@@ -141,11 +133,11 @@ pub(super) struct MetadataFiles {
 
 /// Cached handles of the metrics that every change updates. A lookup by name costs more than the update.
 pub(super) struct ChangeMetrics {
-    index_bytes: Gauge,
+    pub(super) index_bytes: Gauge,
     verify_seconds: Histogram,
     append_seconds: Histogram,
     revision: Gauge,
-    values_waiting_bytes: Gauge,
+    pub(super) values_waiting_bytes: Gauge,
 }
 
 impl ChangeMetrics {
@@ -166,7 +158,7 @@ pub enum Base {
     /// No stored state: the log has the whole chain, or is empty.
     #[default]
     Nothing,
-    /// The table, at this position. Its records matched the signed state root.
+    /// The table, at this position.
     Table(Position),
     /// The newest valid snapshot file, at this position. The table was missing, corrupt, or too old for the log to
     /// continue it.
@@ -179,7 +171,7 @@ impl FollowerCore {
     /// # Errors
     /// [`FeedError`]. The module documentation says what to do after each kind.
     pub fn handle(&mut self, messages: Vec<SubscribeDown>) -> Result<HandleOutcome, FeedError> {
-        self.check_large_values()?;
+        self.check_layers()?;
         let began = self.parts.clock.monotonic();
         let before = (self.held.state.position(), self.checkpoint_time());
 
@@ -190,13 +182,9 @@ impl FollowerCore {
         if result.is_err() {
             self.unsigned.clear();
         }
-        if result.as_ref().is_err_and(FeedError::is_index_full) {
-            self.overflowed_at = Some(staged.held.state.position());
-        }
 
         // Store and publish everything that was verified, even if a later message failed.
         self.make_durable(staged, &mut outcome, began)?;
-        self.check_large_values()?;
 
         let has_advanced = before != (self.held.state.position(), self.checkpoint_time());
         self.discount_if_keys_withheld(has_advanced, &mut outcome);
@@ -317,7 +305,7 @@ impl FollowerCore {
         // Verify the whole batch. A relay forwards it without waiting for the disk.
         let sets = mem::take(&mut self.unsigned).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
         let verified = verify_batch(&staged.held, &sets, &batch.seal_encoded)?;
-        self.check_limits(&staged.held.state, &verified.state)?;
+        self.check_level(&verified.state)?;
         if let Some(relay) = &self.relay {
             relay.forward(&sets, &verified.state, Bytes::copy_from_slice(&batch.seal_encoded));
         }
@@ -359,9 +347,8 @@ impl FollowerCore {
         self.sender.queue_position = None;
     }
 
-    /// Rejects a state that has an unsupported feature level or needs too much memory. A state that is smaller than the
-    /// previous one is exempt from the memory limit, so that a delete can free memory.
-    pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), VerifyError> {
+    /// Rejects a state that has an unsupported feature level.
+    pub(super) fn check_level(&self, after: &Propagated) -> Result<(), VerifyError> {
         let level = level_in_force(after);
         let known = self.options.level_max;
         if level > known {
@@ -369,28 +356,7 @@ impl FollowerCore {
                 format!("it needs feature level {level}, but this node supports only up to {known}: upgrade this node");
             return Err(VerifyError::BadChangeSet { at: after.position(), detail });
         }
-
-        // Without a table, large values stay in memory too.
-        let large = if self.table.is_gone() { self.values.memory_bytes() } else { 0 };
-        let got = after.bytes() + large;
-        let max = self.options.index_bytes_max;
-        self.meters.index_bytes.set(got as f64);
-        if got <= max || after.bytes() < before.bytes() {
-            return Ok(());
-        }
-        Err(VerifyError::IndexFull { at: after.position(), got, max })
-    }
-
-    /// Whether the changes after the replica do not fit into the index. Replaying them can never succeed, even if later
-    /// ones delete the data, so the follower then asks for a snapshot.
-    pub fn is_index_full(&self) -> bool {
-        self.overflowed_at == Some(self.held.state.position())
-    }
-
-    /// The size of the largest acceptable snapshot. One that is smaller than the replica is accepted even above the
-    /// limit, so that deletes can free memory.
-    pub(super) fn snapshot_bytes_max(&self) -> u64 {
-        self.options.index_bytes_max.max(self.held.state.bytes())
+        Ok(())
     }
 
     fn stage_checkpoint(
@@ -437,7 +403,7 @@ impl FollowerCore {
     }
 
     /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the
-    /// high-water mark, swap the state, and only then update the table.
+    /// high-water mark, and only then swap the state.
     fn make_durable(
         &mut self,
         staged: StagedChanges,
@@ -485,14 +451,6 @@ impl FollowerCore {
 
         // Write the high-water mark, and publish the state to readers.
         outcome.acknowledge = self.publish_held(checkpointed)?.or(outcome.acknowledge);
-
-        // Update the table in the background.
-        if has_changes {
-            self.table.push(&staged.sets, &self.held, &mut *self.parts.tables);
-        } else {
-            self.table.catch_up(&self.held);
-        }
-        self.meters.values_waiting_bytes.set(self.values.memory_bytes() as f64);
         Ok(())
     }
 
@@ -513,7 +471,9 @@ impl FollowerCore {
             return Ok(());
         }
 
-        self.log_bytes += entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
+        let bytes = entries.iter().map(|entry| entry.len() as u64).sum();
+        self.log_bytes += bytes;
+        self.folding.count_changes(bytes, self.parts.clock.monotonic());
         wait_for_log("appended change sets", |done| self.log.append_here(self.reader.next_index(), entries, done))
     }
 
@@ -596,7 +556,7 @@ impl FollowerCore {
         Ok(self.synced())
     }
 
-    fn swap_state(&self, held: &VerifiedState) {
+    pub(super) fn swap_state(&self, held: &VerifiedState) {
         if let Some(signed) = held.signed {
             self.parts.publish.publish(Arc::new(ServedState { state: held.state.clone(), signed }));
         }
@@ -632,23 +592,13 @@ impl FollowerCore {
         files.mark.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))
     }
 
-    /// Returns an error if a large value could not be read from the table. The caller then reopens the core, which
-    /// rebuilds the table from the snapshot file and the log, or from the control plane.
-    fn check_large_values(&self) -> Result<(), FeedError> {
-        let read_error = self.values.read_error();
-        if self.is_standby() {
-            return Ok(());
+    /// Fails if any reader has found a layer unreadable. The caller then reopens the core, which rebuilds the table
+    /// from the snapshot file and the log, or from the control plane.
+    pub(super) fn check_layers(&self) -> Result<(), FeedError> {
+        match self.held.state.layers().iter().find_map(|layer| layer.describe_failure()) {
+            Some(cause) if !self.is_standby() => Err(FeedError::Table { cause: cause.to_owned() }),
+            _ => Ok(()),
         }
-
-        let detail = match read_error {
-            Some(detail) => detail,
-            None if self.table.has_lost() => "it failed, and its large values were lost".to_owned(),
-            None => return Ok(()),
-        };
-        Err(FeedError::Table {
-            operation: "served large values",
-            source: TableError::Corrupt { operation: "get", detail },
-        })
     }
 
     /// Returns the durable position, which the follower sends when it subscribes. `None` if the edge has no replica.
@@ -704,7 +654,7 @@ impl FollowerCore {
     /// Whether to call [`FollowerCore::write_mark_if_due`]: the high-water mark is a minute old, or there is a table
     /// failure to report.
     pub fn mark_due(&self) -> bool {
-        if self.check_large_values().is_err() {
+        if self.check_layers().is_err() {
             return true;
         }
         self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.mark_written_at) >= MARK_INTERVAL
@@ -714,19 +664,19 @@ impl FollowerCore {
     /// without a control plane for days.
     ///
     /// # Errors
-    /// [`FeedError::Disk`], or [`FeedError::Table`] if a large value could not be read.
+    /// [`FeedError::Disk`], or [`FeedError::Table`] if the table could not be read.
     pub fn write_mark_if_due(&mut self) -> Result<(), FeedError> {
-        self.check_large_values()?;
+        self.check_layers()?;
         if self.mark_due() { self.write_mark() } else { Ok(()) }
     }
 
-    /// Makes the high-water mark durable, flushes the table, and closes all files. The directory can then be reopened
-    /// with [`FollowerCore::open`].
+    /// Makes the high-water mark durable, and closes all files. The directory can then be reopened with
+    /// [`FollowerCore::open`].
     pub fn close(mut self) -> Result<(), FeedError> {
         if self.held.signed.is_some() {
             self.write_mark()?;
         }
-        self.table.finish(&self.held);
+        self.close_table();
         self.log.close().map_err(FeedError::log("closed"))
     }
 }

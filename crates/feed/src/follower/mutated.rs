@@ -1,10 +1,11 @@
 //! Deliberate bugs that tests can switch on, to prove that the simulation finds them ([`seams::mutation`]). The product
 //! never runs this code.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use state::{ChangeSet, Propagated};
+use table::{Loader, Scratch};
 
 use super::{
     record,
@@ -26,6 +27,9 @@ pub(super) fn stage_unverified(
     }
 
     staged.held.signed = state::Signed::decode(signed).ok().or(staged.held.signed);
+    if let Some(signed) = staged.held.signed {
+        staged.held.state.assume_root(signed.statement.state_root);
+    }
     Ok(())
 }
 
@@ -45,10 +49,12 @@ pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Optio
 
 /// A deliberate bug: keeps old records that the new snapshot does not contain.
 pub(super) fn merge_snapshot(before: &Propagated, snapshot: &Propagated) -> Propagated {
-    let mut loading = before.emptied().load();
-    let gone = before.records().filter(|(key, _)| snapshot.get(key).is_none());
-    for (_, content) in gone.chain(snapshot.records()) {
-        loading.put(content.clone());
+    let mut loader = Loader::new(Scratch::default());
+    for (key, value) in BTreeMap::from_iter(before.read_all().chain(snapshot.read_all()).flatten()) {
+        loader.put(key, &value);
     }
-    loading.finish(snapshot.head())
+
+    let mut merged = loader.finish(snapshot.head());
+    merged.assume_root(snapshot.state_root());
+    merged
 }

@@ -1,46 +1,49 @@
 //! Edge startup: finds the newest verifiable state on disk, without the control plane.
 //!
-//! Startup uses the table if its records match the signed state root, and otherwise the newest snapshot file that
-//! passes the same check. Then it replays the log. Each batch from the log is verified like one from the network,
+//! Startup uses the table if this node has authenticated its index, and otherwise the newest snapshot file whose
+//! records match the signed state root. Then it replays the log, which is verified like batches from the network,
 //! because a disk is trusted no more than a stream.
 //!
-//! Corrupt files are moved aside and never repaired in place. The [`HighWaterMark`] shows whether data that readers
+//! Corrupt files are replaced and never repaired in place. The [`HighWaterMark`] shows whether data that readers
 //! have seen may be missing. In that case, the edge publishes nothing until the control plane has proved that the state
 //! is complete again.
 
-use std::{path::Path, sync::Arc};
+use std::{error::Error, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use seams::{
-    Disk, Table,
+    Disk,
     mutation::{self, Mutation},
 };
-use state::Propagated;
+use state::{ChainHead, ChangeSet, Layer, Propagated};
 use storage::{LogError, LogOptions, LogReader, LogWriter, SnapshotDir};
 use types::{Position, UnixMillis};
 
 use super::{
     CoreOptions, CoreParts, VerifiedCheckpoint,
     core::{Base, ChangeMetrics, FollowerCore, MetadataFiles, TimeFloor, subtract_skew, wait_for_log},
+    folding::{Folding, SMALL_TABLE_BYTES},
     mark::{HighWaterMark, MarkFile, STRIDE, StoredMark},
     past::PastFile,
     record,
     sender::Sender,
-    table::{TableBehind, TableContent, TableLoader},
-    values::Values,
-    verify::{VerifiedState, read_change_set, verify_batch, verify_checkpoint, verify_former_checkpoint},
+    snapshots::SNAPSHOTS_DIR,
+    verify::{
+        VerifiedState, decode_statement, read_change_set, verify_batch, verify_checkpoint, verify_former_checkpoint,
+        verify_state,
+    },
 };
-use crate::{FeedError, VerifyError, sign::Trust};
+use crate::{FeedError, VerifyError, head, sign::Trust};
 
 const LOG_DIR: &str = "log";
 /// How many corrupt logs are kept for inspection.
 const CORRUPT_LOGS_KEPT: usize = 2;
 /// The number of bytes per read while the log is replayed.
-const REPLAY_BYTES: usize = 4 << 20;
+const REPLAY_BYTES: usize = 1 << 20;
 
 /// Exports the counters used by alerts as zero. Prometheus detects an increase only if it has an earlier sample.
 fn register_counters() {
-    for what in ["log", "past", "table", "value", "snapshot"] {
+    for what in ["log", "past", "table", "snapshot"] {
         metrics::counter!("cinnabar_feed_damaged_total", "what" => what).increment(0);
     }
     metrics::counter!("cinnabar_feed_snapshot_failures_total").increment(0);
@@ -48,13 +51,12 @@ fn register_counters() {
 }
 
 impl FollowerCore {
-    /// Opens the directory, recovers, and publishes the state that can be verified. Blocks while it reads all data
-    /// once.
+    /// Opens the directory, recovers, and publishes the state that can be verified. Blocks.
     ///
     /// # Errors
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed.
     /// Corruption is not an error: the corrupt part is moved aside, and the control plane resends the lost data.
-    pub fn open(mut options: CoreOptions, mut parts: CoreParts) -> Result<Self, FeedError> {
+    pub fn open(mut options: CoreOptions, parts: CoreParts) -> Result<Self, FeedError> {
         register_counters();
 
         // Open the files.
@@ -67,14 +69,13 @@ impl FollowerCore {
         options.anchor.recovery = options.anchor.recovery.or(past.recovery);
 
         let (log, reader, log_intact) = open_log(&options, &parts.disk)?;
-        let snapshots = SnapshotDir::open(parts.disk.clone(), dir.join("snapshots"))
+        let snapshots = SnapshotDir::open(parts.disk.clone(), dir.join(SNAPSHOTS_DIR))
             .map_err(FeedError::snapshot("opening the directory"))?;
-        let values = Values::new(options.inline_bytes_max);
         let trust = Trust::new(options.cluster, options.anchor);
-        let (table, in_table) = open_table(&mut parts, &values, &trust);
+        let state = Propagated::from_layers(ChainHead::default(), Vec::new(), Vec::new());
 
         let mut core = Self {
-            held: VerifiedState { state: Propagated::empty_with(values.clone()), trust, signed: None },
+            held: VerifiedState { state, trust, signed: None },
             log,
             reader,
             snapshots,
@@ -84,15 +85,13 @@ impl FollowerCore {
                 StoredMark::Nothing | StoredMark::Corrupt => HighWaterMark::default(),
             },
             past,
-            table: TableBehind::new(table, values.clone(), options.drive),
-            values,
+            folding: Folding::new(None),
             proven_time: UnixMillis::default(),
             time_base: Position::default(),
             published: None,
             checkpoint: None,
             unsigned: Vec::new(),
             builder: None,
-            overflowed_at: None,
             sender: Sender::default(),
             relay: None,
             handoff: None,
@@ -106,15 +105,17 @@ impl FollowerCore {
             parts,
         };
 
-        // Load a base state, replay the log on top of it, and bring the table up to date.
-        let in_table = core.choose_base(in_table)?;
+        // Load a base state, and replay the log on top of it.
+        core.choose_base()?;
         core.follow_time_base();
-        let is_complete = core.recover(log_intact, stored_mark == StoredMark::Corrupt)?;
+        let is_complete = core.recover(log_intact, stored_mark == StoredMark::Corrupt);
+        if is_complete.is_err() && core.check_layers().is_err() {
+            // Otherwise every start would meet the same damage.
+            core.parts.tables.discard();
+        }
+        let is_complete = is_complete?;
         core.save_past()?;
         core.decide_hold(&stored_mark, is_complete)?;
-        if core.held.signed.is_some() && in_table.position() != core.held.state.position() {
-            core.table.replace(&in_table, &core.held, &mut *core.parts.tables);
-        }
 
         // Restore what is known about the replica's age.
         core.wall_floor.time = core.mark.wall.max(core.parts.clock.wall());
@@ -127,35 +128,51 @@ impl FollowerCore {
         Ok(core)
     }
 
-    /// Loads the replica from the table or a snapshot file. Returns the state that is in the table afterwards.
-    fn choose_base(&mut self, in_table: TableContent) -> Result<Propagated, FeedError> {
-        match in_table {
-            // Use the table only if the log contains the change sets that follow it. Otherwise try a snapshot file,
-            // which may be newer.
-            TableContent::Proven(held) if self.log_continues(&held) => {
-                self.base = Base::Table(held.state.position());
-                self.held = *held;
-                return Ok(self.held.state.clone());
+    /// Loads the replica from the table or a snapshot file.
+    fn choose_base(&mut self) -> Result<(), FeedError> {
+        match self.load_table() {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(error)
+                if error.downcast_ref().is_some_and(|error: &io::Error| error.kind() == io::ErrorKind::StorageFull) =>
+            {
+                tracing::warn!("the disk is too full to open the table; reading the snapshot and log instead");
             }
-            TableContent::Empty => {}
-            unusable @ (TableContent::Proven(_) | TableContent::Corrupt) => {
-                // Drop the table's state before the reset, which would otherwise report that state's large values as
-                // lost. Reset before reading a snapshot file, because reading the file writes its large values to the
-                // table.
-                drop(unusable);
-                self.table.reset(|| self.parts.tables.reset());
-            }
-            TableContent::Unfinished => {
-                self.table.reset(|| self.parts.tables.discard());
+            Err(error) => {
+                metrics::counter!("cinnabar_feed_damaged_total", "what" => "table").increment(1);
+                tracing::error!(error = &*error, "the table is damaged; rebuilding it from the snapshot and log");
             }
         }
 
-        let empty = self.held.state.emptied();
+        self.parts.tables.discard();
         if let Some(held) = self.load_newest_snapshot()? {
             self.base = Base::Snapshot(held.state.position());
             self.held = held;
         }
-        Ok(empty)
+        Ok(())
+    }
+
+    /// Returns false if there is no table, or if the log lacks the change sets that follow it.
+    fn load_table(&mut self) -> Result<bool, Box<dyn Error>> {
+        let Some(table) = self.parts.tables.open()? else { return Ok(false) };
+        if table.stored_bytes() <= SMALL_TABLE_BYTES {
+            // No lookup then meets its corruption.
+            table.read_all().try_for_each(|record| record.map(drop))?;
+        }
+
+        let (head, signed) = head::decode("table", table.meta().clone())?;
+        let mut state = table.load_state(head)?;
+        // This node compared the records with this root before it authenticated the index.
+        state.assume_root(decode_statement(&signed)?.statement.state_root);
+        let held = verify_state(state, &self.held.trust, &signed)?;
+        if !self.log_continues(&held) {
+            return Ok(false);
+        }
+
+        self.base = Base::Table(held.state.position());
+        self.held = held;
+        self.folding = Folding::new(Some(table));
+        Ok(true)
     }
 
     /// Whether the log can be replayed on `held`: there is no gap between them, and `held` is not of an obsolete
@@ -212,11 +229,11 @@ impl FollowerCore {
         self.mark.position == Position::default() || index > self.mark.position.revision.get()
     }
 
-    /// Verifies the log's entries and applies them to the loaded state, batch by batch.
+    /// Verifies the log's entries and applies them to the loaded state.
     fn replay_log(&mut self) -> Result<(), VerifyError> {
         let mut index = self.held.state.position().revision.get() + 1;
         let mut sets = Vec::new();
-        let mut replayed = 0_u64;
+        let mut ends = Vec::new();
         while index < self.reader.next_index() {
             let entries = self.reader.read(index..self.reader.next_index(), REPLAY_BYTES);
             let entries = entries.map_err(|error| VerifyError::malformed("edge log", error))?;
@@ -224,21 +241,38 @@ impl FollowerCore {
                 return Err(VerifyError::Malformed { what: "edge log", detail: format!("entry {index} is missing") });
             }
 
-            for (at, entry) in entries {
+            let decoded = entries.into_iter().try_for_each(|(at, entry)| {
                 index = at + 1;
-                replayed += entry.len() as u64;
+                self.log_bytes += entry.len() as u64;
+                self.folding.count_changes(entry.len() as u64, self.parts.clock.monotonic());
                 let (set, signed) = record::decode(&entry)?;
-                // Copy the change set, because a slice would keep the whole block in memory.
-                sets.push(read_change_set(Bytes::copy_from_slice(&set))?);
+                sets.push(read_change_set(set)?);
+                ends.extend(signed.map(|signed| (sets.len(), signed)));
+                Ok(())
+            });
+            self.replay_batches(&sets, &ends).and(decoded)?;
 
-                let Some(signed) = signed else { continue };
-                self.advance_held(verify_batch(&self.held, &sets, &signed)?, &sets);
-                sets.clear();
-                self.table.spill_values();
-            }
+            sets.drain(..ends.last().map_or(0, |(end, _)| *end));
+            ends.clear();
+            self.spill_now_if_due();
+        }
+        Ok(())
+    }
+
+    /// `ends` has the end of each batch in `sets`, and its signed statement. The last one usually proves them all.
+    fn replay_batches(&mut self, sets: &[Arc<ChangeSet>], ends: &[(usize, Bytes)]) -> Result<(), VerifyError> {
+        if let [_, .., (end, signed)] = ends
+            && let Ok(verified) = verify_batch(&self.held, &sets[..*end], signed)
+        {
+            self.advance_held(verified, &sets[..*end]);
+            return Ok(());
         }
 
-        self.log_bytes = replayed;
+        let mut start = 0;
+        for (end, signed) in ends {
+            let batch = &sets[std::mem::replace(&mut start, *end)..*end];
+            self.advance_held(verify_batch(&self.held, batch, signed)?, batch);
+        }
         Ok(())
     }
 
@@ -306,7 +340,6 @@ impl FollowerCore {
         tracing::info!(
             position = %self.held.state.position(),
             base = ?self.base,
-            records = self.held.state.len(),
             shown = self.published.is_some(),
             "loaded the replica from disk"
         );
@@ -319,42 +352,6 @@ impl FollowerCore {
         (self.log, self.reader, _) = open_log(&self.options, &self.parts.disk)?;
         Ok(())
     }
-}
-
-/// Opens the table and verifies it, which reads all of it once. A corrupt table is moved aside.
-fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Option<Box<dyn Table>>, TableContent) {
-    let mut loader = TableLoader::new(values);
-    let opened = match parts.tables.open(&mut |key, value| loader.visit(key, value)) {
-        Ok(opened) => opened,
-        Err(source) => {
-            report_corrupt_table(&FeedError::Table { operation: "was opened", source });
-            return (None, TableContent::Empty);
-        }
-    };
-
-    if let Some(source) = opened.corruption {
-        report_corrupt_table(&FeedError::Table { operation: "was read at startup", source });
-        drop(loader);
-        values.reset(None);
-        return (Some(opened.table), TableContent::Empty);
-    }
-
-    let content = loader.verify_content(trust).unwrap_or_else(|error| {
-        if let FeedError::VerifyError(fault) = &error {
-            fault.count_rejection();
-        }
-        report_corrupt_table(&error);
-        TableContent::Corrupt
-    });
-    (Some(opened.table), content)
-}
-
-fn report_corrupt_table(why: &FeedError) {
-    metrics::counter!("cinnabar_feed_damaged_total", "what" => "table").increment(1);
-    tracing::error!(
-        error = why as &dyn std::error::Error,
-        "the table is damaged; moving it aside and rebuilding it from the snapshot and log"
-    );
 }
 
 /// Opens the edge log. The returned flag is false if the log was corrupt and has been replaced with an empty one.

@@ -5,8 +5,8 @@
 //! failed ([`UpstreamSelector`]).
 //!
 //! **Concurrency**: one task, which also does the core's blocking work. So a change is read, verified, synced and
-//! published without a hop between threads, and the task needs a dedicated thread. Only snapshot files are written
-//! elsewhere, through [`Offload`]. A cancellation token stops the follower, which then closes all files.
+//! published without a hop between threads, and the task needs a dedicated thread. Snapshot files and tables are
+//! written elsewhere, through [`Offload`]. A cancellation token stops the follower, which then closes all files.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,8 +27,8 @@ use super::{
 };
 use crate::{Acks, FeedError, Offload, SignReport, blocking::run_blocking};
 
-/// How often a disconnected follower checks whether the high-water mark is due to be written.
-const MARK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a disconnected follower looks after its files.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub struct FollowerOptions {
@@ -70,7 +70,7 @@ pub struct FollowerParts {
     pub clock: Arc<dyn Clock>,
     /// The source of jitter.
     pub entropy: Arc<dyn Entropy>,
-    /// Writes snapshot files in the background.
+    /// Writes snapshot files and tables in the background.
     pub offload: Arc<dyn Offload>,
     /// Reports which key epochs the node already has.
     pub keys: Arc<dyn KeyReceiver>,
@@ -204,7 +204,7 @@ impl Follower {
     async fn run_streams(&mut self) -> FeedError {
         let mut chosen: Option<usize> = None;
         loop {
-            if let Err(error) = self.core.write_mark_if_due() {
+            if let Err(error) = self.maintain_files() {
                 return error;
             }
 
@@ -291,9 +291,15 @@ impl Follower {
                 return Ok(());
             }
 
-            self.parts.clock.sleep(remaining.min(MARK_CHECK_INTERVAL)).await;
-            self.core.write_mark_if_due()?;
+            self.parts.clock.sleep(remaining.min(MAINTENANCE_INTERVAL)).await;
+            self.maintain_files()?;
         }
+    }
+
+    pub(super) fn maintain_files(&mut self) -> Result<(), FeedError> {
+        self.core.write_mark_if_due()?;
+        self.core.maintain_table(&*self.parts.offload);
+        Ok(())
     }
 
     /// Starts to write a snapshot file in the background, if the log has grown enough.

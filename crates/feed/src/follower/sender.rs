@@ -21,6 +21,7 @@ pub enum SnapshotProgress {
         chunks: u32,
         of: u32,
     },
+    Installing,
 }
 
 impl fmt::Display for SnapshotProgress {
@@ -28,6 +29,7 @@ impl fmt::Display for SnapshotProgress {
         match self {
             Self::Queued { place } => write!(formatter, "waiting for a snapshot, number {place} in the queue"),
             Self::Receiving { chunks, of } => write!(formatter, "receiving a snapshot, {chunks} of {of} chunks so far"),
+            Self::Installing => write!(formatter, "installing a snapshot"),
         }
     }
 }
@@ -61,11 +63,18 @@ impl FollowerCore {
     /// it.
     pub fn begin_stream(&mut self, is_relay: bool) {
         self.sender = Sender { is_relay, ..Sender::default() };
+        self.lend_scratch_to_relay();
+    }
+
+    /// The follower with the newest stream knows whether the disk works.
+    fn lend_scratch_to_relay(&self) {
+        if let Some(relay) = &self.relay {
+            relay.fanout.sort_snapshots_in(self.make_scratch());
+        }
     }
 
     /// Passes the current replica to `relay`, and from now on everything that this follower verifies.
     pub fn feed_relay(&mut self, relay: Arc<Relay>) {
-        relay.fanout.drop_cuts();
         if let Some(signed) = &self.held.signed {
             relay.replace(&self.held.state, signed.encode());
             relay.fanout.restore_chain_points(self.chain_points().iter().copied());
@@ -75,6 +84,7 @@ impl FollowerCore {
         }
 
         self.relay = Some(relay);
+        self.lend_scratch_to_relay();
     }
 
     /// Returns the progress of the current stream's snapshot, if there is one.

@@ -7,13 +7,15 @@ use seams::{
     Disk,
     mutation::{self, Mutation},
 };
-use state::{Key, Propagated};
+use state::{BucketSizes, Key, Propagated};
 use storage::{SnapshotDir, SnapshotError, SnapshotReader};
+use table::Loader;
 use types::Position;
 use wire::internal as proto;
 
 use super::{
     core::{FollowerCore, HandleOutcome, wait_for_log},
+    folding::Folding,
     mutated,
     verify::{StagedChanges, VerifiedState, verify_state},
 };
@@ -22,6 +24,7 @@ use crate::{
     sign::{Trust, read_generation_start},
 };
 
+pub(super) const SNAPSHOTS_DIR: &str = "snapshots";
 /// How many snapshot files are kept: the newest, and a fallback in case the newest is corrupt.
 const SNAPSHOTS_KEPT: usize = 2;
 
@@ -29,9 +32,10 @@ impl FollowerCore {
     pub(super) fn begin_receiving(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
         self.sender.begin_snapshot()?;
 
-        let bytes_max = self.snapshot_bytes_max();
+        let bytes_max = self.options.resident_bytes_max;
+        let scratch = self.make_scratch();
         let builder =
-            SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, self.builder.take())?;
+            SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, scratch, self.builder.take())?;
         self.check_newer(builder.position())?;
         self.builder = Some(builder);
         Ok(())
@@ -53,7 +57,6 @@ impl FollowerCore {
         // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
         builder.add_chunk(chunk).inspect_err(|_| self.builder = None)?;
 
-        self.table.spill_values();
         outcome.fresh = true;
         Ok(())
     }
@@ -64,6 +67,8 @@ impl FollowerCore {
         // Check again, because the replica may have advanced since the snapshot began.
         self.check_newer(builder.position())?;
         self.sender.sends_snapshot = false;
+        tracing::info!(position = %builder.position(), "installing a snapshot");
+        let _installing = self.time_installation();
 
         // Ignore the old chain hashes that a relay attaches, because they are not signed. With forged ones, every
         // honest upstream would treat this edge as a fork.
@@ -76,7 +81,7 @@ impl FollowerCore {
         if mutation::is_on(Mutation::SnapshotPutOnTop) {
             verified.state = mutated::merge_snapshot(&self.held.state, &verified.state);
         }
-        self.check_limits(&self.held.state, &verified.state)?;
+        self.check_level(&verified.state)?;
         let begun = read_generation_start(&verified.state, verified.state.generation())?;
 
         // Pass the snapshot to the relay and the in-memory standby before touching the disk.
@@ -91,19 +96,18 @@ impl FollowerCore {
         }
 
         // Make the snapshot durable.
-        let timed = self.time_disk_work();
         let before = mem::replace(&mut self.held, verified);
         if let Err(error) = self.write_snapshot().and_then(|()| self.restart_log()) {
             self.held = before;
             return Err(error);
         }
+        self.folding = Folding::new(None);
         self.follow_time_base();
         if let Some(begun) = begun {
             self.past.begin_generation(begun);
         }
         self.past.add_chain_points(chain_points);
         self.save_past()?;
-        drop(timed);
 
         self.parts.publish.verified(self.held.state.position());
         // Record the new position in the high-water mark before publishing. A snapshot's time is not signed, so after
@@ -120,7 +124,6 @@ impl FollowerCore {
                 "cannot keep a copy of the replica from before the restore"
             );
         }
-        self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
         tracing::info!(position = %self.held.state.position(), "snapshot installed");
         Ok(())
     }
@@ -128,17 +131,23 @@ impl FollowerCore {
     /// Saves the replica that a new generation replaces, because it may hold the only copy of some writes.
     fn set_replica_aside(&self, replaced: &VerifiedState) -> Result<(), FeedError> {
         let Some(signed) = &replaced.signed else { return Ok(()) };
-        let _timed = self.time_disk_work();
         let failed = FeedError::snapshot("setting the replica aside");
 
-        let disk = self.parts.disk.clone();
+        let disk = self.make_timed_disk();
         let dir = SnapshotDir::open(disk.clone(), self.options.dir.join("before-restore")).map_err(failed)?;
-        SnapshotJob { disk, dir: dir.clone(), state: replaced.state.clone(), signed: signed.encode() }.run()?;
+        SnapshotJob {
+            disk,
+            dir: dir.clone(),
+            state: replaced.state.clone(),
+            signed: signed.encode(),
+            checks_root: false,
+        }
+        .run()?;
         dir.keep_newest(1).map_err(failed)
     }
 
     /// Returns the state of the newest snapshot file whose records match the signed state root.
-    pub(super) fn load_newest_snapshot(&mut self) -> Result<Option<VerifiedState>, FeedError> {
+    pub(super) fn load_newest_snapshot(&self) -> Result<Option<VerifiedState>, FeedError> {
         for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
             let opened = match self.snapshots.read(order) {
                 // A newer Cinnabar wrote this file, so fail. Falling back to an older file would silently drop the data
@@ -147,7 +156,7 @@ impl FollowerCore {
                 opened => opened.map_err(FeedError::snapshot("reading")),
             };
 
-            match opened.and_then(|reader| self.load_snapshot(reader)) {
+            match opened.and_then(|reader| self.load_snapshot(reader.without_hash())) {
                 Ok(held) => return Ok(Some(held)),
                 Err(error) => {
                     metrics::counter!("cinnabar_feed_damaged_total", "what" => "snapshot").increment(1);
@@ -162,25 +171,34 @@ impl FollowerCore {
         Ok(None)
     }
 
-    fn load_snapshot(&mut self, mut reader: SnapshotReader) -> Result<VerifiedState, FeedError> {
+    fn load_snapshot(&self, mut reader: SnapshotReader) -> Result<VerifiedState, FeedError> {
         let failed = FeedError::snapshot("reading");
         let (head, signed) = head::decode("snapshot file", reader.meta().clone())?;
 
-        let mut loading = self.held.state.emptied().load();
+        // Without a writable disk, using any amount of memory is better than serving nothing.
+        let mut scratch = self.parts.tables.scratch();
+        scratch.memory_bytes_max = u64::MAX;
+        let mut loader = Loader::new(scratch);
+        let mut sizes = BucketSizes::default();
         while let Some(chunk) = reader.next_chunk().map_err(failed)? {
             for (key, value) in chunk {
-                loading.put_bytes(Key::from_bytes(key), &value);
+                let key = Key::from_bytes(key);
+                sizes.count(&key);
+                loader.put(key, &value);
             }
-            self.table.spill_values();
         }
 
-        Ok(verify_state(loading.finish(head), &Trust::new(self.options.cluster, self.options.anchor), &signed)?)
+        let mut state = loader.finish(head);
+        state.assume_root(sizes.compute_root(state.read_all()).map_err(FeedError::snapshot("sorting"))?);
+        Ok(verify_state(state, &Trust::new(self.options.cluster, self.options.anchor), &signed)?)
     }
 
     /// Writes a snapshot file of the replica, if there is none at its position yet, and removes the oldest files.
     pub(super) fn write_snapshot(&self) -> Result<(), FeedError> {
         let Some(job) = self.snapshot_job() else { return Ok(()) };
-        let order = snapshot_order(job.run()?);
+        let disk = self.make_timed_disk();
+        let dir = SnapshotDir::new(disk.clone(), self.options.dir.join(SNAPSHOTS_DIR));
+        let order = snapshot_order(SnapshotJob { disk, dir, checks_root: false, ..job }.run()?);
 
         let failed = FeedError::snapshot("removing old files");
         // Any snapshot file with a later position is unusable, or this one would not be needed. Exclude such files from
@@ -203,6 +221,7 @@ impl FollowerCore {
             dir: self.snapshots.clone(),
             state: self.held.state.clone(),
             signed,
+            checks_root: true,
         })
     }
 
@@ -238,6 +257,7 @@ impl FollowerCore {
     }
 
     fn purge_before(&self, index: u64) -> Result<(), FeedError> {
+        let _timed = self.time_disk_work();
         wait_for_log("was being truncated", |done| self.log.purge_before(index, Bytes::new(), done))
     }
 }
@@ -253,6 +273,8 @@ pub struct SnapshotJob {
     dir: SnapshotDir,
     state: Propagated,
     signed: Bytes,
+    /// Startup rejects a file with a wrong state root, so such a file must not replace the log.
+    checks_root: bool,
 }
 
 impl SnapshotJob {
@@ -260,6 +282,7 @@ impl SnapshotJob {
     ///
     /// # Errors
     /// [`FeedError::Snapshot`], or [`FeedError::Disk`] if a corrupt file cannot be removed.
+    /// [`VerifyError::SignedStateRoot`] if the records lack the signed root.
     pub fn run(self) -> Result<Position, FeedError> {
         let position = self.state.position();
         let order = snapshot_order(position);
@@ -275,11 +298,19 @@ impl SnapshotJob {
 
         let meta = head::encode(&self.state.head(), [&self.signed[..]]);
         let mut writer = self.dir.create(order, &meta).map_err(FeedError::snapshot("creating"))?;
-        for (key, content) in self.state.records() {
-            let read_failed = FeedError::snapshot("reading a large value");
-            writer
-                .put(key.as_bytes(), &content.bytes(key).map_err(read_failed)?)
-                .map_err(FeedError::snapshot("writing"))?;
+        let read_failed = FeedError::snapshot("reading the table");
+        let mut sizes = self.checks_root.then(BucketSizes::default);
+        for record in self.state.read_all() {
+            let (key, value) = record.map_err(read_failed)?;
+            if let Some(sizes) = &mut sizes {
+                sizes.count(&key);
+            }
+            writer.put(key.as_bytes(), &value).map_err(FeedError::snapshot("writing"))?;
+        }
+        if let Some(sizes) = sizes
+            && sizes.compute_root(self.state.read_all()).map_err(read_failed)? != self.state.state_root()
+        {
+            return Err(VerifyError::SignedStateRoot { at: position }.into());
         }
         writer.finish().map_err(FeedError::snapshot("writing"))?;
 
@@ -288,6 +319,6 @@ impl SnapshotJob {
     }
 
     fn verify(&self, order: u128) -> Result<(), SnapshotError> {
-        self.dir.read(order).and_then(SnapshotReader::verify).map(drop)
+        self.dir.read(order).and_then(|reader| reader.without_hash().verify()).map(drop)
     }
 }

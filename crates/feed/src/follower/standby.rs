@@ -5,24 +5,24 @@
 //! it can only deny lookups. On a relay, it forwards everything as the regular follower does.
 //!
 //! **Invariants**
-//! 1. A standby never touches the disk. It publishes no state and no checkpoint, and acknowledges nothing.
+//! 1. A standby never writes to the disk. It publishes no state and no checkpoint, and acknowledges nothing.
 //! 2. A process has one stream at a time. A follower leaves its stream when the other one has begun a newer one, so
 //!    that upstreams do not mistake the two for machines that share an identity.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use seams::Clock;
-use storage::{IoTimer, LogOptions, LogWriter, SnapshotDir, TimedIo};
+use seams::{Clock, Disk};
+use storage::{IoTimer, LogOptions, LogWriter, SnapshotDir, Timed, TimedIo};
+use table::{Discarded, Scratch};
 use types::UnixMillis;
 
 use super::{
     Base, CoreOptions, CoreParts, FollowerCore, HighWaterMark,
     core::{ChangeMetrics, TimeFloor},
+    folding::Folding,
     past::Past,
     sender::Sender,
-    table::TableBehind,
-    values::Values,
     verify::{StagedChanges, VerifiedState},
 };
 use crate::{SignedReplica, reports::StreamHistory};
@@ -31,8 +31,10 @@ use crate::{SignedReplica, reports::StreamHistory};
 pub struct Handoff {
     /// Times the regular follower's disk operations, to detect a stalled disk.
     pub disk: IoTimer,
+    /// Times the installation of a snapshot, during which the regular follower hears of no revocation either.
+    pub(super) installation: IoTimer,
     pub(super) streams: StreamHistory,
-    newest: Mutex<Option<NewestState>>,
+    newest: Mutex<Option<VerifiedState>>,
     /// Set from a failed subscription until the next checkpoint.
     stranded: Mutex<Option<Stranded>>,
 }
@@ -45,18 +47,11 @@ pub struct Stranded {
     pub is_disputed: bool,
 }
 
-#[derive(Clone)]
-struct NewestState {
-    verified: VerifiedState,
-    /// The storage for large secret values, which a state refers to only by handle. The standby reuses this storage for
-    /// `verified` and for the states that follow.
-    values: Arc<Values>,
-}
-
 impl Handoff {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
-            disk: IoTimer::new(clock),
+            disk: IoTimer::new(clock.clone()),
+            installation: IoTimer::new(clock),
             streams: StreamHistory::default(),
             newest: Mutex::default(),
             stranded: Mutex::default(),
@@ -69,7 +64,7 @@ impl Handoff {
 
     /// Returns the statement of `proof` if its signer descends from those that this node trusts.
     pub fn verify_proof<T: state::Statement>(&self, proof: &wire::internal::SignerProof) -> Option<T> {
-        let VerifiedState { state, trust, .. } = self.newest.lock().clone()?.verified;
+        let VerifiedState { state, trust, .. } = self.newest.lock().clone()?;
         trust.verify_proof(state.position(), proof)
     }
 }
@@ -84,8 +79,7 @@ impl FollowerCore {
     /// Creates the core of an in-memory standby, and applies the revocations in the newest verified state to lookups.
     /// Returns `None` if no state was verified yet.
     pub fn open_standby(options: CoreOptions, parts: CoreParts, handoff: Arc<Handoff>) -> Option<Self> {
-        let NewestState { verified, values } =
-            handoff.newest.lock().clone().filter(|newest| newest.verified.signed.is_some())?;
+        let verified = handoff.newest.lock().clone().filter(|newest| newest.signed.is_some())?;
         parts.publish.restrict(&verified.state);
 
         let (log, reader) = LogWriter::detached(LogOptions::new(&options.dir), options.drive);
@@ -97,8 +91,7 @@ impl FollowerCore {
             files: None,
             mark: HighWaterMark::default(),
             past: Past::default(),
-            table: TableBehind::new(None, Values::new(options.inline_bytes_max), options.drive),
-            values,
+            folding: Folding::new(None),
             proven_time: UnixMillis::default(),
             time_base: verified.state.time_base(),
             held: verified,
@@ -106,7 +99,6 @@ impl FollowerCore {
             checkpoint: None,
             unsigned: Vec::new(),
             builder: None,
-            overflowed_at: None,
             sender: Sender::default(),
             relay: None,
             handoff: Some(handoff),
@@ -125,10 +117,10 @@ impl FollowerCore {
     pub(super) fn catch_up_standby(&mut self) {
         if self.is_standby()
             && let Some(newest) = self.handoff.as_ref().and_then(|handoff| handoff.newest.lock().clone())
-            && newest.verified.state.position() > self.held.state.position()
+            && newest.state.position() > self.held.state.position()
         {
             self.builder = None;
-            self.enforce_in_memory(StagedChanges::new(newest.verified));
+            self.enforce_in_memory(StagedChanges::new(newest));
         }
     }
 
@@ -143,18 +135,51 @@ impl FollowerCore {
         self.handoff.as_ref().map(|handoff| handoff.disk.start())
     }
 
+    pub(super) fn time_installation(&self) -> Option<TimedIo> {
+        let has_readers = !self.is_standby() && (self.published.is_some() || self.relay.is_some());
+        self.handoff.as_ref().filter(|_| has_readers).map(|handoff| handoff.installation.start())
+    }
+
+    /// Returns the disk for work that takes many operations.
+    pub(super) fn make_timed_disk(&self) -> Arc<dyn Disk> {
+        match &self.handoff {
+            Some(handoff) => Arc::new(Timed::new(self.parts.disk.clone(), handoff.disk.clone())),
+            None => self.parts.disk.clone(),
+        }
+    }
+
+    pub(super) fn make_scratch(&self) -> Scratch {
+        let scratch = Scratch::new(self.parts.tables.clone(), self.make_timed_disk());
+        if self.is_standby() { scratch.without_disk() } else { scratch }
+    }
+
+    /// Bounds the memory of a standby. Lookups then fail, because the discarded changes may have revoked them.
+    fn discard_overlay_if_full(&mut self) {
+        let state = &mut self.held.state;
+        if state.overlay_bytes() > self.parts.tables.scratch().memory_bytes_max {
+            tracing::error!("the changes since the disk failed do not fit into memory; lookups fail until it works");
+            state.freeze_overlay();
+            state.replace_layers(0..state.layers().len(), Arc::new(Discarded));
+        }
+    }
+
     /// Makes `verified` available to a standby. Call this before storing the state, which may fail or never return.
     pub(super) fn hand_off(&self, verified: &VerifiedState) {
         let Some(handoff) = &self.handoff else { return };
         let mut newest = handoff.newest.lock();
-        if newest.as_ref().is_none_or(|newest| newest.verified.state.position() <= verified.state.position()) {
-            *newest = Some(NewestState { verified: verified.clone(), values: self.values.clone() });
+        if newest.as_ref().is_none_or(|newest| newest.state.position() <= verified.state.position()) {
+            *newest = Some(verified.clone());
         }
     }
 
     pub(super) fn mark_stranded(&self, is_disputed: bool) {
         let (Some(handoff), Some(signed)) = (&self.handoff, self.held.signed) else { return };
-        let replica = SignedReplica { state: self.held.state.clone(), signed, checkpoint: self.checkpoint };
+        let replica = SignedReplica {
+            state: self.held.state.clone(),
+            signed,
+            checkpoint: self.checkpoint,
+            scratch: self.make_scratch(),
+        };
 
         let mut stranded = handoff.stranded.lock();
         let is_disputed = is_disputed || stranded.as_ref().is_some_and(|before| before.is_disputed);
@@ -172,6 +197,7 @@ impl FollowerCore {
     pub(super) fn enforce_in_memory(&mut self, staged: StagedChanges) {
         if staged.held.state.position() > self.held.state.position() {
             self.advance_held(staged.held, &staged.sets);
+            self.discard_overlay_if_full();
             self.parts.publish.restrict(&self.held.state);
         }
 

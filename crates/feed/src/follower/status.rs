@@ -29,8 +29,6 @@ pub struct FollowerStatus {
     pub peer: Option<String>,
     /// The progress of the current stream's snapshot.
     pub progress: Option<SnapshotProgress>,
-    /// See [`FollowerCore::is_index_full`].
-    pub is_index_full: bool,
     /// Why the last stream closed, with all causes.
     pub last_error: Option<String>,
     /// The name of the last verification error that closed a stream.
@@ -47,7 +45,6 @@ impl FollowerStatus {
         self.published = core.published();
         self.checkpoint = core.checkpoint_time();
         self.progress = core.progress();
-        self.is_index_full = core.is_index_full();
         self.sync = if self.published.is_some() { sync } else { SyncState::NotSynced };
     }
 

@@ -11,7 +11,7 @@ use wire::internal::{
 };
 
 use super::{
-    Follower, StreamHook, SyncState,
+    Follower, SnapshotProgress, StreamHook, SyncState,
     core::SET_OVERHEAD,
     failover::{Failover, FailoverContext},
     pace::{Offset, Pace, Progress},
@@ -82,14 +82,8 @@ impl Follower {
         for hook in &mut self.hooks {
             hook.end();
         }
-        match &end {
-            StreamEnd::Failed(error) if error.is_disk_failure() => {
-                self.send_last_report(link, |condition| condition.cannot_store = true).await;
-            }
-            StreamEnd::Failed(error) if error.is_index_full() => {
-                self.send_last_report(link, |condition| condition.index_full = true).await;
-            }
-            _ => {}
+        if matches!(&end, StreamEnd::Failed(error) if error.is_disk_failure()) {
+            self.send_last_report(link, |condition| condition.cannot_store = true).await;
         }
         // A relay collects its reports for the newer stream now.
         if !self.upward.reporter.is_displaced() {
@@ -180,7 +174,8 @@ impl Follower {
                 Event::Spare(event) => self.spare.handle_event(event, self.parts.clock.monotonic()),
                 Event::Timer => timer_at = Duration::MAX,
             }
-            self.core.write_mark_if_due()?;
+            self.maintain_files()?;
+            self.core.check_root()?;
         }
     }
 
@@ -196,6 +191,10 @@ impl Follower {
         let receive_result = self.collect_buffered(link, first, &mut messages);
         if messages.is_empty() {
             return receive_result;
+        }
+
+        if messages.iter().any(|message| matches!(message.message, Some(Message::SnapshotEnd(_)))) {
+            self.status.send_modify(|status| status.progress = Some(SnapshotProgress::Installing));
         }
 
         // Verify, store and publish.

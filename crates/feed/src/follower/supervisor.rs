@@ -9,6 +9,7 @@ use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use seams::{Clock, Dial, Disk, Entropy, sleep_aligned};
+use table::TableDir;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::Backoff;
@@ -16,7 +17,7 @@ use wire::internal::{KeeperReport, NodeCondition, SubscribeDown, SubscribeUp};
 
 use super::{
     CoreOptions, CoreParts, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Handoff,
-    KeyReceiver, NoKeys, Publish, Tables,
+    KeyReceiver, NoKeys, Publish,
 };
 use crate::{FeedError, Offload, Relay, SignReport, blocking::run_blocking};
 
@@ -32,8 +33,6 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a real edge and a simulated one do differently.
 pub trait FollowerHost: Send + Sync + 'static {
-    fn make_tables(&self) -> Box<dyn Tables>;
-
     /// Calls [`Follower::run`] where it may block. Dropping the future drops the follower.
     fn run_follower(&self, follower: Follower, stop: CancellationToken) -> BoxFuture<'static, Result<(), FeedError>>;
 
@@ -60,6 +59,7 @@ pub struct Supervisor {
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub disk: Arc<dyn Disk>,
+    pub tables: Arc<TableDir>,
     pub offload: Arc<dyn Offload>,
     pub dial: Arc<dyn Dial<SubscribeUp, SubscribeDown>>,
     /// Gets everything that the follower has verified, if this node relays.
@@ -96,7 +96,7 @@ impl Supervisor {
         CoreParts {
             clock: Arc::clone(&self.clock),
             disk: Arc::clone(&self.disk),
-            tables: self.host.make_tables(),
+            tables: Arc::clone(&self.tables),
             publish: Arc::clone(&self.publish),
             keys,
         }
@@ -137,6 +137,9 @@ impl Supervisor {
         let add_reason = |condition: NodeCondition| NodeCondition { cannot_store: true, ..condition };
 
         while let Err(error) = Box::pin(self.run_follower(follower, &mut backoff, &stop)).await {
+            if matches!(error, FeedError::Table { .. }) {
+                metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(1);
+            }
             let reopened = tokio::select! {
                 biased;
                 reopened = self.reopen(error, &mut backoff, &stop) => reopened,
@@ -170,15 +173,20 @@ impl Supervisor {
     }
 
     async fn run_standby_during_stalls(&self) -> Infallible {
-        let add_reason = |condition: NodeCondition| NodeCondition { disk_stalled: true, ..condition };
+        let Handoff { disk, installation, .. } = &*self.handoff;
         let wait_until_stalled = async |is_stalled: bool| {
-            while (self.handoff.disk.blocked_for() >= DISK_STALLED_AFTER) != is_stalled {
+            while (disk.blocked_for().max(installation.blocked_for()) >= DISK_STALLED_AFTER) != is_stalled {
                 sleep_aligned(&*self.clock, DISK_CHECK_INTERVAL).await;
             }
         };
 
         loop {
             wait_until_stalled(true).await;
+            let add_reason = if disk.blocked_for() >= DISK_STALLED_AFTER {
+                |condition| NodeCondition { disk_stalled: true, ..condition }
+            } else {
+                |condition| condition
+            };
             tokio::select! {
                 biased;
                 () = wait_until_stalled(false) => {}

@@ -34,7 +34,7 @@ impl Upward {
         self.unacknowledged = if published.is_some() && self.keys.lacks_epochs() { published } else { None };
         let held_back = core.synced().is_some() && (published.is_none() || self.unacknowledged.is_some());
 
-        let snapshot_bytes_max = if core.is_index_full() { core.snapshot_bytes_max() } else { 0 };
+        let snapshot_bytes_max = if core.needs_snapshot() { u64::MAX } else { 0 };
 
         let mut hello = proto::Hello { resume: core.resume(), held_back, snapshot_bytes_max, ..self.make_hello(core) };
         self.reporter.begin(&mut hello);

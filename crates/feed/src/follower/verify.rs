@@ -69,8 +69,8 @@ pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, VerifyEr
 }
 
 /// Applies change sets to a copy of `held`, and verifies the result against the signed statement. It checks the hash
-/// chain, the signer set and the signature, and then compares the chain hash and the state root. `held` is never
-/// modified.
+/// chain, the signer set and the signature, and then compares the chain hash. A later fold checks the state root.
+/// `held` is never modified.
 pub(super) fn verify_batch(
     held: &VerifiedState,
     sets: &[Arc<ChangeSet>],
@@ -88,22 +88,27 @@ pub(super) fn verify_batch(
     // Most batches change neither the signer set nor a node, so the trusted signers need not be recomputed.
     let has_same_signers =
         held.signed.is_some() && next.generation() == held.state.generation() && !Touched::by(sets).has_registry();
+    let signed = decode_statement(signed)?;
+    next.assume_root(signed.statement.state_root);
     check_statement(next, &held.trust, signed, has_same_signers)
 }
 
 /// Checks a state against its signed statement. The signer set is read from the unverified state itself, so a chain of
 /// signatures must lead to it from the set in `trust`.
 pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> Result<VerifiedState, VerifyError> {
-    check_statement(state, trust, signed, false)
+    check_statement(state, trust, decode_statement(signed)?, false)
+}
+
+pub(super) fn decode_statement(signed: &Bytes) -> Result<Signed<BatchStatement>, VerifyError> {
+    Signed::decode(signed).map_err(|error| VerifyError::malformed("batch", error))
 }
 
 fn check_statement(
     state: Propagated,
     trust: &Trust,
-    signed: &Bytes,
+    signed: Signed<BatchStatement>,
     has_same_signers: bool,
 ) -> Result<VerifiedState, VerifyError> {
-    let signed = Signed::<BatchStatement>::decode(signed).map_err(|error| VerifyError::malformed("batch", error))?;
     let statement = &signed.statement;
     let at = statement.position;
     check_cluster_and_chain(trust.cluster, statement)?;

@@ -227,7 +227,17 @@ impl<'a> Downward<'a> {
         }
         let resume = self.greeting.resume.take();
         let turn_deadline = fanout.clock.monotonic() + TURN_MAX;
-        let cut = fanout.plan_snapshot(resume, self.held).await;
+        let mut planning = std::pin::pin!(fanout.plan_snapshot(resume, self.held));
+        let cut = loop {
+            match timeout(&*fanout.clock, QUEUE_UPDATE_INTERVAL, &mut planning).await {
+                Some(cut) => break cut,
+                // Sorting a large replica takes a relay longer than a subscriber tolerates silence.
+                None if self.greeting.queues => {
+                    self.sender.send_holding(Message::Queued(proto::Queued { place: 1 }).into(), &mut turn).await?;
+                }
+                None => {}
+            }
+        };
         let cut = cut.ok_or_else(|| reject(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
 
         // Keys may have changed while this stream was waiting for its snapshot. Send them first, because the snapshot
@@ -318,7 +328,7 @@ impl<'a> Downward<'a> {
 async fn make_chunk(source: &Source, cut: &Arc<Cut>, index: u32) -> Option<proto::SnapshotChunk> {
     match source {
         Source::Control(_) => cut.make_chunk(index),
-        // A relay reads large values from its disk, so build the chunk on a blocking thread.
+        // A relay reads its disk, so build the chunk on a blocking thread.
         Source::Relay(relay) => {
             let cut = cut.clone();
             run_blocking(&*relay.fanout.offload, move || cut.make_chunk(index)).await.ok().flatten()

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use feed::{FeedError, Follower, FollowerHost, FollowerStatus, Handoff, Tables};
+use feed::{FeedError, Follower, FollowerHost, FollowerStatus, Handoff};
 use futures::future::BoxFuture;
 use openraft::AsyncRuntime;
 use seams::Disk;
@@ -21,7 +21,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::NodeId;
 
-use super::EdgeTable;
 use crate::{
     disk::NodeDisk,
     runtime::{NodeRuntime, lock},
@@ -33,7 +32,6 @@ const HANG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct SimHost {
     pub(super) node: NodeId,
     pub(super) disk: NodeDisk,
-    pub(super) table: EdgeTable,
     pub(super) handoff: Arc<Handoff>,
     pub(super) shared: Shared,
     /// One for each follower that this process has run.
@@ -49,10 +47,6 @@ impl SimHost {
 }
 
 impl FollowerHost for SimHost {
-    fn make_tables(&self) -> Box<dyn Tables> {
-        Box::new(self.table.clone())
-    }
-
     fn run_follower(&self, follower: Follower, stop: CancellationToken) -> BoxFuture<'static, Result<(), FeedError>> {
         lock(&self.statuses).push(follower.status());
         if follower.is_standby() {

@@ -34,7 +34,8 @@ impl Withdrawals {
         for (key, _) in state.propagated().records() {
             comparison.compare_record(key.decode()?)?;
         }
-        for (key, _) in replica.state.records() {
+        for record in replica.state.read_all() {
+            let (key, _) = record?;
             if matches!(
                 key.keyspace(),
                 Some(Keyspace::Node | Keyspace::KekEpoch | Keyspace::Secret | Keyspace::ConsumerToken)
