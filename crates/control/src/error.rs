@@ -193,13 +193,8 @@ pub(crate) fn corrupt(error: RecordError) -> ApiError {
             );
             ApiError::new(ErrorKind::Internal, "a record in this node's state is corrupt; see this node's log")
         }
-        RecordError::Unreadable { source, .. } => {
-            tracing::warn!(%error, cause = %source, "cannot read a large value");
-            ApiError::new(
-                ErrorKind::Unavailable,
-                "this node currently cannot read a value from its disk; try another node",
-            )
-        }
+        // Only an edge reads records from disk.
+        RecordError::Read(_) => ApiError::new(ErrorKind::Internal, error.to_string()),
     }
 }
 

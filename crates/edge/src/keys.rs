@@ -393,7 +393,7 @@ impl KeyReceiver for EdgeKeys {
 /// Returns the key epoch records of all key domains, in the order in which the state stores them.
 fn epochs(state: &Propagated) -> Result<Vec<KekEpochRecord>, FormatError> {
     let prefix = Prefix::keyspace(Keyspace::KekEpoch);
-    state.scan(&prefix).filter_map(|(_, content)| content.inline()).map(KekEpochRecord::decode).collect()
+    state.scan(&prefix).map(|(_, content)| KekEpochRecord::decode(content.as_bytes())).collect()
 }
 
 /// Parses `DOMAIN-EPOCH.envelope`. Only the domain may contain hyphens.

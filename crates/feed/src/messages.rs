@@ -77,7 +77,7 @@ pub(crate) fn hash_from_bytes(bytes: &[u8]) -> Result<Hash, std::array::TryFromS
 /// Returns the key epochs of all domains. Corrupt records are skipped; the node that needs the key reports them.
 pub(crate) fn read_epochs(state: &Propagated) -> Vec<KekEpochRecord> {
     let prefix = Prefix::keyspace(Keyspace::KekEpoch);
-    state.scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.inline()?).ok()).collect()
+    state.scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.as_bytes()).ok()).collect()
 }
 
 pub(crate) fn epoch_to_proto(epoch: &KekEpochRecord) -> proto::KeyEpoch {

@@ -286,10 +286,6 @@ impl From<RecordError> for LookupError {
                 Self::Corrupt
             }
             RecordError::Read(_) => Self::Unreadable,
-            RecordError::Unreadable { source, .. } => {
-                tracing::warn!(%error, cause = %source, "a large value is temporarily unreadable");
-                Self::Unreadable
-            }
         }
     }
 }

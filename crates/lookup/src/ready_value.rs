@@ -34,7 +34,7 @@ impl ReadyValue {
     pub(crate) fn new(key: ValueKey, sealed: SealedValue, record: Option<&Content>) -> Self {
         let bytes = sealed.as_bytes();
         let sealed = match record {
-            Some(record) if record.inline().is_some_and(|stored| stored.ends_with(bytes)) => {
+            Some(record) if record.as_bytes().ends_with(bytes) => {
                 SealedBytes::Shared { record: record.clone(), len: bytes.len() as u32 }
             }
             _ => SealedBytes::Owned(Vec::from(sealed).into()),
@@ -50,7 +50,7 @@ impl ReadyValue {
     fn sealed(&self) -> &[u8] {
         match &self.sealed {
             SealedBytes::Shared { record, len } => {
-                let stored = record.inline().unwrap_or_default();
+                let stored = record.as_bytes();
                 &stored[stored.len() - *len as usize..]
             }
             SealedBytes::Owned(bytes) => bytes,

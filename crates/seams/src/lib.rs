@@ -1,4 +1,4 @@
-//! Traits that separate Cinnabar's logic from its environment: clock, randomness, tasks, disk, table and transport.
+//! Traits that separate Cinnabar's logic from its environment: clock, randomness, tasks, disk and transport.
 //!
 //! Consensus, log, state and replication are written against these traits. In production they run on tokio, sockets,
 //! files and sled. In tests, the same code runs in a deterministic single-threaded simulation ([`sim`]).
@@ -11,7 +11,6 @@ mod clock;
 mod contained;
 mod disk;
 mod entropy;
-mod table;
 mod transport;
 
 pub mod sim;
@@ -21,6 +20,5 @@ pub use contained::{contained, is_contained};
 pub use disk::{Disk, DiskFile, FileAccess, OpenMode, PendingFile};
 pub use entropy::Entropy;
 pub use futures::future::BoxFuture;
-pub use table::{Table, TableBatch, TableError, TableRead};
 pub use transport::{Dial, DialError, Link, LinkClosed, RecvHalf, SendHalf};
 pub use types::{debug_invariant, mutation};

@@ -82,7 +82,7 @@ impl Handover for Envelopes {
     fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<Envelope>, RecordError> {
         let prefix = Prefix::keyspace(Keyspace::KekEpoch);
         let epochs =
-            state.propagated().scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.inline()?).ok());
+            state.propagated().scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.as_bytes()).ok());
         let open = epochs.filter(|epoch| epoch.state != KekState::Destroyed && !RELAYS.contains(&node));
 
         Ok(open

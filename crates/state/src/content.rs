@@ -1,4 +1,4 @@
-//! The in-memory form of a record: its key, its hash, and its bytes or a handle to them.
+//! The in-memory form of a record: its key, its hash, and its bytes.
 //!
 //! The map and the hash buckets both point to the same [`Content`], and so do all versions of the state. Most records
 //! take one allocation, with 60 bytes for the key and the counts:
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Safe Rust can create such an allocation only in sizes known at compile time, so records use fixed size classes. A
-//! longer record keeps its bytes in a second allocation, or in a [`LargeValues`] backend.
+//! longer record keeps its bytes in a second allocation.
 
 use std::{
     fmt,
@@ -21,7 +21,6 @@ use types::Hash;
 use crate::{
     Key, Keyspace,
     digest::{bucket_of, leaf},
-    large::{LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, is_large},
 };
 
 const HASH_BYTES: usize = 32;
@@ -55,12 +54,7 @@ struct Long {
     key: Key,
     bucket: u16,
     leaf: OnceLock<Hash>,
-    location: Location,
-}
-
-enum Location {
-    Memory(Bytes),
-    Backend(Arc<LargeValue>),
+    bytes: Bytes,
 }
 
 impl Short<[u8]> {
@@ -72,10 +66,7 @@ impl Short<[u8]> {
 
 impl Long {
     fn leaf(&self) -> Hash {
-        match &self.location {
-            Location::Memory(bytes) => *self.leaf.get_or_init(|| leaf(&self.key, bytes)),
-            Location::Backend(large) => large.leaf(),
-        }
+        *self.leaf.get_or_init(|| leaf(&self.key, &self.bytes))
     }
 }
 
@@ -86,30 +77,11 @@ fn allocate_short<const CAPACITY: usize>(key: Key, bytes: &[u8]) -> Repr {
 }
 
 impl Content {
-    /// Creates a record. A sealed value that exceeds the size threshold of `backend` is stored in the backend. Anything
-    /// else is copied, because `bytes` may point into a change set and would keep that whole set in memory.
-    pub fn new(key: &Key, bytes: Bytes, backend: Option<&Arc<dyn LargeValues>>) -> Self {
-        match backend.filter(|backend| is_large(key, bytes.len(), backend.bound())) {
-            Some(backend) => Self::from_large(key.clone(), Arc::clone(backend).keep(leaf(key, &bytes), bytes)),
-            None => Self::copied(key.clone(), &bytes),
-        }
-    }
-
     /// Creates a record that holds a copy of `bytes` in memory.
     pub fn copied(key: Key, bytes: &[u8]) -> Self {
         let mut content = Self::unhashed(key, bytes);
         content.store_hashes();
         content
-    }
-
-    /// Creates a record whose bytes are already in a backend.
-    pub fn from_large(key: Key, large: Arc<LargeValue>) -> Self {
-        Self(Repr::Long(Arc::new(Long {
-            bucket: bucket_of(&key),
-            key,
-            leaf: OnceLock::new(),
-            location: Location::Backend(large),
-        })))
     }
 
     /// Like [`Content::copied`], for a record that is hashed later or never.
@@ -132,7 +104,7 @@ impl Content {
             key,
             bucket: UNHASHED,
             leaf: OnceLock::new(),
-            location: Location::Memory(Bytes::copy_from_slice(bytes)),
+            bytes: Bytes::copy_from_slice(bytes),
         })))
     }
 
@@ -173,18 +145,6 @@ impl Content {
         }
     }
 
-    /// Moves the bytes to `backend` if they are a large value that is still in memory.
-    pub(crate) fn moved_to(self, backend: Option<&Arc<dyn LargeValues>>) -> Self {
-        if let Some(backend) = backend
-            && self.inline().is_some()
-            && is_large(self.key(), self.len(), backend.bound())
-            && let Ok(bytes) = self.bytes(self.key())
-        {
-            return Self::from_large(self.key().clone(), Arc::clone(backend).keep(self.leaf(), bytes));
-        }
-        self
-    }
-
     #[inline]
     pub fn key(&self) -> &Key {
         match &self.0 {
@@ -195,56 +155,26 @@ impl Content {
 
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
-        self.inline().unwrap_or_default()
+        match &self.0 {
+            Repr::Short(short) => short.bytes(),
+            Repr::Long(long) => &long.bytes,
+        }
     }
 
     /// Returns the bytes, copying them for a short record.
     pub fn to_bytes(&self) -> Bytes {
-        self.bytes(self.key()).unwrap_or_default()
-    }
-
-    /// The bytes, if they are in memory.
-    #[inline]
-    pub fn inline(&self) -> Option<&[u8]> {
-        self.locate().ok()
-    }
-
-    /// The handle, if the bytes are in a backend.
-    pub fn large(&self) -> Option<&LargeValue> {
-        self.locate().err()
-    }
-
-    #[inline]
-    pub(crate) fn locate(&self) -> Result<&[u8], &LargeValue> {
         match &self.0 {
-            Repr::Short(short) => Ok(short.bytes()),
-            Repr::Long(long) => match &long.location {
-                Location::Memory(bytes) => Ok(bytes),
-                Location::Backend(large) => Err(large),
-            },
+            Repr::Short(short) => Bytes::copy_from_slice(short.bytes()),
+            Repr::Long(long) => long.bytes.clone(),
         }
     }
 
-    /// Returns the bytes, copying them for a short record. May block on disk I/O if they are in a backend.
-    pub fn bytes(&self, key: &Key) -> Result<Bytes, Unreadable> {
-        match &self.0 {
-            Repr::Long(long) if let Location::Memory(bytes) = &long.location => Ok(bytes.clone()),
-            _ => self.locate().map(Bytes::copy_from_slice).or_else(|large| large.read(key)),
-        }
-    }
-
-    /// The length of the record in bytes, whether it is in memory or in a large value backend.
     pub fn len(&self) -> usize {
-        self.locate().map_or_else(|large| large.len() as usize, <[u8]>::len)
+        self.as_bytes().len()
     }
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-
-    /// The number of bytes that the record counts as in memory accounting, excluding its key.
-    pub fn weight(&self) -> u64 {
-        self.inline().map_or(LARGE_VALUE_WEIGHT, |bytes| bytes.len() as u64)
     }
 
     /// Loads records into the CPU cache. In this tight loop the cache misses overlap, whereas a loop that clones or
@@ -286,24 +216,15 @@ impl Content {
     }
 }
 
-/// Compares the records' bytes, reading them from the large value backend if needed, which may block on disk I/O.
-/// Unreadable bytes compare unequal.
 impl PartialEq for Content {
     fn eq(&self, other: &Self) -> bool {
-        match (self.locate(), other.locate()) {
-            (Ok(one), Ok(other)) => one == other,
-            (Err(one), Err(other)) => one.leaf() == other.leaf(),
-            (Ok(bytes), Err(large)) | (Err(large), Ok(bytes)) => large.holds(bytes),
-        }
+        self.as_bytes() == other.as_bytes()
     }
 }
 
 impl fmt::Debug for Content {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.locate() {
-            Ok(bytes) => write!(f, "Inline({} bytes)", bytes.len()),
-            Err(large) => large.fmt(f),
-        }
+        write!(f, "Content({} bytes)", self.len())
     }
 }
 
@@ -317,7 +238,7 @@ mod tests {
         for key in [Key::from_bytes([0x09, 1]), Key::from_bytes([0x84, 1])] {
             for bytes in (0..all.len()).map(|len| &all[..len]) {
                 for content in [Content::copied(key.clone(), bytes), Content::unhashed(key.clone(), bytes)] {
-                    assert_eq!((content.key(), content.inline()), (&key, Some(bytes)));
+                    assert_eq!((content.key(), content.as_bytes()), (&key, bytes));
                     assert_eq!((content.bucket(), content.leaf()), (bucket_of(&key), leaf(&key, bytes)));
                 }
             }

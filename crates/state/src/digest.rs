@@ -96,7 +96,7 @@ impl ListHasher {
 }
 
 /// The hash of a record, which is a leaf of the state's Merkle tree.
-pub fn leaf(key: &Key, value: &[u8]) -> Hash {
+pub(crate) fn leaf(key: &Key, value: &[u8]) -> Hash {
     hash_parts("cinnabar record v1", &[key.as_bytes(), value])
 }
 

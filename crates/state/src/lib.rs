@@ -40,7 +40,6 @@ mod feature;
 mod format;
 mod generation;
 mod key;
-mod large;
 pub mod limits;
 mod map;
 mod notes;
@@ -75,7 +74,7 @@ pub use command::{
     WorkerUpload, properties, target,
 };
 pub use content::Content;
-pub use digest::{bucket_of, leaf as record_hash};
+pub use digest::bucket_of;
 pub use etag::Etag;
 pub use feature::Feature;
 pub use format::FormatError;
@@ -84,11 +83,10 @@ pub use generation::{
     SignedGeneration, begin_generation,
 };
 pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};
-pub use large::{LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
     BUCKETS, Basis, BucketSizes, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode, RecordError,
-    ServedState, StateLoader, bucket_hash, merge_entries, state_root_of_buckets,
+    ServedState, bucket_hash, merge_entries, state_root_of_buckets,
 };
 pub use reads::{Read, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};

@@ -153,8 +153,7 @@ impl Records {
         }
     }
 
-    /// The bytes of all keys, and of the values in memory. A value that is stored elsewhere counts as
-    /// [`LARGE_VALUE_WEIGHT`](crate::LARGE_VALUE_WEIGHT).
+    /// The bytes of all keys and values.
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -215,7 +214,7 @@ fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn weigh(content: &Content) -> u64 {
-    content.key().as_bytes().len() as u64 + content.weight()
+    (content.key().as_bytes().len() + content.len()) as u64
 }
 
 /// Spreads entries evenly over as few nodes as possible. `build` returns one node with its lowest key.
@@ -517,11 +516,11 @@ mod tests {
     }
 
     fn inline_bytes(content: Option<&Content>) -> Option<&[u8]> {
-        content.and_then(Content::inline)
+        content.map(Content::as_bytes)
     }
 
     fn bytes<'a>(records: impl Iterator<Item = (&'a Key, &'a Content)>) -> impl Iterator<Item = (&'a Key, &'a [u8])> {
-        records.filter_map(|(key, content)| content.inline().map(|bytes| (key, bytes)))
+        records.map(|(key, content)| (key, content.as_bytes()))
     }
 
     /// Checks the invariants in the module docs, and that all leaves have the same depth. Returns that depth.

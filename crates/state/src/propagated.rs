@@ -9,7 +9,7 @@
 //! 2. A change set is accepted as a whole or rejected as a whole.
 //! 3. Readers treat records that are marked as deleting as gone.
 //!
-//! Edges offload large sealed values to a [`LargeValues`] backend (see `large.rs`). Control nodes hold everything in
+//! Edges keep no buckets, and read secrets and bindings from [layers](Layer) on disk. Control nodes hold everything in
 //! memory, bounded by quotas, because `apply` must not read from disk.
 //!
 //! **Concurrency**: A clone is cheap, because it shares all records with the original.
@@ -30,12 +30,11 @@ pub use accept::ChainError;
 pub use buckets::{BUCKETS, BucketSizes, bucket_hash, state_root_of_buckets};
 pub use changed::Basis;
 pub use layers::{Entries, Layer, ReadError, ReadMode};
-pub use load::StateLoader;
 pub use merge::merge_entries;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content};
 
-use crate::{BatchStatement, ChangeSet, Content, Key, Keyspace, LargeValues, Prefix, Signed, map::Records};
+use crate::{BatchStatement, ChangeSet, Content, Key, Keyspace, Prefix, Signed, map::Records};
 
 /// The end of a chain of change sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +62,6 @@ pub struct Propagated {
     layout: Layout,
     changed: changed::ChangeTracker,
     head: ChainHead,
-    /// The backend for large values; `None` if all values are in memory.
-    backend: Option<Arc<dyn LargeValues>>,
 }
 
 #[derive(Clone)]
@@ -90,26 +87,6 @@ impl Propagated {
     /// The state before the first change set, at position 0.0.
     pub fn empty() -> Self {
         Self::default()
-    }
-
-    /// Like [`Propagated::empty`], but large values are stored in `backend`.
-    pub fn empty_with(backend: Arc<dyn LargeValues>) -> Self {
-        Self { backend: Some(backend), ..Self::empty() }
-    }
-
-    /// An empty state with the same backend for large values.
-    pub fn emptied(&self) -> Self {
-        Self { backend: self.backend.clone(), ..Self::empty() }
-    }
-
-    /// Prepares a record for this state by moving a large value to the backend.
-    pub fn hold(&self, content: Content) -> Content {
-        content.moved_to(self.backend.as_ref())
-    }
-
-    /// The size limit for sealed values in memory. Larger values go to the large value backend.
-    pub fn inline_max(&self) -> usize {
-        self.backend.as_ref().map_or(usize::MAX, |backend| backend.bound())
     }
 
     pub const fn position(&self) -> Position {
@@ -138,8 +115,7 @@ impl Propagated {
         }
     }
 
-    /// The size of all keys and values, excluding map overhead. An offloaded value counts as
-    /// [`LARGE_VALUE_WEIGHT`](crate::LARGE_VALUE_WEIGHT).
+    /// The size of all keys and values, excluding map overhead. On an edge, this and `len` count only resident records.
     pub const fn bytes(&self) -> u64 {
         self.records.bytes()
     }
@@ -257,7 +233,7 @@ impl Propagated {
         self.changed.record_change(key);
         match (&mut self.layout, value) {
             (Layout::InMemory(buckets), Some(value)) => {
-                let content = Content::copied(key.clone(), value).moved_to(self.backend.as_ref());
+                let content = Content::copied(key.clone(), value);
                 buckets.bucket_mut(content.bucket()).insert(content.clone());
                 self.records.insert(content);
             }

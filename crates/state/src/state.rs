@@ -150,7 +150,7 @@ impl State {
     /// replicate are included through the state root.
     pub fn compute_hash(&self) -> Hash {
         let count = (self.control.len() as u64).to_be_bytes();
-        let records = self.control.iter().map(|(key, content)| digest::leaf(key, content.inline().unwrap_or_default()));
+        let records = self.control.iter().map(|(key, content)| digest::leaf(key, content.as_bytes()));
         digest::hash_list("cinnabar control state v1", &[&self.head_record().encode(), &count], records)
     }
 
@@ -169,9 +169,8 @@ impl State {
 
     /// The stored bytes of a record. Returns `None` for the head record, which [`State::records`] builds on demand.
     pub(crate) fn stored(&self, key: &Key) -> Option<&[u8]> {
-        // Control nodes hold all values in memory, so this finds every record.
         let content = if key.is_propagated() { self.propagated.get(key) } else { self.control.get(key) };
-        content.and_then(Content::inline)
+        content.map(Content::as_bytes)
     }
 
     /// Writes a record that only control nodes hold. `None` deletes it.

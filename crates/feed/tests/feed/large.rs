@@ -219,7 +219,7 @@ fn existing_reader_can_read_deleted_large_value() {
     tick(&cluster, &mut core);
     assert_eq!(edge.table.large(), 3, "a reader may still ask for it");
     let key = value_key(1);
-    assert_eq!(reader.state.get(&key).unwrap().bytes(&key).unwrap(), bytes_of(1, 0, LARGE));
+    assert_eq!(reader.state.get(&key).unwrap().to_bytes(), bytes_of(1, 0, LARGE));
 
     drop(reader);
     tick(&cluster, &mut core);

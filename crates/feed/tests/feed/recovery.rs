@@ -198,7 +198,7 @@ fn restart_discards_table_with_forged_signature() {
 
     edge.table.tamper(|records| {
         for (key, content) in forged.records() {
-            let inline = [&[0], &content.bytes(key).unwrap()[..]].concat();
+            let inline = [&[0], &content.to_bytes()[..]].concat();
             records.insert([&[1], key.as_bytes()].concat(), inline);
         }
         let head = records.get_mut(&[0][..]).unwrap();

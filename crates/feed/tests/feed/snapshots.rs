@@ -81,8 +81,7 @@ fn snapshot_shares_unchanged_records_with_the_old_state() {
     let after = edge.observer.served().unwrap();
 
     let is_shared = |number| {
-        let [old, new] =
-            [&before, &after].map(|served| served.state.get(&value_key(number)).unwrap().inline().unwrap());
+        let [old, new] = [&before, &after].map(|served| served.state.get(&value_key(number)).unwrap().as_bytes());
         std::ptr::eq(old, new)
     };
     assert!(!is_shared(1000) && (1001..3000).all(is_shared));

@@ -150,7 +150,7 @@ fn large_values_keep_resident_memory_bounded() {
     for (key, content) in served.state.records() {
         if content.large().is_some() {
             // Reading a value also checks its hash.
-            content.bytes(key).unwrap();
+            content.to_bytes();
             read += 1;
             growth.sample();
         }

@@ -126,7 +126,7 @@ pub(super) fn count_existing_data(view: &mut View<'_>) -> Result<(), Halt> {
     }
 
     for (key, content) in state.propagated().records() {
-        let bytes = content.inline().unwrap_or_default();
+        let bytes = content.as_bytes();
         if let Some(account) = find_owner(key, bytes)? {
             let size = accounts.entry(account).or_default();
             size.now += measure_record(key, bytes);

@@ -73,12 +73,7 @@ fn compare_records<'a>(one: Option<&'a Content>, other: Option<&'a Content>) -> 
     let Some(other) = other else { return (Ordering::Less, Some(one)) };
 
     let order = one.key().cmp(other.key());
-    let is_same = order.is_eq()
-        && match (one.inline(), other.inline()) {
-            (Some(one), Some(other)) => one == other,
-            // Compare hashes, so that nothing is read from disk.
-            _ => one.leaf() == other.leaf(),
-        };
+    let is_same = order.is_eq() && one == other;
     let first = if order.is_le() { one } else { other };
     (order, (!is_same).then_some(first))
 }

@@ -10,7 +10,7 @@ use types::{
 
 use super::Propagated;
 use crate::{
-    Content, FormatError, Key, Prefix, ReadError, ReadMode, TypedKey, Unreadable,
+    Content, FormatError, Key, Prefix, ReadError, ReadMode, TypedKey,
     format::Stored,
     key::{self, RecordKey},
     reads,
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// A record exists, but it cannot be read.
+/// A record cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The record has a newer format, or corruption that the state root did not detect.
@@ -35,27 +35,14 @@ pub enum RecordError {
     },
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The large value backend cannot currently read the bytes.
-    #[error("the bytes of the record under {key:?} cannot be read")]
-    Unreadable {
-        key: Key,
-        #[source]
-        source: Unreadable,
-    },
 }
 
 pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, RecordError> {
     T::from_stored(bytes).map_err(|source| RecordError::Format { key: key.clone(), source })
 }
 
-/// Decodes a record, reading its bytes from the large value backend if they are not in memory.
 pub(crate) fn decode_content<T: Stored>(key: &Key, content: &Content) -> Result<T, RecordError> {
-    match content.locate() {
-        Ok(bytes) => decode(key, bytes),
-        Err(large) => {
-            decode(key, &large.read(key).map_err(|source| RecordError::Unreadable { key: key.clone(), source })?)
-        }
-    }
+    decode(key, content.as_bytes())
 }
 
 macro_rules! readers {
@@ -164,7 +151,7 @@ impl Propagated {
         vault_mounts(account: AccountId) -> VaultMountsRecord = key::VaultMounts { account };
         /// A wrapped data key.
         dek(account: AccountId, dek: DekId) -> DekRecord = key::Dek { account, dek };
-        /// A sealed value. Reading it may block on disk I/O if [`Propagated::value_is_large`].
+        /// A sealed value.
         value(secret: SecretId, value: ValueId) -> ValueRecord = key::Value { secret, value };
         /// Finds a consumer's token by its SHA-256, even if it has expired.
         consumer_by_token(hash: [u8; 32]) -> ConsumerTokenRecord = key::ConsumerToken { hash };
@@ -196,17 +183,6 @@ impl Propagated {
         let key = TypedKey::Value { secret, value }.encode();
         let Some(stack) = self.stack() else { return self.read_key(&key) };
         stack.get(&key, ReadMode::CachedOnly).unwrap_or_default().map(|bytes| decode(&key, &bytes)).transpose()
-    }
-
-    /// A sealed value, but only if it is in memory.
-    pub fn value_inline(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, RecordError> {
-        let key = TypedKey::Value { secret, value }.encode();
-        self.get(&key).and_then(Content::inline).map(|bytes| decode(&key, bytes)).transpose()
-    }
-
-    /// Returns whether reading this value may block on disk I/O.
-    pub fn value_is_large(&self, secret: SecretId, value: ValueId) -> bool {
-        self.get(&TypedKey::Value { secret, value }.encode()).and_then(Content::large).is_some()
     }
 
     /// The signer set in effect; `None` in an empty state.

@@ -173,8 +173,8 @@ fn read_dek_of_value(key: &Key, content: &Content) -> Result<DekId, RecordError>
         dek: DekId,
     }
 
-    match content.inline().map(postcard::take_from_bytes::<Head>) {
-        Some(Ok((Head { format: 1, dek, .. }, _))) => Ok(dek),
+    match postcard::take_from_bytes::<Head>(content.as_bytes()) {
+        Ok((Head { format: 1, dek, .. }, _)) => Ok(dek),
         _ => decode::<ValueRecord>(key, content).map(|value| value.dek),
     }
 }

@@ -37,8 +37,8 @@ impl State {
         let head = if has_head { Some((TypedKey::Head.encode(), self.head_record().encode())) } else { None };
 
         // The `.ok()` never drops a record: only disk reads can fail, and control nodes hold all values in memory.
-        let to_owned = |(key, content): (&Key, &Content)| Some((key.clone(), content.bytes(key).ok()?));
-        self.propagated.records().filter_map(to_owned).chain(head).chain(self.control.iter().filter_map(to_owned))
+        let to_owned = |(key, content): (&Key, &Content)| (key.clone(), content.to_bytes());
+        self.propagated.records().map(to_owned).chain(head).chain(self.control.iter().map(to_owned))
     }
 
     /// How many records [`State::records`] returns. Comparing this count detects a lost control-only record, which the

@@ -454,7 +454,7 @@ proptest! {
         records.reverse();
         assert_same_state(&State::from_records(records).unwrap(), &fixture.state);
 
-        let records = fixture.follower.records().map(|(key, value)| (key.clone(), value.bytes(key).unwrap()));
+        let records = fixture.follower.records().map(|(key, value)| (key.clone(), value.to_bytes()));
         let of_records = Propagated::from_records(fixture.follower.head(), records);
         prop_assert_eq!(of_records.state_root(), fixture.follower.state_root());
     }

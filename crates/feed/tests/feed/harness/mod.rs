@@ -389,7 +389,7 @@ fn state_of(propagated: &Propagated) -> State {
         state_root: propagated.state_root(),
     };
 
-    let records = propagated.records().map(|(key, content)| (key.clone(), content.bytes(key).unwrap()));
+    let records = propagated.records().map(|(key, content)| (key.clone(), content.to_bytes()));
     State::from_records(records.chain([(TypedKey::Head.encode(), record.encode())])).unwrap()
 }
 

@@ -264,7 +264,7 @@ impl Comparison<'_> {
         let NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, .. } = record;
         self.found.to_check.insert(format!("{name} joined in the lost changes, and is registered again"));
         let key = TypedKey::NodeDomains { node: id }.encode();
-        let value = self.replica.get(&key).map(|content| content.bytes(&key)).transpose()?;
+        let value = self.replica.read_bytes(&key)?;
         self.found.joined.push(JoinedEdge {
             node: NewNode { id, name, role, public_key, envelope_key, labels, address, feature_level },
             domains: value.is_some().then_some(Write { key, value }),
