@@ -168,8 +168,8 @@ fn notify(state: &[NotifyState<'_>]) {
 }
 
 /// Name prefixes of the threads on which a panic does not abort the process. These threads run sled, the on-disk
-/// table's database, which can panic on a corrupt file. The node recovers by moving the table's directory aside and
-/// rebuilding the table. Other threads must call sled through [`seams::contained`].
+/// table's database, which can panic on a corrupt file. The node recovers by rebuilding the table.
+/// Other threads must call sled through [`seams::contained`].
 pub const TABLE_THREADS: &[&str] = &["table", "sled-"];
 
 /// Makes panics abort the process. A panic means that an invariant is broken, so the node must stop serving.

@@ -221,6 +221,7 @@ pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) 
 
     draft.set("listen", "grpc", format_loopback(machine, 3, first_port));
     draft.set("listen", "health", format_loopback(machine, 4, first_port + 1));
+    draft.set("limits", "index_bytes_max", "128MiB");
     if role == "relay" {
         let listen = machine.arguments.listen.unwrap_or_else(|| choose_wildcard(Ipv4Addr::UNSPECIFIED.into()));
         draft.set("relay", "listen", SocketAddr::new(listen, choose_port(machine, 0, 7600)).to_string());

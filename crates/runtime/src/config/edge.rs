@@ -142,10 +142,11 @@ pub struct EdgeKeys {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EdgeLimits {
-    /// Limit on the keys and records in the edge's memory, which takes two to three times this size. At the limit, the
-    /// edge gets no changes until data is deleted. Keep it at twice the cluster's limit, or more.
+    /// Size of the cache of the edge's replica. A replica that fits is served even while the disk hangs, except for
+    /// values over 2 KiB. `cinnabar init` and `cinnabar join` write 128 MiB.
     pub index_bytes_max: ByteSize,
-    /// Memory limit for cached lookups. One takes about 700 bytes. Lookups that do not fit are slower.
+    /// Memory limit for cached lookups. One counts about 700 bytes, and also holds its encrypted value of up to 1 KiB.
+    /// Lookups that do not fit are slower.
     pub lookup_cache_bytes: ByteSize,
     /// Memory limit for change sets received but not yet applied. At the limit, the edge pauses reading the replication
     /// stream.
@@ -154,7 +155,7 @@ pub struct EdgeLimits {
     pub log_segment_bytes: ByteSize,
     /// When the log exceeds this size, the edge writes a snapshot and truncates the log.
     pub log_bytes_max: ByteSize,
-    /// Cache size for the on-disk table. Lookups do not use it.
+    /// Size of sled's own cache, behind that of the replica. Raise `index_bytes_max` instead.
     pub table_cache_bytes: ByteSize,
     /// Maximum number of decrypted data keys cached in memory.
     pub deks_cached_max: usize,
@@ -280,7 +281,7 @@ impl Default for EdgeKeys {
 impl Default for EdgeLimits {
     fn default() -> Self {
         Self {
-            // 1 GiB, which holds about a million secrets of 512 bytes.
+            // Up to 0.3.0, an edge without this key held that much in memory, and served it without its disk.
             index_bytes_max: ByteSize::from_mib(1024),
             // Enough for about 20,000 distinct lookups.
             lookup_cache_bytes: ByteSize::from_mib(16),
@@ -291,7 +292,7 @@ impl Default for EdgeLimits {
             log_segment_bytes: ByteSize::from_mib(16),
             // Replaying this much at startup takes a few seconds at most.
             log_bytes_max: ByteSize::from_mib(256),
-            // A small cache is enough, because the on-disk table is read only at startup.
+            // A small cache is enough, because pages are cached in front of it.
             table_cache_bytes: ByteSize::from_mib(1),
             // Enough for thousands of accounts, each of which has one or two data keys.
             deks_cached_max: 10_000,
