@@ -41,9 +41,9 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::StorageLow =>
             "Delete secrets, or keep fewer versions with `cinnabar store edit STORE --versions N`. Or raise the \
              limit: `cinnabar account quota set --bytes SIZE` for an account, `--cluster-bytes SIZE` for the cluster, \
-             and `limits.index_bytes_max` for an edge.",
+             and `limits.index_bytes_max` for an edge that runs 0.3.0.",
         FindingKind::EdgeLimitLow =>
-            "Raise `limits.index_bytes_max` on the edge and restart it, or lower the cluster's limit with `cinnabar \
+            "Upgrade the edge, raise its `limits.index_bytes_max`, or lower the cluster's limit with `cinnabar \
              account quota set --cluster-bytes SIZE`. A full edge recovers by itself once enough is deleted.",
         FindingKind::EdgeCloned =>
             "Join each machine under its own name with an empty data directory, using `cinnabar node token create \

@@ -182,7 +182,7 @@ fn check_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
     }
 }
 
-/// Checks that an edge has room for what the cluster may hold. Control nodes and older edges report no limit.
+/// Checks that an edge has room for what the cluster may hold. Only edges that run 0.3.0 report a limit.
 fn check_index(survey: &Survey, node: &Node, cases: &mut Cases) {
     let bytes = node.machine.index_bytes;
     let max = node.machine.index_bytes_max;
