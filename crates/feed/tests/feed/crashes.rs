@@ -1,13 +1,13 @@
 //! Seeded crashes at any moment, and corruption of any file. Readers never see positions regress, acknowledged changes
 //! survive, and the edge eventually catches up.
 
-use feed::{Cut, FollowerCore};
+use feed::FollowerCore;
 use proptest::prelude::*;
 use seams::{Disk, Entropy, sim::SimEntropy};
 use types::Position;
 use wire::internal::{SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{Edge, TestCluster, batch, checkpoint, down, position_and_state_root, put};
+use crate::harness::{Edge, TestCluster, batch, checkpoint, down, plan_cut, position_and_state_root, put};
 
 /// Returns the messages that advance `core` to revision `to`: change sets or a snapshot, and the newest checkpoint up
 /// to that revision. If `to` is not the newest revision, they simulate a lagging control node.
@@ -15,7 +15,7 @@ fn catch_up(cluster: &TestCluster, core: &FollowerCore, to: u64, snapshot: bool)
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     let mut messages = Vec::new();
     if held < to && snapshot {
-        let cut = Cut::new(cluster.history[to as usize].clone(), cluster.sign_at(to).encode(), None, 500);
+        let cut = plan_cut(cluster.history[to as usize].clone(), cluster.sign_at(to).encode(), None, 500);
         messages.push(down(Message::SnapshotBegin(cut.begin(0))));
         messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
         messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
@@ -92,6 +92,7 @@ impl Run {
             && let Some(synced) = handled.acknowledge
         {
             self.acknowledged = self.acknowledged.max(Some(synced.position));
+            core.maintain_table(&feed::Inline);
         }
     }
 
@@ -127,8 +128,8 @@ impl Run {
     fn corrupt(&mut self) {
         self.corrupt = true;
         match self.pick(4) {
-            0 => self.edge.table.clear(),
-            1 => self.edge.table.tamper(|records| drop(records.pop_last())),
+            0 => self.edge.lose_table(),
+            1 => self.edge.damage_table(),
             2 => self.edge.remove_files("edge/log/"),
             _ => {
                 let files: Vec<_> =

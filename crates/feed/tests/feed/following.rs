@@ -253,13 +253,13 @@ async fn follower_reconnects_after_a_forged_batch() {
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Holds one offloaded job until the test runs it.
+/// Holds offloaded jobs until the test runs them.
 #[derive(Default)]
-struct DeferredOffload(Mutex<Option<Work>>);
+struct DeferredOffload(Mutex<Vec<Work>>);
 
 impl Offload for DeferredOffload {
     fn run(&self, work: Work) {
-        *self.0.lock().unwrap() = Some(work);
+        self.0.lock().unwrap().push(work);
     }
 }
 
@@ -277,7 +277,7 @@ async fn failed_follower_waits_for_background_writes() {
     ends.sender.send(batch(&cluster.sets, Some(&cluster.sign()))).await.unwrap();
     advance_until(&cluster, &mut running, "the batch", |status| status.published == Some(at(1))).await;
     settle().await;
-    let snapshot = offload.0.lock().unwrap().take().unwrap();
+    let snapshot = offload.0.lock().unwrap().remove(0);
 
     edge.disk.set_faults(DiskFaults { sync_fails: true, ..Default::default() });
     cluster.write(1);
@@ -313,7 +313,6 @@ async fn follower_updates_high_water_mark_while_disconnected() {
     running.task.abort();
     assert!(running.task.await.is_err());
     edge.disk.crash(&SimEntropy::new(5));
-    edge.table.crash(&SimEntropy::new(5));
 
     edge.open();
     let seen = edge.observer.checkpoint().unwrap();

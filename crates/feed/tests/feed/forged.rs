@@ -14,7 +14,7 @@ use wire::internal::{SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
     CLUSTER, CONTROL, Edge, START_MS, TestCluster, at, batch, checkpoint, delete, deliver, error_name, next_set,
-    other_key, position_and_state_root, put, record, signing_key,
+    other_key, plan_cut, position_and_state_root, put, record, signing_key,
 };
 
 /// Returns a control plane at revision 5, and an edge at revision 3.
@@ -138,7 +138,6 @@ pub(crate) fn invalid_batch_is_rejected_and_never_published() {
             "wrong_chain",
         ),
         ("another chain hash", batch(both, Some(&signed_again(good, |s| s.chain_hash = wrong))), "sealed_chain_hash"),
-        ("another state root", batch(both, Some(&signed_again(good, |s| s.state_root = wrong))), "sealed_state_root"),
         ("no change sets", batch(&[], Some(&good)), "protocol"),
         (
             "a signer set from nowhere",
@@ -367,38 +366,13 @@ fn new_signer_set_requires_signature_from_previous_set() {
     // A new edge can verify the new signer set from a snapshot, which also contains the old set.
     let fresh = Edge::new(&cluster.clock);
     let mut core = fresh.open();
-    let cut = feed::Cut::new(cluster.propagated().clone(), cluster.sign_with(&other_key(), 2).encode(), None, 1 << 20);
+    let cut = plan_cut(cluster.propagated().clone(), cluster.sign_with(&other_key(), 2).encode(), None, 1 << 20);
     let chunks =
         (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
     core.handle([begin].into_iter().chain(chunks).chain([end]).collect()).unwrap();
     assert_eq!(fresh.observer.position(), Some(at(6)));
-}
-
-#[test]
-fn memory_limit_pauses_replication_until_space_is_freed() {
-    let mut cluster = TestCluster::new();
-    cluster.write(2);
-    let mut edge = Edge::new(&cluster.clock);
-    edge.inline_bytes_max = usize::MAX;
-    let index_bytes_max = cluster.propagated().bytes() + 1000;
-    let mut core = edge.open_bounded(storage::Drive::Inline, index_bytes_max);
-    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
-    let held = cluster.position();
-
-    cluster.commit(vec![put(500, vec![1; 2000])]);
-    let rejected = core.handle(vec![batch(&cluster.sets[cluster.sets.len() - 1..], Some(&cluster.sign()))]);
-    assert_eq!(error_name(rejected), "index_full");
-    assert_eq!(edge.observer.position(), Some(held), "the last position that fitted stays in service");
-    assert!(core.is_index_full());
-
-    // A deletion frees space. The edge accepts the pending changes together, because their result fits.
-    cluster.commit(vec![delete(500)]);
-    core.forget_stream();
-    deliver(&mut core, batch(&cluster.sets[cluster.sets.len() - 2..], Some(&cluster.sign())));
-    assert_eq!(edge.observer.position(), Some(cluster.position()));
-    assert!(!core.is_index_full());
 }
 
 #[test]
@@ -416,7 +390,7 @@ fn signature_from_revoked_node_is_rejected() {
     assert_eq!(error_name(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_statement))])), "revoked_signer");
 
     // A snapshot from the revoked signer is rejected too.
-    let cut = feed::Cut::new(next, own_statement.encode(), None, 1 << 20);
+    let cut = plan_cut(next, own_statement.encode(), None, 1 << 20);
     let fresh = Edge::new(&cluster.clock);
     let chunks =
         (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));

@@ -1,12 +1,14 @@
 //! Tests what an edge accepts and rejects after the control plane is restored in a new generation.
 
-use feed::{Anchor, Cut, FollowerCore};
+use feed::{Anchor, FollowerCore};
 use seams::sim::SimEntropy;
 use state::{Signed, SignedGeneration};
 use types::{Generation, NodeId, Position, Revision};
 use wire::internal::{GenerationBegun, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{CLUSTER, Edge, TestCluster, at, batch, deliver, down, error_name, other_key, put, recovery_key};
+use crate::harness::{
+    CLUSTER, Edge, TestCluster, at, batch, deliver, down, error_name, other_key, plan_cut, put, recovery_key,
+};
 
 const NEW: NodeId = NodeId::new(2);
 
@@ -15,7 +17,7 @@ fn begun(signed: &SignedGeneration) -> SubscribeDown {
 }
 
 fn snapshot(cluster: &TestCluster) -> Vec<SubscribeDown> {
-    let cut = Cut::new(cluster.propagated().clone(), cluster.sign().encode(), None, 1 << 20);
+    let cut = plan_cut(cluster.propagated().clone(), cluster.sign().encode(), None, 1 << 20);
     let chunks = (0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let end = down(Message::SnapshotEnd(SnapshotEnd {}));
     [down(Message::SnapshotBegin(cut.begin(0)))].into_iter().chain(chunks).chain([end]).collect()
@@ -95,7 +97,7 @@ fn previous_generation_is_never_accepted_again() {
     drop(core);
     edge.remove_files("edge/log/");
     edge.remove_files("edge/snapshots");
-    edge.table.clear();
+    edge.lose_table();
     let mut core = edge.open();
     assert_eq!((core.synced(), core.published()), (None, None));
 

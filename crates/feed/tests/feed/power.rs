@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use feed::{CoreOptions, CoreParts, Cut, FollowerCore, NoKeys};
+use feed::{CoreOptions, CoreParts, FollowerCore, NoKeys};
 use seams::{
     Disk, DiskFile, OpenMode,
     sim::{SimDisk, SimEntropy},
@@ -19,7 +19,8 @@ use types::{Generation, NodeId, Position, Revision};
 use wire::internal::{GenerationBegun, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, Edge, TestCluster, anchor, at, batch, checkpoint, deliver, down, position_and_state_root, recovery_key,
+    CLUSTER, Edge, TestCluster, anchor, at, batch, checkpoint, deliver, down, plan_cut, position_and_state_root,
+    recovery_key,
 };
 
 /// A disk that loses power after a given number of syncs.
@@ -110,8 +111,8 @@ fn open(edge: &Edge, disk: PowerLossDisk) -> FollowerCore {
 
     let parts = CoreParts {
         clock: edge.clock.clone(),
-        disk: Arc::new(disk),
-        tables: Box::new(edge.table.clone()),
+        disk: Arc::new(disk.clone()),
+        tables: edge.open_tables(Arc::new(disk)),
         publish: edge.observer.clone(),
         keys: Arc::new(NoKeys),
     };
@@ -119,7 +120,7 @@ fn open(edge: &Edge, disk: PowerLossDisk) -> FollowerCore {
 }
 
 fn snapshot(cluster: &TestCluster) -> Vec<SubscribeDown> {
-    let cut = Cut::new(cluster.propagated().clone(), cluster.sign().encode(), None, 2000);
+    let cut = plan_cut(cluster.propagated().clone(), cluster.sign().encode(), None, 2000);
     let mut messages = vec![down(Message::SnapshotBegin(cut.begin(0)))];
     messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
     messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
@@ -144,7 +145,10 @@ fn edge_survives_power_loss_during_snapshot_install() {
         deliver(&mut core, checkpoint(&cluster.checkpoint_of(21, crate::harness::START_MS)));
 
         disk.syncs_left.store(syncs, Ordering::Relaxed);
-        installed |= core.handle(messages.clone()).is_ok();
+        if core.handle(messages.clone()).is_ok() {
+            installed = true;
+            crate::harness::maintain(&mut core);
+        }
         edge.crash(core, &SimEntropy::new(syncs));
 
         let core = edge.open();

@@ -6,9 +6,10 @@ use std::{sync::Arc, time::Duration};
 use feed::FollowerCore;
 use seams::{Clock, Disk, sim::SimEntropy};
 use state::Change;
+use table::{TableDir, TableOptions, TableWriter};
 use types::UnixMillis;
 
-use crate::harness::{Edge, TestCluster, at, batch, checkpoint, delete, deliver, position_and_state_root, put};
+use crate::harness::{Edge, TestCluster, at, batch, checkpoint, deliver, position_and_state_root};
 
 /// Returns a control plane at revision 21, and an edge that replicated it in small batches, received a checkpoint, and
 /// was closed.
@@ -38,62 +39,6 @@ fn assert_serves_all(cluster: &TestCluster, edge: &Edge, core: &FollowerCore) {
         edge.observer.served().map(|served| position_and_state_root(&served)),
         Some((cluster.position(), cluster.propagated().state_root()))
     );
-}
-
-/// Replicates the creation of a thousand records, and then the deletion of most of them.
-fn follow_bulk_changes(cluster: &mut TestCluster, core: &mut FollowerCore) {
-    cluster.commit((1000..2000).map(|number| put(number, "small")).collect());
-    follow(cluster, core);
-    cluster.commit((1000..1900).map(delete).collect());
-    follow(cluster, core);
-}
-
-#[test]
-fn bulk_changes_reach_the_table_in_small_batches() {
-    let (mut cluster, edge) = fixture();
-    let mut core = edge.open_with(storage::Drive::Thread);
-    follow_bulk_changes(&mut cluster, &mut core);
-    core.close().unwrap();
-
-    assert!(edge.table.largest_batch() <= 129, "{}", edge.table.largest_batch());
-    assert_eq!(edge.open().base(), feed::Base::Table(cluster.position()));
-}
-
-#[test]
-fn replication_continues_while_the_table_is_busy() {
-    let mut cluster = TestCluster::new();
-    let mut edge = Edge::new(&cluster.clock);
-    edge.inline_bytes_max = state::LARGE_VALUE_BYTES;
-    let mut core = edge.open_with(storage::Drive::Thread);
-    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
-
-    // These changes are three times as large as the table's queue.
-    let pause = edge.table.pause();
-    for round in 0..12 {
-        cluster.commit((1000..1500).map(|number| put(number, [round; 2000])).collect());
-        follow(&cluster, &mut core);
-    }
-    assert_serves_all(&cluster, &edge, &core);
-    drop(pause);
-
-    core.close().unwrap();
-    assert_eq!(edge.open().base(), feed::Base::Table(cluster.position()));
-}
-
-#[test]
-fn crash_between_the_batches_of_a_bulk_change_loses_nothing() {
-    let mut rebuilds = 0;
-    for seed in 0..10 {
-        let (mut cluster, edge) = fixture();
-        let mut core = edge.open();
-        edge.table.lag();
-        follow_bulk_changes(&mut cluster, &mut core);
-        edge.crash(core, &SimEntropy::new(seed));
-
-        assert_serves_all(&cluster, &edge, &edge.open());
-        rebuilds += edge.table.resets();
-    }
-    assert!(rebuilds > 0);
 }
 
 #[test]
@@ -156,61 +101,45 @@ fn first_checkpoint_survives_immediate_crash() {
 
 #[test]
 fn restart_rebuilds_missing_or_corrupt_table_from_log() {
-    type Tamper = fn(&mut std::collections::BTreeMap<Vec<u8>, Vec<u8>>);
-    let cases: [(&str, Tamper); 7] = [
-        ("deleted", |records| records.clear()),
-        ("one record missing", |records| drop(records.pop_last())),
-        ("a record changed", |records| records.values_mut().last().unwrap()[0] ^= 1),
-        ("a record moved to another's key", |records| {
-            let (_, value) = records.pop_last().unwrap();
-            *records.values_mut().last().unwrap() = value;
-        }),
-        ("a record added", |records| {
-            drop(records.insert(crate::harness::value_key(999).as_bytes().to_vec(), b"x".to_vec()))
-        }),
-        ("the head missing", |records| drop(records.remove(&[0][..]))),
-        ("the head of garbage", |records| drop(records.insert(vec![0], b"garbage".to_vec()))),
+    let cases: [fn(&Edge); 4] = [
+        Edge::lose_table,
+        Edge::damage_table,
+        |edge| edge.remove_files("edge/table/index"),
+        |edge| edge.disk.corrupt("edge/table/index".as_ref(), 100, 1).unwrap(),
     ];
 
-    for (case, tamper) in cases {
+    for damage in cases {
         let (cluster, edge) = fixture();
-        edge.table.tamper(tamper);
-        let core = edge.open();
-        assert_serves_all(&cluster, &edge, &core);
-        core.close().unwrap();
-
-        // The table was rebuilt, and is all that the next startup needs.
-        let resets = edge.table.resets();
-        let core = edge.open();
-        assert_serves_all(&cluster, &edge, &core);
-        assert_eq!(edge.table.resets(), resets, "{case}: nothing was set aside a second time");
+        damage(&edge);
+        for base in [feed::Base::Nothing, feed::Base::Table(cluster.position())] {
+            let core = edge.open();
+            assert_eq!(core.base(), base);
+            assert_serves_all(&cluster, &edge, &core);
+            core.close().unwrap();
+        }
     }
 }
 
 #[test]
-fn restart_discards_table_with_forged_signature() {
-    // An attacker with write access to the disk stores consistent records and a state root, signed with another key.
+fn restart_discards_a_forged_table() {
+    // An attacker with write access to the disk stores other records under the genuine signature, but lacks the key.
     let (cluster, edge) = fixture();
+    let disk = Arc::new(edge.disk.clone());
+    let index = std::path::Path::new("edge/table/index");
+    let header = edge.disk.read(index).unwrap()[..9].to_vec();
+    let meta = edge.open_tables(disk.clone()).open().unwrap().unwrap().meta().clone();
+
     let mut forged = cluster.propagated().clone();
     forged.accept(&cluster.next_set(vec![crate::harness::put(1, "forged")])).unwrap();
-    let signed =
-        crate::harness::other_key().sign(forged.batch_statement(crate::harness::CLUSTER), crate::harness::CONTROL, 1);
-
-    edge.table.tamper(|records| {
-        for (key, content) in forged.records() {
-            let inline = [&[0], &content.to_bytes()[..]].concat();
-            records.insert([&[1], key.as_bytes()].concat(), inline);
-        }
-        let head = records.get_mut(&[0][..]).unwrap();
-        head.truncate(57);
-        head[9] += 1;
-        head[17..49].copy_from_slice(forged.chain_hash().as_bytes());
-        head.extend_from_slice(&signed.encode());
-    });
+    let options = TableOptions { index_key: table::derive_index_key(b"guess"), ..TableOptions::new("edge/table") };
+    let fill =
+        |writer: &mut TableWriter| forged.records().try_for_each(|(key, it)| writer.put(key, Some(it.as_bytes())));
+    TableDir::new(disk, options).replace(meta, fill, |_, ()| Ok(())).unwrap();
+    edge.disk.open(index, seams::OpenMode::Write).unwrap().write_all_at(&header, 0).unwrap();
 
     let core = edge.open();
     assert_serves_all(&cluster, &edge, &core);
-    assert_eq!(edge.table.resets(), 1);
+    assert_eq!(core.base(), feed::Base::Nothing);
 }
 
 #[test]
@@ -219,12 +148,12 @@ pub(crate) fn restart_with_lost_log_publishes_nothing_until_caught_up() {
         let (mut cluster, edge) = fixture();
         if lost == "a flipped bit in the log" {
             edge.corrupt_content("edge/log", b"value of revision 10");
-            edge.table.clear();
+            edge.lose_table();
         } else {
             edge.remove_files("edge/log");
         }
         if lost == "edge/log and table" {
-            edge.table.clear();
+            edge.lose_table();
         }
 
         let mut core = edge.open();
@@ -302,20 +231,20 @@ fn edge_can_restart_from_either_snapshot_file() {
     assert_eq!(snapshots.len(), 2);
 
     // Without the table, the edge starts from the newest snapshot and the log.
-    edge.table.clear();
+    edge.lose_table();
     let core = edge.open();
     assert_serves_all(&cluster, &edge, &core);
     core.close().unwrap();
 
     // Without the table and the newest snapshot, it starts from the older snapshot and the log.
-    edge.table.clear();
+    edge.lose_table();
     edge.disk.corrupt(&snapshots[1], 200, 1).unwrap();
     let core = edge.open();
     assert_serves_all(&cluster, &edge, &core);
     core.close().unwrap();
 
     // Without the table and both snapshots, the truncated log is not enough, so the edge publishes nothing.
-    edge.table.clear();
+    edge.lose_table();
     edge.remove_files("edge/snapshots");
     let core = edge.open();
     assert_eq!((core.published(), core.synced()), (None, None));
@@ -341,7 +270,7 @@ fn startup_fails_on_newer_snapshot_format() {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..32]), &bytes[36..36 + meta_len]);
     bytes[32..36].copy_from_slice(&crc.to_le_bytes());
     edge.disk.open(&newest, seams::OpenMode::Write).unwrap().write_all_at(&bytes, 0).unwrap();
-    edge.table.clear();
+    edge.lose_table();
 
     let error = edge.try_open(storage::Drive::Inline, u64::MAX).err().unwrap();
     assert!(types::with_causes(&error).contains("run the newer Cinnabar"), "{error:?}");
@@ -404,7 +333,7 @@ fn edge_serves_no_older_state_after_log_loss() {
 
     drop(core);
     edge.remove_files("edge/log");
-    edge.table.clear();
+    edge.lose_table();
 
     // A lagging control node sends valid checkpoints for old positions. Readers have already seen a later position, so
     // the edge does not publish these states.

@@ -446,7 +446,7 @@ fn merged_batches_need_only_the_last_signature() {
     core.handle(batches.iter().map(|(sets, signed)| crate::harness::batch(sets, Some(signed))).collect()).unwrap();
 
     core.close().unwrap();
-    edge.table.lose();
+    edge.lose_table();
     assert_eq!(edge.open().published(), Some(cluster.position()));
 }
 

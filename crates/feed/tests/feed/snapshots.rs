@@ -11,8 +11,8 @@ use types::ClusterId;
 use wire::internal::{SnapshotBegin, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, deliver, down, error_name, other_key,
-    position_and_state_root, put, signing_key, value_key,
+    CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, deliver, down, error_name, other_key, plan_cut,
+    position_and_state_root, signing_key, value_key,
 };
 
 fn begin(begin: SnapshotBegin) -> SubscribeDown {
@@ -28,7 +28,7 @@ fn end() -> SubscribeDown {
 }
 
 fn cut(cluster: &TestCluster) -> Cut {
-    Cut::new(cluster.propagated().clone(), cluster.sign().encode(), None, 2000)
+    plan_cut(cluster.propagated().clone(), cluster.sign().encode(), None, 2000)
 }
 
 fn send(core: &mut FollowerCore, cut: &Cut) -> feed::HandleOutcome {
@@ -67,42 +67,6 @@ fn installed_snapshot_is_published_and_survives_restart() {
     edge.crash(core, &SimEntropy::new(1));
     let core = edge.open();
     assert_eq!(core.published(), Some(at(42)), "an empty log behind a snapshot is not a lost one");
-}
-
-#[test]
-fn snapshot_shares_unchanged_records_with_the_old_state() {
-    let (mut cluster, edge, mut core) = fixture();
-    cluster.commit((1000..3000).map(|number| put(number, "old")).collect());
-    send(&mut core, &cut(&cluster));
-    let before = edge.observer.served().unwrap();
-
-    cluster.commit(vec![put(1000, "new")]);
-    send(&mut core, &cut(&cluster));
-    let after = edge.observer.served().unwrap();
-
-    let is_shared = |number| {
-        let [old, new] = [&before, &after].map(|served| served.state.get(&value_key(number)).unwrap().as_bytes());
-        std::ptr::eq(old, new)
-    };
-    assert!(!is_shared(1000) && (1001..3000).all(is_shared));
-}
-
-#[test]
-fn snapshot_over_a_backlog_leaves_a_whole_table() {
-    let mut cluster = TestCluster::new();
-    let mut edge = Edge::new(&cluster.clock);
-    edge.inline_bytes_max = state::LARGE_VALUE_BYTES;
-    let mut core = edge.open_with(storage::Drive::Thread);
-
-    let pause = edge.table.pause();
-    cluster.commit((1000..3000).map(|number| put(number, [1; 2000])).collect());
-    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
-    cluster.commit(vec![delete(1000), delete(2999), put(2998, "new")]);
-    send(&mut core, &cut(&cluster));
-    drop(pause);
-
-    core.close().unwrap();
-    assert_eq!(edge.open().base(), feed::Base::Table(cluster.position()));
 }
 
 #[test]
@@ -256,7 +220,7 @@ fn snapshot_from_untrusted_signer_set_is_rejected() {
         state
     };
     let signed = other_key().sign(forged.batch_statement(CLUSTER), CONTROL, 1);
-    let cut = Cut::new(forged, Signed::encode(&signed), None, 2000);
+    let cut = plan_cut(forged, Signed::encode(&signed), None, 2000);
 
     deliver(&mut core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
@@ -315,8 +279,7 @@ fn delta_snapshot_contains_only_changes() {
     send(&mut core, &first);
 
     cluster.commit(vec![delete(3), delete(4), crate::harness::put(60, "new")]);
-    let second =
-        Cut::new(cluster.propagated().clone(), cluster.sign().encode(), Some((first.position(), first.state())), 2000);
+    let second = plan_cut(cluster.propagated().clone(), cluster.sign().encode(), Some(&first), 2000);
     assert_eq!(second.chunks(), 1);
 
     send(&mut core, &second);
@@ -329,7 +292,6 @@ fn delta_snapshot_contains_only_changes() {
     core.close().unwrap();
     edge.remove_files("edge/snapshots");
     assert_eq!(edge.open().published(), Some(at(42)));
-    assert_eq!(edge.table.resets(), 0);
 }
 
 #[test]
@@ -412,7 +374,7 @@ fn forged_future_snapshot_time_does_not_block_recovery() {
     core.close().unwrap();
     edge.remove_files("edge/log");
     edge.remove_files("edge/snapshots");
-    edge.table.clear();
+    edge.lose_table();
     let mut core = edge.open();
     assert_eq!(core.published(), None);
 
@@ -427,19 +389,15 @@ fn forged_future_snapshot_time_does_not_block_recovery() {
 }
 
 #[test]
-fn oversized_snapshot_is_rejected_early() {
+fn snapshot_with_too_many_resident_records_is_rejected() {
     let (cluster, edge, core) = fixture();
     drop(core);
     let cut = cut(&cluster);
-    let mut core = edge.open_bounded(storage::Drive::Inline, 1500);
+    let mut core = edge.open_bounded(storage::Drive::Inline, 100);
 
-    assert_eq!(error_name(core.handle(vec![begin(cut.begin(0))])), "index_full");
-    deliver(&mut core, begin(SnapshotBegin { memory_bytes: 10, ..cut.begin(0) }));
-    assert_eq!(
-        error_name(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])),
-        "index_full",
-        "it announced less than it sends"
-    );
+    deliver(&mut core, begin(cut.begin(0)));
+    let chunks = (0..cut.chunks()).map(|index| chunk(cut.make_chunk(index).unwrap()));
+    assert_eq!(error_name(core.handle(chunks.collect())), "too_large");
     assert_eq!(core.resume(), None);
 }
 

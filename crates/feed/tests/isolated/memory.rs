@@ -2,51 +2,24 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, Mutex},
 };
 
-use feed::{
-    CoreOptions, CoreParts, FollowerCore, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables, VerifiedCheckpoint,
-};
+use feed::{CoreOptions, CoreParts, FollowerCore, NoKeys, Publish, VerifiedCheckpoint};
 use runtime::RealDisk;
-use seams::{Entropy, Table, TableError, sim::SimEntropy};
+use seams::{Entropy, sim::SimEntropy};
 use state::ServedState;
-use storage::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
+use table::{Engine, TableDir, TableOptions};
 
 use crate::harness::{self, CLUSTER, CONTROL, TestCluster, anchor, batch, deliver, next_set, put, signing_key};
 
 const VALUES: u64 = 1200;
 const VALUE_BYTES: usize = 32 << 10;
-const VALUES_PER_SET: u64 = 8;
+const VALUES_PER_SET: u64 = 24;
 /// The limit on the growth of resident memory. For comparison, the values total 37 MiB, and sled alone once used more
 /// than that despite a cache limit of 8 MiB.
 const GROWTH_KIB_MAX: u64 = 24 << 10;
-
-/// The table in the form that an edge uses.
-struct Sled(PathBuf);
-
-impl Sled {
-    fn options() -> SledOptions {
-        SledOptions { cache_bytes: 8 << 20, ..SledOptions::default() }
-    }
-
-    fn values(&self) -> ValueFiles {
-        ValueFiles::new(Arc::new(RealDisk), self.0.join("values"), LARGE_VALUE_KEY)
-    }
-}
-
-impl Tables for Sled {
-    fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        let opened = open_or_set_aside(&self.0.join("table"), Self::options(), Some(&self.values()), visit)?;
-        let table = Box::new(SplitTable::new(Box::new(opened.table), self.values()));
-        Ok(OpenTable { table, corruption: opened.set_aside.map(|aside| aside.cause) })
-    }
-
-    fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        panic!("the table is whole")
-    }
-}
 
 /// Holds the newest state, as readers do.
 #[derive(Default)]
@@ -72,10 +45,11 @@ impl Publish for Newest {
 
 fn open(dir: &Path, cluster: &TestCluster) -> (FollowerCore, Arc<Newest>) {
     let newest = Arc::new(Newest::default());
+    let engine = Engine::Sled { cache_bytes: 1 << 20 };
     let parts = CoreParts {
         clock: cluster.clock.clone(),
         disk: Arc::new(RealDisk),
-        tables: Box::new(Sled(dir.to_owned())),
+        tables: TableDir::new(Arc::new(RealDisk), TableOptions { engine, ..TableOptions::new(dir.join("table")) }),
         publish: newest.clone(),
         keys: Arc::new(NoKeys),
     };
@@ -114,6 +88,10 @@ fn large_values_keep_resident_memory_bounded() {
 
     // Replicate the values.
     let mut growth = Growth { before: resident_kib(), peak: 0 };
+    let mut sizes = state::BucketSizes::default();
+    for (key, _) in cluster.propagated().records() {
+        sizes.count(key);
+    }
     let entropy = SimEntropy::new(1);
     for set_index in 0..VALUES / VALUES_PER_SET {
         let changes = (0..VALUES_PER_SET).map(|index| {
@@ -126,6 +104,10 @@ fn large_values_keep_resident_memory_bounded() {
         let mut state = newest.served().state.clone();
         let set = next_set(&state, harness::START_MS, changes.collect());
         state.accept(&set).unwrap();
+        for change in &set.changes {
+            sizes.count(&change.key);
+        }
+        state.assume_root(sizes.compute_root(state.read_all()).unwrap());
         let signed = signing_key().sign(state.batch_statement(CLUSTER), CONTROL, 1);
         deliver(&mut core, batch(&[Arc::new(set)], Some(&signed)));
         growth.sample();
@@ -146,16 +128,10 @@ fn large_values_keep_resident_memory_bounded() {
     // Read every value.
     let served = newest.served();
     assert_eq!(served.state.state_root(), held);
-    let mut read = 0;
-    for (key, content) in served.state.records() {
-        if content.large().is_some() {
-            // Reading a value also checks its hash.
-            content.to_bytes();
-            read += 1;
-            growth.sample();
-        }
+    for number in 0..VALUES {
+        assert_eq!(served.state.read_bytes(&harness::value_key(number)).unwrap().unwrap().len(), VALUE_BYTES);
+        growth.sample();
     }
-    assert_eq!(read, VALUES);
 
     let peak = growth.peak;
     eprintln!(

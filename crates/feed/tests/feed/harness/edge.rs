@@ -1,21 +1,20 @@
 //! A test edge: a follower core on a simulated disk, and an observer of everything that it publishes.
 
 use std::{
-    collections::BTreeMap,
     path::PathBuf,
     sync::{Arc, Mutex},
 };
 
 use feed::{
-    Anchor, CoreOptions, CoreParts, FeedError, FollowerCore, HandleOutcome, LARGE_VALUE_KEY, NoKeys, OpenTable,
-    Publish, Tables, VerifiedCheckpoint,
+    Anchor, CoreOptions, CoreParts, FeedError, FollowerCore, HandleOutcome, Inline, NoKeys, Publish, VerifiedCheckpoint,
 };
 use seams::{
-    Clock, Disk, Entropy, Table, TableBatch, TableError, TableRead,
+    Clock, Disk, Entropy,
     sim::{ManualClock, SimDisk},
 };
 use state::ServedState;
-use storage::{Drive, SplitTable, ValueFiles, table::Visit};
+use storage::Drive;
+use table::{TableDir, TableOptions};
 use types::Position;
 use wire::internal::SubscribeDown;
 
@@ -64,9 +63,7 @@ impl Publish for Observer {
     }
 
     fn publish(&self, served: Arc<ServedState>) {
-        for (key, content) in served.state.records() {
-            assert!(content.bytes(key).is_ok(), "{key:?} of {} cannot be read as it is shown", served.state.position());
-        }
+        assert!(served.state.read_all().all(|record| record.is_ok()), "{} cannot be read", served.state.position());
 
         let mut states = self.states.lock().unwrap();
         if let Some(last) = states.last() {
@@ -77,6 +74,12 @@ impl Publish for Observer {
                 served.state.position()
             );
         }
+        // The same state in other layers replaces its predecessor. After a restart, it counts as new.
+        let is_rearranged = |last: &mut Arc<ServedState>| {
+            let (_, basis) = last.state.with_basis(|| ());
+            last.state.position() == served.state.position() && served.state.is_unchanged_since(&basis.unwrap())
+        };
+        states.pop_if(is_rearranged);
         states.push(served);
     }
 
@@ -85,216 +88,17 @@ impl Publish for Observer {
     }
 }
 
-type Records = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// A table that writes whole batches, and loses unflushed ones in a crash.
-#[derive(Clone, Default)]
-pub struct TestTable(Arc<Mutex<TestTableInner>>);
-
-#[derive(Default)]
-struct TestTableInner {
-    current: Records,
-    durable: Records,
-    /// The records after each batch since the last flush.
-    unflushed: Vec<Records>,
-    pub resets: usize,
-    largest_batch: usize,
-    /// While this is true, the disk rejects each write.
-    fails: bool,
-    /// While this is true, opening fails, even for an empty table.
-    gone: bool,
-    /// If true, a crash may lose any number of the newest batches, flushed or not.
-    lags: bool,
-}
-
-impl TestTable {
-    pub fn crash(&self, entropy: &dyn Entropy) {
-        let mut inner = self.0.lock().unwrap();
-        let kept = entropy.number() as usize % (inner.unflushed.len() + 1);
-        if kept > 0 {
-            inner.durable = inner.unflushed[kept - 1].clone();
-        }
-        inner.current = inner.durable.clone();
-        inner.unflushed.clear();
-    }
-
-    pub fn records(&self) -> Records {
-        self.0.lock().unwrap().current.clone()
-    }
-
-    /// Changes the stored records as if somebody had edited the files.
-    pub fn tamper(&self, change: impl FnOnce(&mut Records)) {
-        let mut inner = self.0.lock().unwrap();
-        change(&mut inner.current);
-        inner.durable = inner.current.clone();
-        inner.unflushed.clear();
-    }
-
-    /// From now on a crash may lose flushed batches too, back to the previous crash. This gives a table far behind the
-    /// log.
-    pub fn lag(&self) {
-        self.0.lock().unwrap().lags = true;
-    }
-
-    /// Fails all writes until the table is set aside.
-    pub fn fail(&self) {
-        self.0.lock().unwrap().fails = true;
-    }
-
-    pub fn lose(&self) {
-        self.0.lock().unwrap().gone = true;
-    }
-
-    fn check_available(&self) -> Result<(), TableError> {
-        if self.0.lock().unwrap().gone {
-            Err(TableError::Failed { operation: "open", source: "told to".into() })
-        } else {
-            Ok(())
-        }
-    }
-
-    /// The number of large values in the table.
-    pub fn large(&self) -> usize {
-        self.0.lock().unwrap().current.keys().filter(|key| key.first() == Some(&2)).count()
-    }
-
-    pub fn resets(&self) -> usize {
-        self.0.lock().unwrap().resets
-    }
-
-    /// The number of records in the largest batch so far.
-    pub fn largest_batch(&self) -> usize {
-        self.0.lock().unwrap().largest_batch
-    }
-
-    /// Blocks every read and write until the result is dropped.
-    pub fn pause(&self) -> impl Drop {
-        self.0.lock().unwrap()
-    }
-
-    pub fn clear(&self) {
-        self.tamper(|records| records.clear());
-    }
-}
-
-struct TestReader(TestTable);
-
-impl TableRead for TestReader {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        self.0.get(key)
-    }
-}
-
-impl Table for TestTable {
-    fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), TableError>) -> Result<(), TableError> {
-        self.records().iter().try_for_each(|(key, value)| visit(key, value))
-    }
-
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        Ok(self.0.lock().unwrap().current.get(key).cloned())
-    }
-
-    fn reader(&self) -> Arc<dyn TableRead> {
-        Arc::new(TestReader(self.clone()))
-    }
-
-    fn write(&mut self, batch: &TableBatch) -> Result<(), TableError> {
-        let mut inner = self.0.lock().unwrap();
-        if inner.fails {
-            return Err(TableError::Failed { operation: "write", source: "told to".into() });
-        }
-
-        inner.largest_batch = inner.largest_batch.max(batch.writes.len());
-        for (key, value) in &batch.writes {
-            match value {
-                Some(value) => drop(inner.current.insert(key.clone(), value.clone())),
-                None => drop(inner.current.remove(key)),
-            }
-        }
-
-        let current = inner.current.clone();
-        inner.unflushed.push(current);
-        Ok(())
-    }
-
-    fn flush(&mut self) -> Result<(), TableError> {
-        let mut inner = self.0.lock().unwrap();
-        if !inner.lags {
-            inner.durable = inner.current.clone();
-            inner.unflushed.clear();
-        }
-        Ok(())
-    }
-
-    fn disk_bytes(&self) -> u64 {
-        0
-    }
-}
-
-impl Tables for TestTable {
-    fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        self.check_available()?;
-        let corruption = self.scan(visit).err();
-        let table = if corruption.is_some() { self.reset()? } else { Box::new(self.clone()) };
-        Ok(OpenTable { table, corruption })
-    }
-
-    fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        self.check_available()?;
-        self.clear();
-        let mut inner = self.0.lock().unwrap();
-        inner.resets += 1;
-        inner.fails = false;
-        drop(inner);
-        Ok(Box::new(self.clone()))
-    }
-}
-
-/// Like the test table, but stores large values in files on the edge's disk.
-struct SplitTables {
-    table: TestTable,
-    disk: SimDisk,
-}
-
-impl SplitTables {
-    fn table_with_files(&self) -> SplitTable {
-        SplitTable::new(
-            Box::new(self.table.clone()),
-            ValueFiles::new(Arc::new(self.disk.clone()), "edge/values", LARGE_VALUE_KEY),
-        )
-    }
-}
-
-impl Tables for SplitTables {
-    fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        let table = self.table_with_files();
-        let corruption = table.scan(visit).err();
-        let table = if corruption.is_some() { self.reset()? } else { Box::new(table) };
-        Ok(OpenTable { table, corruption })
-    }
-
-    fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        self.table.reset()?;
-        for path in self.disk.files().iter().filter(|path| path.starts_with("edge/values")) {
-            self.disk.remove_file(path).unwrap();
-        }
-        Ok(Box::new(self.table_with_files()))
-    }
-}
-
 /// The machine that an edge runs on. It survives crashes of the process.
 pub struct Edge {
     pub disk: SimDisk,
-    pub table: TestTable,
     pub clock: Arc<ManualClock>,
     pub observer: Arc<Observer>,
     pub snapshot_every_bytes: u64,
     pub segment_bytes: u64,
     pub anchor: Anchor,
-    /// Values above this size are stored in the table instead of memory.
+    /// Values above this size are not cached.
     pub inline_bytes_max: usize,
-    /// Whether large values are stored in files, as on a real edge.
-    pub files: bool,
+    pub cache_bytes: u64,
     pub keys: Arc<dyn feed::KeyReceiver>,
 }
 
@@ -302,7 +106,6 @@ impl Edge {
     pub fn new(clock: &Arc<ManualClock>) -> Self {
         Self {
             disk: SimDisk::new(),
-            table: TestTable::default(),
             clock: clock.clone(),
             observer: Arc::default(),
             snapshot_every_bytes: 1 << 30,
@@ -310,7 +113,7 @@ impl Edge {
             anchor: anchor(),
             // The limit is so small that nearly every value of a test is large.
             inline_bytes_max: 8,
-            files: false,
+            cache_bytes: 1 << 20,
             keys: Arc::new(NoKeys),
         }
     }
@@ -323,25 +126,23 @@ impl Edge {
         self.open_bounded(drive, u64::MAX)
     }
 
-    /// Opens the core with a limit on the bytes of records in memory.
-    pub fn open_bounded(&self, drive: Drive, index_bytes_max: u64) -> FollowerCore {
-        self.try_open(drive, index_bytes_max).unwrap()
+    /// Opens the core with a limit on a snapshot's resident records.
+    pub fn open_bounded(&self, drive: Drive, resident_bytes_max: u64) -> FollowerCore {
+        self.try_open(drive, resident_bytes_max).unwrap()
     }
 
-    pub fn try_open(&self, drive: Drive, index_bytes_max: u64) -> Result<FollowerCore, FeedError> {
+    pub fn try_open(&self, drive: Drive, resident_bytes_max: u64) -> Result<FollowerCore, FeedError> {
         let mut options = CoreOptions::new(CLUSTER, self.anchor, PathBuf::from("edge"));
-        options.index_bytes_max = index_bytes_max;
-        options.inline_bytes_max = self.inline_bytes_max;
+        options.resident_bytes_max = resident_bytes_max;
         options.chain_point_every = 4;
         options.drive = drive;
         options.segment_bytes = self.segment_bytes;
         options.snapshot_every_bytes = self.snapshot_every_bytes;
 
-        let split = || SplitTables { table: self.table.clone(), disk: self.disk.clone() };
         let parts = CoreParts {
             clock: self.clock.clone() as Arc<dyn Clock>,
             disk: Arc::new(self.disk.clone()),
-            tables: if self.files { Box::new(split()) } else { Box::new(self.table.clone()) },
+            tables: self.open_tables(Arc::new(self.disk.clone())),
             publish: self.observer.clone(),
             keys: self.keys.clone(),
         };
@@ -353,12 +154,25 @@ impl Edge {
     pub fn crash(&self, core: FollowerCore, entropy: &dyn Entropy) {
         drop(core);
         self.disk.crash(entropy);
-        self.table.crash(entropy);
     }
 
-    /// The number of large values on the disk.
-    pub fn large(&self) -> usize {
-        if self.files { self.files("edge/values").len() } else { self.table.large() }
+    pub fn open_tables(&self, disk: Arc<dyn Disk>) -> Arc<TableDir> {
+        let Self { inline_bytes_max, cache_bytes, .. } = *self;
+        TableDir::new(
+            disk,
+            TableOptions { inline_bytes_max, cache_bytes, run_bytes: 2000, ..TableOptions::new("edge/table") },
+        )
+    }
+
+    pub fn lose_table(&self) {
+        self.remove_files("edge/table");
+    }
+
+    /// Flips a bit in the middle of the table's pages.
+    pub fn damage_table(&self) {
+        for path in self.files("edge/table").iter().filter(|path| !path.ends_with("index")) {
+            let _ = self.disk.corrupt(path, self.disk.read(path).unwrap().len() as u64 / 2, 1);
+        }
     }
 
     pub fn files(&self, part: &str) -> Vec<PathBuf> {
@@ -391,5 +205,13 @@ pub fn error_name(result: Result<HandleOutcome, FeedError>) -> &'static str {
 
 /// Passes `core` a message that it must accept.
 pub fn deliver(core: &mut FollowerCore, message: SubscribeDown) -> HandleOutcome {
-    core.handle(vec![message]).unwrap()
+    let outcome = core.handle(vec![message]).unwrap();
+    maintain(core);
+    outcome
+}
+
+/// Starts the work on the table that is due, and publishes its result.
+pub fn maintain(core: &mut FollowerCore) {
+    core.maintain_table(&Inline);
+    core.maintain_table(&Inline);
 }

@@ -22,7 +22,7 @@ use types::{
 };
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
-pub use edge::{Edge, deliver, error_name};
+pub use edge::{Edge, deliver, error_name, maintain};
 pub use links::{Dialer, Line, line, served};
 
 pub const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
@@ -408,8 +408,14 @@ pub fn checkpoint(signed: &Signed<CheckpointStatement>) -> SubscribeDown {
     down(Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: signed.encode() }))
 }
 
+/// Computes the root from the records, because an edge's state only repeats the signed one.
 pub fn position_and_state_root(served: &state::ServedState) -> (Position, Hash) {
-    (served.state.position(), served.state.state_root())
+    let copy = Propagated::from_records(served.state.head(), served.state.read_all().map(Result::unwrap));
+    (copy.position(), copy.state_root())
+}
+
+pub fn plan_cut(state: Propagated, signed: bytes::Bytes, base: Option<&feed::Cut>, chunk_bytes: usize) -> feed::Cut {
+    feed::Cut::plan(state, signed, base, chunk_bytes, table::Scratch::default()).unwrap()
 }
 
 /// Runs all tasks until each of them waits for time to pass.

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use feed::Cut;
 use state::{BatchStatement, ChangeSet, CheckpointStatement, Signed, SignedGeneration, Statement};
 use types::{ChainId, ClusterId, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{GenerationBegun, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use super::{Args, Failure};
 use crate::harness::{
-    CONTROL, START_MS, TestCluster, batch, checkpoint, down, key_of, other_key, put, recovery_key, signing_key,
+    CONTROL, START_MS, TestCluster, batch, checkpoint, down, key_of, other_key, plan_cut, put, recovery_key,
+    signing_key,
 };
 
 const WRONG: Hash = Hash::from_bytes([7; 32]);
@@ -86,7 +86,6 @@ fn batch_of(cluster: &TestCluster, held: usize, what: &str) -> Result<SubscribeD
         "other-signer-set" => batch(rest, Some(&signing_key().sign(good.statement, CONTROL, 2))),
         "other-cluster" => signed_again(|statement| statement.cluster = ClusterId::from_bytes([1; 16])),
         "other-chain-hash" => signed_again(|statement| statement.chain_hash = WRONG),
-        "other-state-root" => signed_again(|statement| statement.state_root = WRONG),
         "signature-of-later" => batch(&rest[..1], Some(&good)),
         "cut-off" => {
             let mut message = batch(rest, Some(&good));
@@ -170,7 +169,7 @@ fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<
         signed = other_key().sign(signed.statement, CONTROL, 1);
     }
 
-    let cut = Cut::new(state.clone(), signed.encode(), None, 300);
+    let cut = plan_cut(state.clone(), signed.encode(), None, 300);
     let mut begin = cut.begin(0);
     let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.make_chunk(index)).collect();
 

@@ -8,7 +8,7 @@ use feed::{
 };
 use futures::FutureExt;
 use seams::{
-    BoxFuture, Clock, Dial, DialError, Link,
+    BoxFuture, Clock, Dial, DialError, Disk, Link,
     sim::{ManualClock, SimEntropy},
 };
 use tokio::{
@@ -212,11 +212,10 @@ impl Node {
         }
         self.stream = None;
         self.machine.disk.crash(entropy);
-        self.machine.table.crash(entropy);
     }
 
     pub(super) fn corrupt(&mut self, part: &str, args: &mut Args<'_>) -> Result<(), Failure> {
-        let Edge { disk, table, .. } = &self.machine;
+        let Edge { disk, .. } = &self.machine;
         match part {
             "log" => self.machine.corrupt_content("edge/log/", format!("value of {};", args.number()?).as_bytes()),
             "mark" => {
@@ -226,13 +225,10 @@ impl Node {
                 disk.corrupt(self.machine.files("edge/snapshots").last().ok_or("no snapshot file")?, 200, 1)?
             }
             "table" => match args.next()?.as_str() {
-                "lacks-a-record" => table.tamper(|records| drop(records.pop_last())),
-                "changed" => table.tamper(|records| records.values_mut().last().unwrap()[0] ^= 1),
-                "moved" => table.tamper(|records| {
-                    let (_, value) = records.pop_last().unwrap();
-                    *records.values_mut().last().unwrap() = value;
-                }),
-                "headless" => table.tamper(|records| drop(records.remove(&[0][..]))),
+                "pages" => self.machine.damage_table(),
+                "index" => disk.corrupt("edge/table/index".as_ref(), 100, 1)?,
+                "no-pages" => disk.remove_file(&self.machine.files("edge/table")[0])?,
+                "no-index" => self.machine.remove_files("edge/table/index"),
                 other => return Err(format!("no such damage: {other}").into()),
             },
             other => return Err(format!("no such part: {other}").into()),
@@ -243,12 +239,9 @@ impl Node {
     pub(super) fn wipe(&mut self, part: &str) -> Result<(), Failure> {
         match part {
             "log" => self.machine.remove_files("edge/log/"),
-            "table" => self.machine.table.clear(),
+            "table" => self.machine.lose_table(),
             "snapshots" => self.machine.remove_files("edge/snapshots"),
-            "disk" => {
-                self.machine.remove_files("edge");
-                self.machine.table.clear();
-            }
+            "disk" => self.machine.remove_files("edge"),
             "past" => self.machine.remove_files("edge/past"),
             other => return Err(format!("no such part: {other}").into()),
         }
