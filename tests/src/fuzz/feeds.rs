@@ -91,7 +91,9 @@ fn begin_snapshot(state: &state::State) -> Option<(SnapshotBegin, SnapshotChunk)
     /// The size of a snapshot chunk: small enough for short inputs, and large enough to hold several buckets.
     const CHUNK_BYTES: usize = 1000;
 
-    let cut = |signed| Cut::new(state.propagated().clone(), signed, None, CHUNK_BYTES);
+    let cut = |signed| {
+        Cut::plan(state.propagated().clone(), signed, None, CHUNK_BYTES, Default::default()).expect("it is in memory")
+    };
     let unsigned = cut(Bytes::new());
     let statement = BatchStatement {
         cluster: CLUSTER,

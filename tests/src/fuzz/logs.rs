@@ -1,4 +1,4 @@
-//! Fuzzes the `storage` file formats: log segments and marks, snapshot files, large-value files and table records.
+//! Fuzzes file formats: log segments and marks, snapshot files, and a table's index and pages.
 //!
 //! A `segment_log` input is a whole directory. Each file is encoded as name length (1 byte), name, content length
 //! (4 bytes), content.
@@ -16,7 +16,9 @@ use std::{
 use bytes::Bytes;
 use seams::{Disk, OpenMode, sim::SimDisk};
 use sha2::{Digest, Sha256};
-use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotDir, SnapshotReader, SplitTable, ValueFiles, completion};
+use state::{Key, Layer, ReadMode};
+use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotDir, SnapshotReader, completion};
+use table::{Table, TableDir, TableOptions, TableWriter};
 
 use super::{Outcome, Target, round_trip};
 
@@ -25,8 +27,7 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new("snapshot_file", snapshot_seeds, fuzz_snapshot)
         .with_repair(repair_snapshot)
         .with_limits(LENGTH_MAX, 4 << 20),
-    Target::new("value_file", value_seeds, fuzz_value).with_repair(repair_value),
-    Target::new("table_record", table_record_seeds, fuzz_table_record).with_repair(repair_table_record),
+    Target::new("table_pages", table_seeds, fuzz_table),
     Target::new("chain_points", chain_point_seeds, |bytes| {
         round_trip(bytes, feed::decode_chain_points, |points| feed::encode_chain_points(points).to_vec(), "marks")
     })
@@ -265,84 +266,31 @@ fn repair_snapshot(input: &mut [u8]) {
     put_crc(input, footer + 56, crc);
 }
 
-const KEY: [u8; 33] = [9; 33];
-
-fn split_table(disk: &SimDisk) -> SplitTable {
-    SplitTable::new(Box::new(storage::MemTable::default()), ValueFiles::new(Arc::new(disk.clone()), "values", KEY[0]))
-}
-
-fn value_path(disk: &SimDisk) -> std::path::PathBuf {
-    disk.files().into_iter().find(|path| path.starts_with("values")).expect("the value's file")
-}
-
-fn disk_with_value() -> SimDisk {
-    use seams::{Table, TableBatch};
+/// Input layout: length of the index (1 byte), index, page. The hashes that would reject a mutation are skipped.
+fn table_seeds() -> Vec<Vec<u8>> {
+    /// The header, the MAC and the table's number.
+    const INDEX_START: usize = 9 + 32 + 8;
     let disk = SimDisk::new();
-    let mut batch = TableBatch::default();
-    batch.put(KEY.to_vec(), b"a value".to_vec());
-    split_table(&disk).write(&batch).expect("written");
-    disk
+    let fill = |writer: &mut TableWriter| {
+        (0..4).try_for_each(|number| writer.put(&Key::from_bytes([9, number]), (number != 2).then_some(b"record")))
+    };
+    let tables = TableDir::new(Arc::new(disk.clone()), TableOptions::new("table"));
+    tables.replace(Bytes::from_static(b"meta"), fill, |_, ()| Ok(())).expect("written");
+
+    let [index, page] = ["table/index", "table/1"].map(|file| disk.read(Path::new(file)).expect("the file"));
+    vec![[&[(index.len() - INDEX_START) as u8], &index[INDEX_START..], &page].concat()]
 }
 
-fn value_seeds() -> Vec<Vec<u8>> {
-    let disk = disk_with_value();
-    vec![disk.read(&value_path(&disk)).expect("the file")]
-}
+fn fuzz_table(input: &[u8]) -> Outcome {
+    let parts = input.split_first().and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)));
+    let Some(table) = parts.and_then(|(index, page)| Table::from_unverified(index, page)) else {
+        return Outcome::Rejected("no index".into());
+    };
 
-fn fuzz_value(bytes: &[u8]) -> Outcome {
-    use seams::Table;
-    let disk = disk_with_value();
-    let file = disk.open(&value_path(&disk), OpenMode::Write).expect("the file");
-    file.set_len(bytes.len() as u64).and_then(|()| file.write_all_at(bytes, 0)).expect("written");
-
-    match split_table(&disk).get(&KEY) {
-        Ok(Some(value)) => {
-            assert!(bytes.ends_with(&value), "a value that was never there");
-            Outcome::Read("value".into())
-        }
-        Ok(None) => Outcome::Rejected("no value".into()),
-        Err(error) => Outcome::Rejected(error.to_string()),
+    match table.read_all().try_for_each(|record| table.get(&record?.0, ReadMode::Blocking).map(drop)) {
+        Ok(()) => Outcome::Read("table".into()),
+        Err(_) => Outcome::Rejected(table.describe_failure().expect("a failure marks the table").into()),
     }
-}
-
-fn repair_value(input: &mut [u8]) {
-    let Some(value) = input.get(9..) else { return };
-    let crc =
-        crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&(KEY.len() as u32).to_le_bytes()), &KEY), value);
-    put_crc(input, 5, crc);
-}
-
-/// Input layout: key length (1 byte), key, and the record as stored in sled.
-fn table_record_seeds() -> Vec<Vec<u8>> {
-    let record =
-        |key: &[u8], value: &[u8]| [&[key.len() as u8][..], key, &storage::table::encode_record(key, value)].concat();
-    vec![record(b"a", b""), record(&KEY, b"a value"), record(&[0; 200], &[7; 3000])]
-}
-
-fn table_record_parts(input: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = input.split_first()?;
-    rest.split_at_checked(usize::from(*length))
-}
-
-fn fuzz_table_record(input: &[u8]) -> Outcome {
-    let Some((key, stored)) = table_record_parts(input) else { return Outcome::Rejected("no record".into()) };
-    match storage::table::decode_record("get", key, stored) {
-        Ok(value) => {
-            assert_eq!(storage::table::encode_record(key, value), stored, "a record has one form");
-            Outcome::Read("record".into())
-        }
-        Err(error) => Outcome::Rejected(error.to_string()),
-    }
-}
-
-fn repair_table_record(input: &mut [u8]) {
-    let Some((key, stored)) = table_record_parts(input) else { return };
-    let Some(value) = stored.get(5..) else { return };
-
-    let at = 1 + key.len();
-    let crc =
-        crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&(key.len() as u32).to_le_bytes()), key), value);
-    put_crc(input, at + 1, crc);
 }
 
 fn chain_point_seeds() -> Vec<Vec<u8>> {

@@ -109,7 +109,7 @@ macro_rules! targets {
 targets! {
     command change_set record key audit_entry statement state sealed_value
     key_wrap envelope opened_value node_public_key key_file token_text
-    segment_log snapshot_file value_file table_record chain_points
+    segment_log snapshot_file table_pages chain_points
     raft_stored raft_sent feed_stored backup backup_content
     requests replies frames feed_sent snapshot_chunk
     rest_parts rest_request

@@ -1,20 +1,15 @@
-//! Tests that the log and table survive a clean shutdown and `kill -9`.
+//! Tests that the log survives a clean shutdown and `kill -9`.
 
 use std::{
     io::{self, BufRead, BufReader, Write},
     path::Path,
     process::{Command, Stdio},
     sync::Arc,
-    time::Duration,
 };
 
 use bytes::Bytes;
 use disk::RealDisk;
-use seams::{Table as _, TableBatch};
-use storage::{
-    Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotDir, SnapshotReader, WriteBehind,
-    WriteBehindOptions, completion, open_or_set_aside,
-};
+use storage::{Drive, LogOptions, LogReader, LogWriter, Slot, SnapshotDir, SnapshotReader, completion};
 
 fn open(dir: &Path) -> (LogWriter, LogReader) {
     let options =
@@ -98,14 +93,6 @@ fn child_that_writes_until_it_is_killed() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let (log, reader) = open(dir);
-        let table =
-            open_or_set_aside(&dir.join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap().table;
-        let behind = WriteBehind::start(
-            Box::new(table),
-            WriteBehindOptions { linger: Duration::ZERO, ..WriteBehindOptions::default() },
-            Drive::Thread,
-        )
-        .unwrap();
 
         loop {
             let index = reader.next_index();
@@ -119,24 +106,16 @@ fn child_that_writes_until_it_is_killed() {
                 log.purge_before(index - 300, Bytes::new(), Box::new(drop)).await.unwrap();
             }
 
-            let mut batch = TableBatch::default();
-            batch.put("position", end.to_le_bytes());
-            for key in 0..20u64 {
-                batch.put((end * 3 + key).to_le_bytes()[..1].to_vec(), end.to_le_bytes().repeat(40));
-            }
-            batch.put("copy", end.to_le_bytes());
-            behind.push(end, batch).await.unwrap();
-
             if index % 3 == 0 {
                 durable.await.unwrap();
-                writeln!(io::stdout(), "acknowledged {end} {}", behind.durable().mark).unwrap();
+                writeln!(io::stdout(), "acknowledged {end}").unwrap();
             }
         }
     });
 }
 
 #[test]
-fn acknowledged_log_and_table_writes_survive_sigkill() {
+fn acknowledged_log_writes_survive_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..3 {
         let mut child = Command::new(std::env::current_exe().unwrap())
@@ -147,16 +126,11 @@ fn acknowledged_log_and_table_writes_survive_sigkill() {
             .unwrap();
 
         let mut acknowledged = 0;
-        let mut written = 0;
         let mut seen = 0;
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         for line in lines.by_ref().map_while(Result::ok) {
-            let Some(numbers) = line.split_once("acknowledged ").and_then(|(_, numbers)| numbers.split_once(' '))
-            else {
-                continue;
-            };
-            acknowledged = numbers.0.parse::<u64>().unwrap();
-            written = numbers.1.parse::<u64>().unwrap();
+            let Some((_, number)) = line.split_once("acknowledged ") else { continue };
+            acknowledged = number.parse::<u64>().unwrap();
             seen += 1;
             if seen > 100 + round * 13 {
                 break;
@@ -172,16 +146,5 @@ fn acknowledged_log_and_table_writes_survive_sigkill() {
         let held = reader.read(0..u64::MAX, usize::MAX).unwrap();
         assert!(held.iter().all(|(index, bytes)| *bytes == entry(*index)));
         log.close().unwrap();
-
-        let opened =
-            open_or_set_aside(&dir.path().join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap();
-        assert!(opened.set_aside.is_none(), "{:?}", opened.set_aside);
-        let table: SledTable = opened.table;
-        let number = |key: &str| {
-            table.reader().get(key.as_bytes()).unwrap().map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
-        };
-        // The table may have the last batches before the log does, because neither waits for the other.
-        assert_eq!(number("position"), number("copy"));
-        assert!(number("position") >= written);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests the log, tables and snapshot files on a real file system.
+//! Tests the log and snapshot files on a real file system.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "test helpers panic on failure")]
 
