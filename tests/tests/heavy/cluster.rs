@@ -18,4 +18,5 @@ mod rolling;
 mod rollouts;
 mod rotation;
 mod stalls;
+mod tables;
 mod tree_receipts;

@@ -1,5 +1,4 @@
-//! Tests large values on a running edge. The edge stores each in its own file, and must recover it if that file or the
-//! sled database is corrupt.
+//! Tests large values on a running edge, which must recover them if sled's files are corrupt.
 
 use std::{
     fs,
@@ -9,11 +8,12 @@ use std::{
 
 use cluster::{TestCluster, options};
 use edge::Edge;
+use runtime::config::ByteSize;
 use wire::ErrorKind;
 
 use crate::{
     cluster,
-    serve::{TIMEOUT, get, http, read, wait_for_http},
+    serve::{TIMEOUT, get, read, wait_for_http},
 };
 
 /// Returns a value of the maximum size, which differs for each seed.
@@ -34,8 +34,6 @@ async fn stopped_cluster() -> TestCluster {
 
     let found = read(&edge, get(&cluster, "LARGE", Some(position), None)).await.unwrap();
     assert_eq!(found.value, large(2).as_bytes(), "served from the moment it is shown");
-    let held = edge.serving().served_state().unwrap().state.bytes();
-    assert!(held < 32 << 10, "{held} bytes in memory for three values of 64 KiB");
 
     wait_for_http(&edge, "/readyz", "HTTP/1.1 200").await;
     edge.shutdown(TIMEOUT).await.unwrap();
@@ -48,9 +46,8 @@ async fn assert_serves_both(cluster: &TestCluster, edge: &Edge) {
     assert_eq!(read(edge, get(cluster, "OTHER", None, None)).await.unwrap().value, large(3).as_bytes());
 }
 
-fn value_files(data: &Path) -> Vec<PathBuf> {
-    let list = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    list(data.join("values")).flat_map(list).collect()
+fn find_sled(data: &Path) -> PathBuf {
+    fs::read_dir(data.join("table")).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap()
 }
 
 /// Flips a bit every 20,000 bytes, in place.
@@ -71,10 +68,10 @@ async fn large_values_survive_table_loss_and_corruption() {
     let corruptions: [Corruption; 6] = [
         |_| {},
         |data| fs::remove_dir_all(data.join("table")).unwrap(),
-        |data| fs::remove_dir_all(data.join("values")).unwrap(),
-        |data| fs::remove_file(&value_files(data)[0]).unwrap(),
-        |data| corrupt(&value_files(data)[0]),
-        |data| corrupt(&data.join("table/db")),
+        |data| fs::remove_dir_all(find_sled(data)).unwrap(),
+        |data| fs::remove_file(data.join("table/index")).unwrap(),
+        |data| fs::write(find_sled(data).join("db"), "").unwrap(),
+        |data| corrupt(&find_sled(data).join("db")),
     ];
 
     for apply in corruptions {
@@ -82,7 +79,7 @@ async fn large_values_survive_table_loss_and_corruption() {
         let edge = cluster.edge().await;
         assert_serves_both(&cluster, &edge).await;
         edge.shutdown(TIMEOUT).await.unwrap();
-        assert!(value_files(&cluster.data()).len() >= 2);
+        assert!(find_sled(&cluster.data()).join("db").metadata().unwrap().len() > 3 * 65_536);
     }
 
     // The edge can store new changes after rebuilding its table.
@@ -112,10 +109,13 @@ async fn edge_with_empty_disk_refetches_large_values() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn value_files_corrupted_at_runtime_are_never_served() {
-    const VALUES: u8 = 40;
+async fn values_corrupted_at_runtime_are_never_served() {
+    // A smaller table would be read into sled's cache at startup.
+    const VALUES: u8 = 90;
     let mut cluster = TestCluster::start().await;
-    let config = cluster.config(Vec::new());
+    let mut config = cluster.config(Vec::new());
+    config.limits.log_segment_bytes = ByteSize::from_mib(1);
+    config.limits.log_bytes_max = ByteSize::from_mib(1);
     let edge = Edge::start(options(config.clone())).await.unwrap();
 
     let name = |number: u8| format!("V{number}");
@@ -133,20 +133,19 @@ async fn value_files_corrupted_at_runtime_are_never_served() {
         );
     }
 
-    // Wait until all values are in the table and none is left in memory.
     let written = async {
-        while !http(&edge, "/metrics").await.contains("cinnabar_feed_values_waiting_bytes 0\n") {
+        while edge.serving().served_state().unwrap().state.layers()[0].stored_bytes() <= 4 << 20 {
             cluster.tick();
+            tokio::task::yield_now().await;
         }
     };
     tokio::time::timeout(TIMEOUT, written).await.unwrap();
     edge.shutdown(TIMEOUT).await.unwrap();
 
     let edge = Edge::start(options(config)).await.unwrap();
-    for file in value_files(&cluster.data()).iter().step_by(3) {
-        corrupt(file);
-    }
+    corrupt(&find_sled(&cluster.data()).join("db"));
 
+    let mut failures = 0;
     let heals = async {
         loop {
             cluster.tick();
@@ -157,7 +156,10 @@ async fn value_files_corrupted_at_runtime_are_never_served() {
                         assert_eq!(found.value, large(number).as_bytes());
                         correct += 1;
                     }
-                    Err(kind) => assert_eq!(kind, ErrorKind::Unavailable),
+                    Err(kind) => {
+                        assert_eq!(kind, ErrorKind::Unavailable);
+                        failures += 1;
+                    }
                 }
             }
 
@@ -168,5 +170,6 @@ async fn value_files_corrupted_at_runtime_are_never_served() {
         }
     };
     tokio::time::timeout(TIMEOUT, heals).await.unwrap();
+    assert!(failures > 0);
     edge.shutdown(TIMEOUT).await.unwrap();
 }

@@ -1,16 +1,16 @@
 //! The limits on stored data, as operators meet them.
 
 use tests::{
-    process::{Fleet, FleetOptions, Tier, until},
+    process::{Fleet, FleetOptions, Tier},
     support::{
         apps::AppCluster,
-        fleet::{find_observation, metric, until_diagnosed, until_healthy},
+        fleet::{metric, until_diagnosed, until_healthy},
         stalls::until_denied,
     },
 };
 use wire::ErrorKind;
 
-/// A `.env` file with 100 values of 1,900 bytes, which edges keep in memory.
+/// A `.env` file with 100 values of 1,900 bytes, which edges cache.
 fn make_junk(round: usize) -> String {
     (0..100).map(|number| format!("JUNK_{number}={round:01900}\n")).collect()
 }
@@ -20,51 +20,29 @@ async fn read_bytes(cluster: &AppCluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_with_a_full_index_recover_after_a_deletion() {
+async fn edge_serves_a_replica_that_is_larger_than_its_cache() {
     let edge = "\n[limits]\nindex_bytes_max = \"1MiB\"\n".to_owned();
     let mut fleet = Fleet::start_with(1, 1, FleetOptions { edge, direct: true, ..FleetOptions::default() }).await;
     fleet.add_to_tree("relay", Tier::Relay, &[]).await;
-    fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
     let operator = fleet.operator();
     operator.until_live(operator.create_bound("REVOKED", b"secret").await).await;
 
-    // The edge's own limit is a fault, but it stops no write.
     let mut cluster = AppCluster::from_fleet(fleet).await;
-    let report = until_diagnosed(&cluster.fleet, &[("edge_limit_low", "edge-1")]).await;
-    assert_eq!(report["safe"], false);
     cluster.ok("store create junk").await;
-    for round in 0..7 {
+    for round in 0..12 {
         cluster.expect(0, &make_junk(round), "secret import junk - --update").await;
     }
+    cluster.ok("bind worker/web LAST=junk/JUNK_99").await;
     operator.unbind("REVOKED").await;
+    cluster.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
 
-    until("doctor to name the full index", async || {
-        let report = until_diagnosed(&cluster.fleet, &[("edge_limit_low", "edge-1")]).await;
-        let seen = find_observation(&report, "edge_limit_low", "edge-1").unwrap_or_default();
-        if seen.contains("full index") { Ok(()) } else { Err(report.to_string()) }
-    })
-    .await;
-    until("the edge to name its full index", async || match cluster.fleet.server("edge-1").health("/readyz") {
-        Ok((200, page)) if page.contains("this edge's index is full") => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
-    .await;
-
-    // Its retries download no snapshot that it would have to reject.
-    until("the edge to retry", async || {
-        let log = cluster.fleet.server("edge-1").log();
-        if log.matches("index_full").count() > 3 { Ok(()) } else { Err(log) }
-    })
-    .await;
-    let count_sent = || metric(&cluster.fleet, "control-1", "cinnabar_feed_snapshot_sent_bytes_total");
-    assert_eq!(count_sent(), None);
-
-    cluster.ok("store delete junk --force --yes").await;
     for edge in ["edge-1", "edge-2"] {
         until_denied(&cluster.fleet, edge, "REVOKED", ErrorKind::NotBound).await;
+        cluster.fleet.stop(edge).await;
+        cluster.fleet.start_node(edge).await;
+        assert_eq!(cluster.fleet.reader(edge).get("LAST").await.unwrap().value, format!("{:01900}", 11).as_bytes());
     }
-    assert!(count_sent().is_some());
-    cluster.ok("quota set --cluster-bytes 512KiB").await;
+    assert!(metric(&cluster.fleet, "relay", "cinnabar_feed_snapshot_sent_bytes_total").is_some());
     until_healthy(&cluster.fleet).await;
 }
 
