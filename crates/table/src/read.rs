@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use state::{ChainHead, Content, Entries, Key, Keyspace, Layer, Propagated, ReadError, ReadMode};
 
 use crate::{
@@ -14,8 +15,11 @@ use crate::{
     store::{MemoryStore, Store},
 };
 
+/// An open sled takes about this much memory. A smaller table closes it once everything is cached.
+const CLOSED_TABLE_BYTES_MAX: u64 = 8 << 20;
+
 pub struct Table {
-    store: Arc<dyn Store>,
+    store: Mutex<Option<Arc<dyn Store>>>,
     pub(crate) index: Index,
     pub(crate) cache: Cache,
     /// The weight of the pages that lookups read.
@@ -28,7 +32,13 @@ impl Table {
         index.pages.shrink_to_fit();
         let paged = index.pages.iter().filter(|page| Keyspace::is_paged(&page.bound));
         let paged_bytes = paged.map(|page| u64::from(page.weight)).sum();
-        Self { store, cache: Cache::new(index.pages.len()), index, paged_bytes, failure: OnceLock::new() }
+        Self {
+            store: Mutex::new(Some(store)),
+            cache: Cache::new(index.pages.len()),
+            index,
+            paged_bytes,
+            failure: OnceLock::new(),
+        }
     }
 
     /// Builds a table from an encoded index and the bytes of its first pages, as if both were authentic. For fuzzing.
@@ -51,9 +61,17 @@ impl Table {
 
     /// Fills the cache, if the whole table fits. A failure marks the table.
     pub fn preload(&self) {
-        if self.paged_bytes <= self.cache.capacity() {
-            let mut paged = self.index.pages.iter().enumerate().filter(|(_, page)| Keyspace::is_paged(&page.bound));
-            let _ = paged.try_for_each(|(number, _)| self.read_page(number, ReadMode::Blocking).map(drop));
+        let Index { pages, stored_bytes, .. } = &self.index;
+        let capacity = self.cache.capacity();
+        if self.paged_bytes > capacity {
+            return;
+        }
+
+        let has_large_values = *stored_bytes > pages.iter().map(|page| u64::from(page.location.len)).sum();
+        let may_close = !has_large_values && *stored_bytes <= capacity.min(CLOSED_TABLE_BYTES_MAX);
+        let mut wanted = (0..pages.len()).filter(|number| may_close || Keyspace::is_paged(&pages[*number].bound));
+        if wanted.all(|number| self.read_page(number, ReadMode::Blocking).is_ok()) && may_close {
+            self.store.lock().take();
         }
     }
 
@@ -90,7 +108,11 @@ impl Table {
         }
 
         let info = &self.index.pages[number];
-        let page = Page(self.read_verified(&info.location, mode)?);
+        let page = match self.read_verified(&info.location, mode) {
+            Ok(bytes) => Page(bytes),
+            // Another thread may have cached the page meanwhile, and closed the store.
+            Err(error) => return self.cache.get(number).ok_or(error),
+        };
         if mode != ReadMode::Bulk {
             self.cache.insert(number, page.clone(), info.weight.into());
         }
@@ -110,7 +132,8 @@ impl Table {
             return Err(ReadError::NotCached);
         }
 
-        let bytes = self.store.read(location.address, location.len as usize).map_err(|error| self.fail(error))?;
+        let store = self.store.lock().clone().ok_or(ReadError::Failed)?;
+        let bytes = store.read(location.address, location.len as usize).map_err(|error| self.fail(error))?;
         if blake3::hash(&bytes) == location.hash { Ok(bytes) } else { Err(self.fail("stored bytes have changed")) }
     }
 

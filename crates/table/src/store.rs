@@ -51,8 +51,8 @@ impl Engine {
     }
 
     pub(crate) fn open_file(self, disk: &dyn Disk, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn Store>> {
-        let file = Closing { open: Some(disk.open(path, mode)?), in_background: !matches!(self, Self::Simulated) };
-        Ok(Arc::new(FileStore { file, len: AtomicU64::new(0) }))
+        let file = Some(disk.open(path, mode)?);
+        Ok(Arc::new(FileStore { file, len: AtomicU64::new(0), may_use_threads: !matches!(self, Self::Simulated) }))
     }
 
     /// Removes a file or a database. Handles that are open keep working.
@@ -64,48 +64,42 @@ impl Engine {
     }
 }
 
-/// Closes a handle on another thread. That can wait for the disk, and any lookup may be a table's last user.
-struct Closing<T: Send + 'static> {
-    open: Option<T>,
-    in_background: bool,
+struct FileStore {
+    /// `None` only while it is dropped.
+    file: Option<Box<dyn DiskFile>>,
+    len: AtomicU64,
+    may_use_threads: bool,
 }
 
-impl<T: Send + 'static> Closing<T> {
-    fn get(&self) -> io::Result<&T> {
-        self.open.as_ref().ok_or_else(|| io::Error::other("the table is closed"))
+impl FileStore {
+    fn file(&self) -> io::Result<&dyn DiskFile> {
+        self.file.as_deref().ok_or_else(|| io::Error::other("the table is closed"))
     }
 }
 
-impl<T: Send + 'static> Drop for Closing<T> {
+impl Drop for FileStore {
+    /// Closing a deleted file can wait for the disk, and any lookup may be a run's last user.
     fn drop(&mut self) {
-        if let Some(open) = self.open.take_if(|_| self.in_background) {
-            // If no thread can be started, the handle is closed on this one.
-            let _ = std::thread::Builder::new().name("table".into()).spawn(move || {
-                drop(open);
-                sled::collect_garbage();
-            });
+        if let Some(file) = self.file.take_if(|_| self.may_use_threads) {
+            // If no thread can be started, the file is closed on this one.
+            let _ = std::thread::Builder::new().name("table".into()).spawn(move || drop(file));
         }
     }
-}
-
-struct FileStore {
-    file: Closing<Box<dyn DiskFile>>,
-    len: AtomicU64,
 }
 
 impl Store for FileStore {
     fn append(&self, bytes: &[u8]) -> io::Result<u64> {
         let address = self.len.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.file.get()?.write_all_at(bytes, address).map(|()| address)
+        self.file()?.write_all_at(bytes, address).map(|()| address)
     }
 
     fn read(&self, address: u64, len: usize) -> io::Result<Bytes> {
         let mut bytes = vec![0; len];
-        self.file.get()?.read_exact_at(&mut bytes, address).map(|()| bytes.into())
+        self.file()?.read_exact_at(&mut bytes, address).map(|()| bytes.into())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.get()?.sync_data()
+        self.file()?.sync_data()
     }
 }
 

@@ -14,27 +14,41 @@ use std::{
     fs::{File, TryLockError},
     io,
     path::Path,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    thread,
     time::Duration,
 };
 
 use bytes::Bytes;
 use seams::OpenMode;
 
-use super::{Closing, Store};
+use super::Store;
 
 /// sled splits a leaf at 17 keys, and leaves this many in the lower half.
 const KEYS_PER_LEAF: u8 = 9;
 /// A shard of sled's cache evicts once in 64 accesses. Repeating an access once for this many bytes therefore limits the
 /// excess to 128 KiB for each of the 256 shards.
 const BYTES_PER_ACCESS: usize = 2048;
+/// An exiting thread purges the memory that it has freed at least 10 ms earlier.
+const PURGE_DELAY: Duration = Duration::from_millis(200);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const LOCK_POLLS_MAX: usize = 1000;
 
 pub(super) struct SledStore {
-    /// The database and its data file. sled's flush neither makes the file's length durable nor empties the disk's cache.
-    handles: Closing<(sled::Db, File)>,
+    handles: Arc<Handles>,
+    /// Dropping this, after `handles`, makes the database's thread close it.
+    _in_use: SyncSender<()>,
     next_address: AtomicU64,
+}
+
+struct Handles {
+    db: sled::Db,
+    /// sled's flush neither makes this file's length durable nor empties the disk's cache.
+    data: File,
 }
 
 impl SledStore {
@@ -45,8 +59,11 @@ impl SledStore {
         }
 
         let config = sled::Config::new().path(dir).cache_capacity(cache_bytes).flush_every_ms(None);
-        let handles = (open_on_new_thread(&config)?, File::open(data)?);
-        let store = Self { handles: Closing { open: Some(handles), in_background: true }, next_address: 0.into() };
+        let (opened, opening) = sync_channel(1);
+        let (in_use, released) = sync_channel(0);
+        thread::Builder::new().name("table".into()).spawn(move || own_database(config, &data, &opened, &released))?;
+        let handles = opening.recv().map_err(io::Error::other)??;
+        let store = Self { handles, _in_use: in_use, next_address: 0.into() };
 
         if mode == OpenMode::CreateNew {
             store.call(|db| insert_empty_keys(db, 0))?;
@@ -57,8 +74,7 @@ impl SledStore {
     }
 
     fn call<T>(&self, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> io::Result<T> {
-        let (db, _) = self.handles.get()?;
-        catch_failure(|| call(db))
+        catch_failure(|| call(&self.handles.db))
     }
 }
 
@@ -82,7 +98,7 @@ impl Store for SledStore {
 
     fn sync(&self) -> io::Result<()> {
         self.call(|db| db.flush())?;
-        self.handles.get()?.1.sync_data()
+        self.handles.data.sync_data()
     }
 }
 
@@ -105,18 +121,28 @@ fn catch_failure<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     Ok(seams::contained(call).map_err(|_| io::Error::other("sled panicked"))??)
 }
 
-/// sled's first start allocates 20 MiB of zeroed histograms that it never uses. On a new thread, mimalloc takes them
-/// from a fresh segment and leaves them untouched. On any other thread, they would all become resident.
-fn open_on_new_thread(config: &sled::Config) -> io::Result<sled::Db> {
-    let open = || catch_failure(|| config.open());
-    std::thread::scope(|scope| match std::thread::Builder::new().name("table".into()).spawn_scoped(scope, open) {
-        Ok(opening) => opening.join().unwrap_or_else(|_| Err(io::Error::other("sled panicked"))),
-        Err(_) => open(),
-    })
+/// Opens and closes a database on a new thread, to save memory. sled allocates 4 MiB of zeros for each database, and
+/// 20 MiB for the first, and hardly uses them. mimalloc leaves them untouched only in a fresh segment, and returns them
+/// to the system only through the thread that allocated them.
+fn own_database(
+    config: sled::Config,
+    data: &Path,
+    opened: &SyncSender<io::Result<Arc<Handles>>>,
+    released: &Receiver<()>,
+) {
+    match catch_failure(move || config.open()).and_then(|db| Ok(Arc::new(Handles { db, data: File::open(data)? }))) {
+        Ok(handles) => {
+            let _ = opened.send(Ok(handles.clone()));
+            let _ = released.recv();
+        }
+        Err(error) => drop(opened.send(Err(error))),
+    }
+    collect_garbage();
+    thread::sleep(PURGE_DELAY);
 }
 
 /// sled frees memory and closes files through an epoch-based collector, which runs only while sled is used.
-pub(super) fn collect_garbage() {
+fn collect_garbage() {
     for _ in 0..16 {
         crossbeam_epoch::pin().flush();
     }
@@ -130,7 +156,7 @@ fn wait_until_unlocked(file: &File) -> io::Result<()> {
             Err(TryLockError::Error(error)) => return Err(error),
             Err(TryLockError::WouldBlock) => collect_garbage(),
         }
-        std::thread::sleep(LOCK_POLL_INTERVAL);
+        thread::sleep(LOCK_POLL_INTERVAL);
     }
     Err(io::Error::new(io::ErrorKind::ResourceBusy, "the table is still open"))
 }
