@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 
+use bytes::BytesMut;
 use parking_lot::Mutex;
 
-use crate::format::Page;
+use crate::format::{PAGE_BYTES, Page};
 
 pub(crate) struct Cache {
     /// One for each page, so that hits on different pages share no lock.
@@ -25,6 +26,20 @@ struct Queue {
     pages: VecDeque<(usize, u64)>,
     bytes: u64,
     bytes_max: u64,
+    /// The buffer of the last evicted page. mimalloc keeps freed memory for the thread that allocated it, so with new
+    /// buffers each reading thread could retain the size of the whole cache.
+    spare: Option<BytesMut>,
+}
+
+impl Queue {
+    fn copy_page(&mut self, page: &[u8]) -> Page {
+        let capacity = if page.len() > PAGE_BYTES / 8 * 7 { page.len().max(PAGE_BYTES) } else { page.len() };
+        let spare = self.spare.take_if(|spare| spare.capacity() == capacity);
+        let mut buffer = spare.unwrap_or_else(|| BytesMut::with_capacity(capacity));
+        buffer.clear();
+        buffer.extend_from_slice(page);
+        Page(buffer.freeze())
+    }
 }
 
 impl Cache {
@@ -48,8 +63,9 @@ impl Cache {
         slot.page.clone()
     }
 
-    pub(crate) fn insert(&self, number: usize, page: Page, weight: u64) {
+    pub(crate) fn insert(&self, number: usize, page: &[u8], weight: u64) {
         let mut queue = self.queue.lock();
+        let page = queue.copy_page(page);
         if self.slots[number].lock().page.replace(page).is_some() {
             return;
         }
@@ -66,7 +82,7 @@ impl Cache {
                 continue;
             }
 
-            slot.page = None;
+            queue.spare = slot.page.take().and_then(|page| page.0.try_into_mut().ok());
             queue.bytes -= weight;
             if oldest == number {
                 return;

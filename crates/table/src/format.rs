@@ -12,7 +12,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 /// A page is larger only if one entry is. With sled's header, it fills one of mimalloc's block sizes.
-const PAGE_BYTES: usize = (16 << 10) - 64;
+pub(crate) const PAGE_BYTES: usize = (16 << 10) - 64;
 const ENTRY_OVERHEAD: usize = 1 + 2 + 2;
 const LOCATION_BYTES: usize = 8 + 4 + 32;
 

@@ -45,7 +45,7 @@ impl Table {
     pub fn from_unverified(index: &[u8], page: &[u8]) -> Option<Self> {
         let table = Self::new(Arc::new(MemoryStore::default()), Index::decode(index)?);
         for number in 0..table.index.pages.len().min(2) {
-            table.cache.insert(number, Page(Bytes::copy_from_slice(page)), 0);
+            table.cache.insert(number, page, 0);
         }
         Some(table)
     }
@@ -114,7 +114,7 @@ impl Table {
             Err(error) => return self.cache.get(number).ok_or(error),
         };
         if mode != ReadMode::Bulk {
-            self.cache.insert(number, page.clone(), info.weight.into());
+            self.cache.insert(number, &page.0, info.weight.into());
         }
         Ok(page)
     }

@@ -30,10 +30,10 @@ use super::Store;
 
 /// sled splits a leaf at 17 keys, and leaves this many in the lower half.
 const KEYS_PER_LEAF: u8 = 9;
-/// A shard of sled's cache evicts once in 64 accesses. Repeating an access once for this many bytes therefore limits the
-/// excess to 128 KiB for each of the 256 shards.
-const BYTES_PER_ACCESS: usize = 2048;
-/// An exiting thread purges the memory that it has freed at least 10 ms earlier.
+/// A shard of sled's cache evicts once in 64 accesses. Repeating an access once for this many bytes therefore limits
+/// the excess to 64 KiB for each of the 256 shards.
+const BYTES_PER_ACCESS: usize = 1024;
+/// mimalloc returns memory to the system at the earliest 10 ms after it was freed.
 const PURGE_DELAY: Duration = Duration::from_millis(200);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const LOCK_POLLS_MAX: usize = 1000;
@@ -130,9 +130,13 @@ fn own_database(
     opened: &SyncSender<io::Result<Arc<Handles>>>,
     released: &Receiver<()>,
 ) {
+    let ballast = std::hint::black_box(Vec::<u8>::with_capacity(256 << 10));
     match catch_failure(move || config.open()).and_then(|db| Ok(Arc::new(Handles { db, data: File::open(data)? }))) {
         Ok(handles) => {
             let _ = opened.send(Ok(handles.clone()));
+            // mimalloc purges what opening has left behind only when this thread frees more, some time later.
+            let _ = released.recv_timeout(PURGE_DELAY);
+            drop(ballast);
             let _ = released.recv();
         }
         Err(error) => drop(opened.send(Err(error))),
