@@ -379,6 +379,9 @@ impl Holders {
     pub fn retire_exited(&mut self, now: Duration) {
         let Some(is_running) = self.is_running else { return };
         let last_seen_running = std::mem::replace(&mut self.checked_at, now);
+        // One process, such as a proxy, may read for thousands of consumers.
+        let mut known = BTreeMap::new();
+        let mut is_running = |pid| *known.entry(pid).or_insert_with(|| is_running(pid));
         let exited: Vec<_> =
             self.instances.extract_if(.., |key, _| key.origin.pid.is_some_and(|pid| !is_running(pid))).collect();
 
