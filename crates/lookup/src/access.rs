@@ -233,7 +233,10 @@ impl Accesses {
             tracked.refresh = Some(HolderRefresh { sequence, due: now.monotonic + delay });
 
             match (outcome, &tracked.names.denied) {
-                (AccessOutcome::Read(value), _) => self.holders.apply_read(reader, value, sequence, now),
+                (AccessOutcome::Read(value), _) => {
+                    let current_as_of = tracked.row.current_as_of.lock().take().map(|basis| *basis);
+                    self.holders.apply_read(reader, value, current_as_of, sequence, now);
+                }
                 (AccessOutcome::Denied { kind, .. }, &Some((secret, _))) => {
                     let denial = v1::SecretHolder { error: kind.name().to_owned(), ..reader.describe(now.wall) };
                     self.denials.retain(|(id, it)| {

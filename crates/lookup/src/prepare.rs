@@ -76,6 +76,9 @@ pub(crate) fn prepare(
     let id = permitted.id;
     let fallback = permitted.secret.current;
     let row = register_reader(serving, query, permitted, &chosen, delivery);
+    if let Some(row) = row.as_ref().filter(|_| version == fallback && rollout.is_none()) {
+        *row.current_as_of.lock() = basis.clone().map(Box::new);
+    }
 
     let client = Client { caller: caller.clone_for_cache(serving), consumer: reader };
 

@@ -223,13 +223,16 @@ impl Holder {
     }
 
     /// Returns true if the version is new to this holder.
-    fn add(&mut self, secret: SecretId, new: Holding) -> bool {
+    fn add(&mut self, secret: SecretId, mut new: Holding) -> bool {
         self.last_seen = self.last_seen.max(new.last_seen);
         let held = self.secrets.entry(secret).or_default();
-        let replaced = held.extract_if(.., |old| (old.tag, old.is_pinned) == (new.tag, new.is_pinned)).count();
+        let replaced = held.extract_if(.., |old| (old.tag, old.is_pinned) == (new.tag, new.is_pinned)).last();
+        if let Some(old) = replaced.as_ref().filter(|old| old.version == new.version) {
+            new.current_as_of = new.current_as_of.take().or_else(|| old.current_as_of.take()).into();
+        }
         held.reserve_exact(1);
         held.push(new);
-        replaced == 0
+        replaced.is_none()
     }
 
     /// Removes the holdings for which `is_gone` returns true. Returns true if there were any.
@@ -264,7 +267,14 @@ impl Holders {
         holder
     }
 
-    pub(super) fn apply_read(&mut self, reader: &Reader, value: &ServedValue, sequence: u64, now: Moment) {
+    pub(super) fn apply_read(
+        &mut self,
+        reader: &Reader,
+        value: &ServedValue,
+        current_as_of: Option<Basis>,
+        sequence: u64,
+        now: Moment,
+    ) {
         let Origin { kind, instance, .. } = &reader.origin;
         let secret = value.secret;
         if *kind == ReaderKind::Inspection
@@ -299,8 +309,13 @@ impl Holders {
         }
 
         let reread_at = (is_reread && !sends_reports).then_some(now.monotonic);
-        let holding =
-            Holding { is_pinned, reread_at, sequence, ..Holding::new(value.store, value.version, value.tag, now.wall) };
+        let holding = Holding {
+            is_pinned,
+            reread_at,
+            sequence,
+            current_as_of: current_as_of.into(),
+            ..Holding::new(value.store, value.version, value.tag, now.wall)
+        };
         self.changes += u64::from(self.find_or_add(reader).add(secret, holding));
     }
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use state::AccessItem;
+use state::{AccessItem, Basis};
 use types::{ConsumerRef, SecretId, SecretName, StoreId, Version};
 use wire::ErrorKind;
 
@@ -62,6 +62,8 @@ pub(crate) struct Row {
     /// versions a reader got last.
     sequence: AtomicU64,
     is_watched: AtomicBool,
+    /// Tells the holder that a lookup has found this version to be current, which saves an edge a read from disk.
+    pub(crate) current_as_of: Mutex<Option<Box<Basis>>>,
 }
 
 impl Row {
@@ -110,8 +112,13 @@ impl Shard {
         }
 
         *self.rows_by_consumer.entry(access.reader.consumer.clone()).or_default() += 1;
-        let row =
-            Arc::new(Row { access: Arc::new(access), count: 0.into(), sequence: 0.into(), is_watched: false.into() });
+        let row = Arc::new(Row {
+            access: Arc::new(access),
+            count: 0.into(),
+            sequence: 0.into(),
+            is_watched: false.into(),
+            current_as_of: Mutex::default(),
+        });
         self.rows.insert(row.access.clone(), row.clone());
         self.new_rows.push(row.clone());
         Some(row)
