@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! key                                      value
-//! address (8 bytes, big-endian), 0         a page or a large value
+//! address (8 bytes, big-endian), 0         a page or a large value; beyond 16 KiB, it continues at the next address
 //! address (8 bytes, big-endian), 1 to 8    empty
 //! ```
 //!
 //! The empty keys are inserted first, so that sled has split off a page's leaf before the page arrives. Each page is
-//! then written once, and read without its neighbours. A leaf also stays below 128 KiB, above which sled would use a
-//! separate file that it never syncs.
+//! then written once, and read without its neighbours. Leaves must stay small: sled caches at least 256 of them,
+//! and puts one over 128 KiB into a separate file that it never syncs.
 
 use std::{
     fs::{File, TryLockError},
@@ -27,12 +27,14 @@ use bytes::Bytes;
 use seams::OpenMode;
 
 use super::Store;
+use crate::format::PAGE_BYTES;
 
 /// sled splits a leaf at 17 keys, and leaves this many in the lower half.
 const KEYS_PER_LEAF: u8 = 9;
 /// A shard of sled's cache evicts once in 64 accesses. Repeating an access once for this many bytes therefore limits
 /// the excess to 64 KiB for each of the 256 shards.
 const BYTES_PER_ACCESS: usize = 1024;
+const ACCESSES_MAX: usize = 32;
 /// mimalloc returns memory to the system at the earliest 10 ms after it was freed.
 const PURGE_DELAY: Duration = Duration::from_millis(200);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -76,24 +78,42 @@ impl SledStore {
     fn call<T>(&self, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> io::Result<T> {
         catch_failure(|| call(&self.handles.db))
     }
+
+    fn append_piece(&self, piece: &[u8], total_len: usize) -> io::Result<()> {
+        let address = self.next_address.fetch_add(1, Ordering::Relaxed);
+        self.call(|db| {
+            insert_empty_keys(db, address + 1)?;
+            db.insert(encode_key(address, 0), piece)?;
+            speed_up_eviction(db, address, total_len)
+        })
+    }
+
+    fn read_piece(&self, address: u64, total_len: usize) -> io::Result<sled::IVec> {
+        let found = self.call(|db| {
+            let found = db.get(encode_key(address, 0))?;
+            speed_up_eviction(db, address, total_len).map(|()| found)
+        })?;
+        found.ok_or_else(|| io::Error::other("a page is missing"))
+    }
 }
 
 impl Store for SledStore {
     fn append(&self, bytes: &[u8]) -> io::Result<u64> {
-        let address = self.next_address.fetch_add(1, Ordering::Relaxed);
-        self.call(|db| {
-            insert_empty_keys(db, address + 1)?;
-            db.insert(encode_key(address, 0), bytes)?;
-            speed_up_eviction(db, address, bytes.len()).map(|()| address)
-        })
+        let address = self.next_address.load(Ordering::Relaxed);
+        bytes.chunks(PAGE_BYTES).try_for_each(|piece| self.append_piece(piece, bytes.len())).map(|()| address)
     }
 
     fn read(&self, address: u64, len: usize) -> io::Result<Bytes> {
-        let found = self.call(|db| {
-            let found = db.get(encode_key(address, 0))?;
-            speed_up_eviction(db, address, len).map(|()| found)
-        })?;
-        found.map(Bytes::from_owner).ok_or_else(|| io::Error::other("a page is missing"))
+        let pieces = len.div_ceil(PAGE_BYTES);
+        if pieces == 1 {
+            return self.read_piece(address, len).map(Bytes::from_owner);
+        }
+
+        let mut bytes = Vec::with_capacity(len);
+        for address in (address..).take(pieces) {
+            bytes.extend_from_slice(&self.read_piece(address, len)?);
+        }
+        Ok(bytes.into())
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -113,7 +133,7 @@ fn insert_empty_keys(db: &sled::Db, address: u64) -> sled::Result<()> {
 }
 
 fn speed_up_eviction(db: &sled::Db, address: u64, len: usize) -> sled::Result<()> {
-    (0..len / BYTES_PER_ACCESS).try_for_each(|_| db.contains_key(encode_key(address, 1)).map(drop))
+    (0..ACCESSES_MAX.min(len / BYTES_PER_ACCESS)).try_for_each(|_| db.contains_key(encode_key(address, 1)).map(drop))
 }
 
 /// The message of a panic is dropped, because it may quote records.
