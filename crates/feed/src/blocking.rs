@@ -5,7 +5,7 @@ use std::{
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
-    thread::{self, Thread},
+    thread::{self, JoinHandle, Thread},
 };
 
 use tokio::{runtime::Handle, sync::oneshot, task::coop::unconstrained};
@@ -14,6 +14,11 @@ use tokio::{runtime::Handle, sync::oneshot, task::coop::unconstrained};
 pub trait Offload: Send + Sync + 'static {
     /// Runs `work` once, or drops it if the process stops.
     fn run(&self, work: Box<dyn FnOnce() + Send>);
+
+    /// Like [`Self::run`], for work that reads the whole replica.
+    fn run_bulk(&self, work: Box<dyn FnOnce() + Send>) {
+        self.run(work);
+    }
 }
 
 /// Runs work in the caller's thread, for simulation and tests.
@@ -30,6 +35,21 @@ impl Offload for Handle {
     fn run(&self, work: Box<dyn FnOnce() + Send>) {
         drop(self.spawn_blocking(work));
     }
+
+    /// mimalloc reserves freed memory for the thread that allocated it, so the work gets a thread that ends with it.
+    fn run_bulk(&self, work: Box<dyn FnOnce() + Send>) {
+        drop(self.spawn_blocking(|| thread::Builder::new().name("table".into()).spawn(work).map(JoinHandle::join)));
+    }
+}
+
+/// Like [`run_blocking`], for work that reads the whole replica.
+pub(crate) fn run_bulk<T: Send + 'static>(
+    offload: &dyn Offload,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> oneshot::Receiver<T> {
+    let (sender, result) = oneshot::channel();
+    offload.run_bulk(Box::new(move || drop(sender.send(work()))));
+    result
 }
 
 /// Starts `work` on a thread that may block. The receiver fails if the work panicked or was dropped.

@@ -17,7 +17,7 @@ use types::{Backoff, Position};
 use super::{FollowerCore, verify::VerifiedState};
 use crate::{
     FeedError, Offload, VerifyError,
-    blocking::{block_on, run_blocking},
+    blocking::{block_on, run_blocking, run_bulk},
     head,
 };
 
@@ -136,7 +136,7 @@ impl FollowerCore {
         if std::mem::take(&mut self.folding.needs_preload)
             && let Some(table) = self.folding.table.clone()
         {
-            offload.run(Box::new(move || table.preload()));
+            offload.run_bulk(Box::new(move || table.preload()));
         }
 
         let now = self.parts.clock.monotonic();
@@ -229,7 +229,7 @@ impl FollowerCore {
         let cancel = self.folding.cancel.clone();
         let is_old_table_used = self.folding.table.is_some();
 
-        fold.running = Some(run_blocking(offload, move || {
+        fold.running = Some(run_bulk(offload, move || {
             if !is_old_table_used && !cancel.is_cancelled() {
                 tables.discard();
             }

@@ -25,7 +25,7 @@ use super::{
     upstreams::{StreamRecord, UpstreamSelector},
     upward::Upward,
 };
-use crate::{Acks, FeedError, Offload, SignReport, blocking::run_blocking};
+use crate::{Acks, FeedError, Offload, SignReport, blocking::run_bulk};
 
 /// How often a disconnected follower looks after its files.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
@@ -308,7 +308,7 @@ impl Follower {
             && self.core.snapshot_due()
             && let Some(job) = self.core.begin_snapshot()
         {
-            self.snapshot = Some(run_blocking(&*self.parts.offload, move || job.run()));
+            self.snapshot = Some(run_bulk(&*self.parts.offload, move || job.run()));
         }
     }
 
