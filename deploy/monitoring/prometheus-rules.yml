@@ -194,8 +194,8 @@ groups:
         annotations:
           summary: 'Edge rejected replicated data.'
           description: >-
-            Data was rejected in the last 10 minutes, and the edge serves its last good state. For index_full, delete secrets or raise
-            limits.index_bytes_max. Otherwise the data is corrupt or forged, so check the upstream.
+            Data was rejected in the last 10 minutes, and the edge serves its last good state. For index_full, upgrade the edge.
+            Otherwise the data is corrupt or forged, so check the upstream.
           first_command: 'on the edge: journalctl -u cinnabar-edge -g refused'
       - alert: CinnabarCertificateEnds
         expr: cinnabar_certificate_expiry_seconds < 4 * 3600
@@ -417,7 +417,7 @@ groups:
         annotations:
           summary: 'Edge log cannot be compacted.'
           description: >-
-            A snapshot write failed in the last hour. Free up space, and check that the disk is writable.
+            Writing a snapshot or a table failed in the last hour. Free up space, and check that the disk is writable.
           first_command: 'on the edge: df -h /var/lib/cinnabar'
       - alert: CinnabarFailedLogins
         expr: rate(cinnabar_control_failed_logins_total[15m]) > 0.1
