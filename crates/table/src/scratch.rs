@@ -55,6 +55,10 @@ impl Scratch {
         Self { files: None, ..self }
     }
 
+    pub const fn uses_disk(&self) -> bool {
+        self.files.is_some()
+    }
+
     /// Copies the newest of `layers` into a run. It is preloaded if the replica may still fit into the cache.
     pub fn spill(&self, layers: &[Arc<dyn Layer>]) -> io::Result<Arc<dyn Layer>> {
         let (newest, below) = layers.split_last().ok_or(io::ErrorKind::InvalidInput)?;

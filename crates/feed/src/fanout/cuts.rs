@@ -4,6 +4,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use table::Scratch;
+use tokio_util::sync::CancellationToken;
 
 use super::{CannotServe, Fanout, SignatureSource, signing_point};
 use crate::{Cut, blocking::run_blocking, messages::ChainPoint, snapshot::PartialSnapshot};
@@ -19,11 +20,18 @@ const OVERSIZED_CUT_TTL: Duration = Duration::from_secs(3);
 pub(super) struct Cuts {
     /// Each snapshot with the monotonic time at which it was planned, newest at the end.
     cached: Mutex<VecDeque<(Duration, Arc<Cut>)>>,
+    planning: Mutex<Planning>,
+}
+
+#[derive(Clone, Default)]
+struct Planning {
     /// Lets only one stream prepare a snapshot at a time, so that the others can reuse it. Otherwise hundreds of
     /// streams could exhaust the blocking threads.
-    planning: Arc<tokio::sync::Mutex<()>>,
+    turn: Arc<tokio::sync::Mutex<()>>,
     /// Where a relay sorts its replica.
-    scratch: Mutex<Scratch>,
+    scratch: Scratch,
+    /// Cancelled when the disk fails, because the holder of `turn` may then never finish.
+    abandoned: CancellationToken,
 }
 
 impl Fanout {
@@ -33,14 +41,20 @@ impl Fanout {
         resume: Option<PartialSnapshot>,
         held: Option<ChainPoint>,
     ) -> Option<Result<Arc<Cut>, CannotServe>> {
-        let fanout = self.clone();
-        let guard = self.cuts.planning.clone().lock_owned().await;
-        let work = move || {
-            // Hold the lock until the work finishes, even if the stream is dropped before that.
-            let _guard = guard;
-            fanout.cut_snapshot(resume, held)
-        };
-        run_blocking(&*self.offload, work).await.ok()
+        loop {
+            let Planning { turn, abandoned, .. } = self.cuts.planning.lock().clone();
+            let Some(guard) = abandoned.run_until_cancelled(turn.lock_owned()).await else { continue };
+
+            let fanout = self.clone();
+            let work = move || {
+                // Hold the lock until the work finishes, even if the stream is dropped before that.
+                let _guard = guard;
+                fanout.cut_snapshot(resume, held)
+            };
+            if let Some(cut) = abandoned.run_until_cancelled(run_blocking(&*self.offload, work)).await {
+                return cut.ok();
+            }
+        }
     }
 
     /// Reuses a cached snapshot or creates a new one. If a snapshot at `held` is cached, the result contains only the
@@ -78,7 +92,7 @@ impl Fanout {
             let point = signing_point(&state, &SignatureSource::Own);
             self.sign_statement(&mut self.signed.lock().statements, point)
         });
-        let scratch = self.cuts.scratch.lock().clone();
+        let scratch = self.cuts.planning.lock().scratch.clone();
         let cut = Cut::plan(state, signature, base.map(|base| &**base), self.options.chunk_bytes, scratch);
         let cut = Arc::new(cut.map_err(CannotServe::Disk)?);
         metrics::counter!("cinnabar_feed_snapshots_cut_total").increment(1);
@@ -106,7 +120,13 @@ impl Fanout {
     }
 
     pub(crate) fn sort_snapshots_in(&self, scratch: Scratch) {
-        *self.cuts.scratch.lock() = scratch;
+        let mut planning = self.cuts.planning.lock();
+        if planning.scratch.uses_disk() && !scratch.uses_disk() {
+            std::mem::take(&mut *planning).abandoned.cancel();
+            // Reading a cached snapshot may hang too. Keep only those that cannot be made again in memory.
+            self.cuts.cached.lock().retain(|(_, cut)| cut.memory_bytes() > scratch.memory_bytes_max);
+        }
+        planning.scratch = scratch;
     }
 
     pub(crate) fn drop_cuts(&self) {
