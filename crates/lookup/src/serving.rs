@@ -236,9 +236,10 @@ impl Serving {
             return;
         }
 
-        self.replace_view(|view| {
-            view.filter(|view| newer.position() > view.newest().position()).map(|view| view.restricted_by(newer))
-        });
+        // The same position comes again after its table was rebuilt.
+        let is_behind =
+            |view: &&View| newer.position() > view.position() && newer.position() >= view.newest().position();
+        self.replace_view(|view| view.filter(is_behind).map(|view| view.restricted_by(newer)));
         // Wake the watches, so that they notice if they have lost access.
         self.position.send_modify(|_| {});
     }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use seams::{Clock, Disk};
+use state::{BucketSizes, Layer, Propagated, ReadError};
 use storage::{IoTimer, LogOptions, LogWriter, SnapshotDir, Timed, TimedIo};
 use table::{Discarded, Scratch};
 use types::UnixMillis;
@@ -70,10 +71,35 @@ impl Handoff {
 }
 
 impl FollowerCore {
-    /// Lets an in-memory standby take over from this follower if the disk fails or hangs.
+    /// Lets an in-memory standby take over from this follower if the disk fails or hangs. This may block.
     pub fn attach_handoff(&mut self, handoff: Arc<Handoff>) {
+        self.repair_unstored(&handoff);
         self.handoff = Some(handoff);
         self.hand_off(&self.held);
+    }
+
+    /// Moves a standby's changes from a corrupt table to the recovered replica. Lookups read both states.
+    fn repair_unstored(&self, handoff: &Handoff) {
+        let Some(VerifiedState { mut state, .. }) = handoff.newest.lock().clone() else { return };
+        let is_corrupt = |layer: &Arc<dyn Layer>| layer.describe_failure().is_some() && layer.stored_bytes() > 0;
+        if state.position() <= self.held.state.position() || !state.layers().iter().any(is_corrupt) {
+            return;
+        }
+
+        let mut recovered = self.held.state.clone();
+        recovered.freeze_overlay();
+        for (index, layer) in recovered.layers().iter().enumerate() {
+            state.replace_layers(index..state.layers().len(), layer.clone());
+        }
+
+        // The overlay need not reach back to the recovered position, and it has no deletions of its own records.
+        if has_signed_root(&state) == Ok(true)
+            && let Some(newest) = handoff.newest.lock().as_mut()
+            && newest.state.position() == state.position()
+        {
+            self.parts.publish.restrict(&state);
+            newest.state = state;
+        }
     }
 
     /// Creates the core of an in-memory standby, and applies the revocations in the newest verified state to lookups.
@@ -208,4 +234,12 @@ impl FollowerCore {
             self.checkpoint = Some(checkpoint);
         }
     }
+}
+
+fn has_signed_root(state: &Propagated) -> Result<bool, ReadError> {
+    let mut sizes = BucketSizes::default();
+    for record in state.read_all() {
+        sizes.count(&record?.0);
+    }
+    Ok(sizes.compute_root(state.read_all())? == state.state_root())
 }

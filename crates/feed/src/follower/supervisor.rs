@@ -82,10 +82,13 @@ impl Supervisor {
     pub async fn open(&self) -> Result<Follower, FeedError> {
         let options = self.core.clone();
         let parts = self.build_core_parts(Arc::clone(&self.keys));
-        let opened = run_blocking(&*self.offload, move || FollowerCore::open(options, parts)).await;
-        let mut core = opened.map_err(|_| FeedError::Lost)??;
-
-        core.attach_handoff(Arc::clone(&self.handoff));
+        let handoff = Arc::clone(&self.handoff);
+        let open = move || {
+            let mut core = FollowerCore::open(options, parts)?;
+            core.attach_handoff(handoff);
+            Ok::<_, FeedError>(core)
+        };
+        let core = run_blocking(&*self.offload, open).await.map_err(|_| FeedError::Lost)??;
 
         let follower = self.build_follower(core, Arc::clone(&self.keys), self.condition.clone());
         self.health.send_replace(FollowerHealth::Running(follower.status()));

@@ -2,7 +2,7 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use feed::{Base, FeedError, FollowerCore, Offload};
+use feed::{Base, FeedError, FollowerCore, Handoff, Offload};
 use seams::{
     Entropy,
     sim::{DiskFaults, SimEntropy},
@@ -253,6 +253,34 @@ fn reopening_the_follower_repairs_a_damaged_table() {
     drop(core);
     assert_eq!(edge.open().base(), Base::Nothing);
     assert_serves(&cluster, &edge);
+}
+
+#[test]
+fn unstored_changes_move_to_a_rebuilt_table_unless_that_revives_a_record() {
+    for (deleted, is_repaired) in [(51, true), (50, false)] {
+        let (mut cluster, edge, mut core) = fixture(3);
+        let handoff = Handoff::new(cluster.clock.clone());
+        core.attach_handoff(handoff.clone());
+        cluster.commit(vec![put(51, "in the table")]);
+        follow(&cluster, &mut core);
+        idle(&cluster, &mut core);
+        cluster.commit(vec![put(50, "in the overlay")]);
+        follow(&cluster, &mut core);
+
+        // This change needs a new log segment, for which there is no room.
+        edge.disk.set_faults(DiskFaults { capacity: Some(0), ..DiskFaults::default() });
+        cluster.commit((60..80).map(|number| put(number, vec![0; LARGE])).chain([delete(deleted)]).collect());
+        assert!(core.handle(vec![batch(&cluster.sets[6..], Some(&cluster.sign()))]).is_err());
+        drop(core);
+        edge.disk.set_faults(DiskFaults::default());
+        edge.damage_table();
+        assert!(edge.observer.served().unwrap().state.read_all().any(|record| record.is_err()));
+
+        edge.open().attach_handoff(handoff);
+        let unstored = edge.observer.unstored.lock().unwrap().take();
+        let is_exact = unstored.map(|state| state.read_all().eq(cluster.propagated().read_all()));
+        assert_eq!(is_exact, is_repaired.then_some(true));
+    }
 }
 
 #[test]

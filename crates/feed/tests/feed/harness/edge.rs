@@ -25,6 +25,7 @@ use super::{CLUSTER, anchor};
 pub struct Observer {
     states: Mutex<Vec<Arc<ServedState>>>,
     checkpoints: Mutex<Vec<VerifiedCheckpoint>>,
+    pub unstored: Mutex<Option<state::Propagated>>,
 }
 
 impl Observer {
@@ -58,8 +59,8 @@ impl Observer {
 }
 
 impl Publish for Observer {
-    fn restrict(&self, _newer: &state::Propagated) {
-        unreachable!("these tests start no standby");
+    fn restrict(&self, newer: &state::Propagated) {
+        *self.unstored.lock().unwrap() = Some(newer.clone());
     }
 
     fn publish(&self, served: Arc<ServedState>) {
