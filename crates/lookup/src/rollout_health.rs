@@ -242,6 +242,12 @@ impl Serving {
             return Ok(reports);
         }
 
+        // Read the disk first. Lookups need the locks below, and a failure must not lose the runs that were taken.
+        let read_records = |secrets: &Vec<(SecretId, StagedRecord)>| {
+            secrets.iter().map(|(secret, staged)| view.state.secret(staged.store, *secret)).collect()
+        };
+        let records: Vec<Vec<_>> = running.values().map(read_records).collect::<Result<_, _>>()?;
+
         let mut accesses = self.collect_accesses();
         let now = Moment::read(&**self.clock());
         accesses.holders.rollouts.retain(|rollout, _| running.contains_key(rollout));
@@ -249,15 +255,13 @@ impl Serving {
         let watchers = self.journal.list_watchers();
         let runs = accesses.holders.take_runs(now.monotonic, |secret| staged.contains(&secret));
 
-        for (rollout, secrets) in running {
+        let mut to_gather = Vec::new();
+        for ((rollout, secrets), records) in running.into_iter().zip(records) {
             let StagedRecord { account, reach, soak_ms, .. } = &secrets[0].1;
             let stage = reach.stage();
             let soak = Duration::from_millis(*soak_ms);
             let needs_evidence = view.state.selection(rollout)?.is_some();
             let is_reached = view.state.is_reached(rollout, reach, edge)?;
-            // Read the disk before taking the lock, which lookups need.
-            let records = secrets.iter().map(|(secret, staged)| view.state.secret(staged.store, *secret));
-            let records = records.collect::<Result<Vec<_>, _>>()?;
 
             let mut health = self.health.0.lock();
             let observed = health.entry(rollout).or_default();
@@ -281,13 +285,14 @@ impl Serving {
                 reports.health.push(HealthReport { account: *account, rollout, stage, outcome });
             }
 
-            // Release the lock before gathering evidence, so that lookups are not blocked.
-            let uses = observed.uses.clone();
-            drop(health);
             if needs_evidence {
-                let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &uses, &watchers, now)?;
-                reports.evidence.insert(rollout, EdgeEvidence { stage, has_soaked, ..found });
+                to_gather.push((rollout, secrets, observed.uses.clone(), stage, has_soaked));
             }
+        }
+
+        for (rollout, secrets, uses, stage, has_soaked) in to_gather {
+            let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &uses, &watchers, now)?;
+            reports.evidence.insert(rollout, EdgeEvidence { stage, has_soaked, ..found });
         }
         Ok(reports)
     }

@@ -184,9 +184,9 @@ impl Holding {
         if self.current_as_of.borrow().as_ref().is_some_and(|basis| state.is_unchanged_since(basis)) {
             return Some(true);
         }
-        let (Ok(Some(record)), basis) = state.with_basis(|| state.secret(self.store, secret)) else {
-            return Some(true);
-        };
+        let (record, basis) = state.with_basis(|| state.secret(self.store, secret));
+        let Ok(record) = record else { return Some(false) };
+        let Some(record) = record else { return Some(true) };
 
         if let Some(entry) = record.version(self.version) {
             let is_current = entry.value_id.tag() == self.tag && record.current == self.version;

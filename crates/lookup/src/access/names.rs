@@ -46,7 +46,7 @@ impl NameFinder {
             })),
             AccessOutcome::Denied { wanted, .. } => {
                 let known = match wanted {
-                    Some(wanted) => self.find_denied(state, consumer, wanted)?,
+                    Some(wanted) => self.find_denied(state, consumer, wanted).unwrap_or_default(),
                     None => KnownNames::default(),
                 };
                 Ok(Arc::new(KnownNames { account: account()?, ..known }))
