@@ -23,7 +23,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use state::Basis;
+use state::{Basis, Propagated};
 use tokio::sync::Semaphore;
 use types::{ConsumerRef, Position, SecretId, UnixMillis, Version};
 use wire::parse::{LookupTarget, VersionChoice};
@@ -125,10 +125,18 @@ impl Usage {
 impl Prepared {
     /// Whether preparing the lookup again in this state would give the same result.
     fn is_still_valid(&self, serving: &Serving, view: &View) -> bool {
-        view.unstored.is_none()
+        view.unstored.as_ref().is_none_or(|newer| self.is_unaffected_by(newer, view))
             && self.basis.as_ref().is_some_and(|basis| view.state.is_unchanged_since(basis))
             && self.removals == serving.keys().removals()
             && self.expires.is_none_or(|end| end > serving.now())
+    }
+
+    /// Lets an edge whose disk hangs repeat a lookup, even if its pages have left the table's cache.
+    #[cold]
+    fn is_unaffected_by(&self, newer: &Propagated, view: &View) -> bool {
+        self.candidate.is_none()
+            && self.basis.as_ref().is_some_and(|basis| newer.is_unchanged_since(basis))
+            && view.edge.is_none_or(|edge| newer.foreign_domains(edge).is_ok_and(|foreign| foreign == view.foreign))
     }
 
     fn is_for(&self, caller: &Caller, target: RawTarget<'_>) -> bool {

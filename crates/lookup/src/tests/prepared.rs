@@ -39,6 +39,22 @@ fn cached_lookup_is_invalidated_only_by_relevant_changes() {
 }
 
 #[test]
+fn cached_lookup_survives_unrelated_changes_that_cannot_be_stored() {
+    let mut fixture = Fixture::new();
+    fixture.get().unwrap();
+
+    fixture.consumer("worker/other");
+    let newer = fixture.served();
+    fixture.serving.restrict(&newer.state);
+    assert!(fixture.is_prepared());
+
+    fixture.unbind("worker/web", "API_KEY");
+    let newer = fixture.served();
+    fixture.serving.restrict(&newer.state);
+    assert!(!fixture.is_prepared());
+}
+
+#[test]
 fn invalid_cache_entries_are_wiped() {
     let mut fixture = Fixture::new();
     fixture.get().unwrap();
