@@ -42,6 +42,9 @@ const RECENT_MS: u64 = 10_000;
 
 const DISK_STALLED: &str =
     "this edge's disk hangs or takes seconds to write, so new values are delayed: check `journalctl -k`";
+const TABLE_UNWRITTEN: &str =
+    "this edge cannot write its table, so its memory grows: free up disk space, and see the log";
+const UNREADABLE: &str = "lookups fail until this edge has stored the changes since its disk failed: see the log";
 
 /// The state of an edge at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +62,10 @@ pub struct EdgeStatus {
     pub can_store: bool,
     /// True if a write to the disk takes seconds, or has not returned.
     pub disk_stalled: bool,
+    /// Whether the last attempt to write the table has failed.
+    pub has_failed_fold: bool,
+    /// Whether lookups cannot be checked against the changes that are not stored.
+    pub is_unreadable: bool,
     /// How far the wall clock is behind a time that is known to have passed.
     pub clock_behind: Duration,
     /// Whether the edge has the keys of all KEK epochs in use. A node that only relays needs none.
@@ -114,6 +121,13 @@ impl StatusSource {
             problems.push(DISK_STALLED.to_owned());
         }
 
+        let has_failed_fold = matches!(&*follower, FollowerHealth::Running(status) if status.borrow().has_failed_fold);
+        problems.extend(has_failed_fold.then(|| TABLE_UNWRITTEN.to_owned()));
+        let unstored = serving.unstored_state().filter(|_| !self.only_relays);
+        let is_unreadable =
+            unstored.is_some_and(|newer| newer.layers().iter().any(|layer| layer.describe_failure().is_some()));
+        problems.extend(is_unreadable.then(|| UNREADABLE.to_owned()));
+
         let clock_behind = serving.clock_behind();
         if clock_behind > CLOCK_BEHIND_MAX {
             problems.push("this node's clock is behind: set the clock with `chronyc makestep`".to_owned());
@@ -147,6 +161,8 @@ impl StatusSource {
             connected,
             can_store: !matches!(*follower, FollowerHealth::Failed(_)),
             disk_stalled,
+            has_failed_fold,
+            is_unreadable,
             clock_behind,
             recent_rejections,
             socket_lost: self.listener_health.is_lost(),
@@ -230,11 +246,13 @@ impl Checks {
         // An edge that cannot replicate or store changes still serves its replica, so it stays ready while the replica
         // is fresh.
         match (status.can_store, status.connected) {
+            _ if status.is_unreadable => self.following.not_ready(UNREADABLE),
             (false, _) => {
                 self.following.ready_with_limits("new changes cannot be stored on this edge's disk: see the log")
             }
             (true, _) if status.disk_stalled => self.following.ready_with_limits(DISK_STALLED),
             (true, false) => self.following.ready_with_limits("not connected to the control plane: see the log"),
+            (true, true) if status.has_failed_fold => self.following.ready_with_limits(TABLE_UNWRITTEN),
             (true, true) => self.following.ready(),
         }
     }

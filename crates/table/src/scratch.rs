@@ -102,6 +102,10 @@ impl Layer for Discarded {
     fn bytes(&self) -> u64 {
         0
     }
+
+    fn describe_failure(&self) -> Option<&str> {
+        Some("the records fit neither on the disk nor into memory")
+    }
 }
 
 /// Sorts records with distinct keys into runs, which share one file. A small input never touches the disk.

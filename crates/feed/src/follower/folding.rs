@@ -47,7 +47,8 @@ pub(super) struct Folding {
     runs: usize,
     fold: Option<Fold>,
     spill: Option<Receiver<io::Result<Arc<dyn Layer>>>>,
-    /// False from a failure until the next fold succeeds, which leaves the remaining disk space to the log.
+    /// False from a failure until the next fold succeeds, which leaves the remaining disk space to the log for as long
+    /// as memory allows.
     may_spill: bool,
     backoff: Backoff,
     /// Set if the records lack the signed state root. Only a snapshot repairs that.
@@ -63,6 +64,7 @@ struct Fold {
     /// `None` while it waits for the monotonic time `start_at`.
     running: Option<Receiver<Result<Arc<Table>, FoldError>>>,
     start_at: Duration,
+    has_failed: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +151,13 @@ impl FollowerCore {
             if self.folding.is_fold_due(now, self.options.snapshot_every_bytes) {
                 self.rearrange(offload, Propagated::freeze_overlay);
                 let log_bytes = std::mem::take(&mut self.folding.waiting_bytes);
-                self.folding.fold = Some(Fold { frozen: self.held.clone(), log_bytes, running: None, start_at: now });
+                self.folding.fold = Some(Fold {
+                    frozen: self.held.clone(),
+                    log_bytes,
+                    running: None,
+                    start_at: now,
+                    has_failed: false,
+                });
                 self.folding.runs = 0;
             } else {
                 self.start_spill_if_due(offload);
@@ -186,6 +194,10 @@ impl FollowerCore {
         }
     }
 
+    pub const fn has_failed_fold(&self) -> bool {
+        matches!(self.folding.fold, Some(Fold { has_failed: true, .. }))
+    }
+
     /// Whether only a snapshot can give the replica its signed state root.
     pub const fn needs_snapshot(&self) -> bool {
         self.folding.has_wrong_root
@@ -199,7 +211,8 @@ impl FollowerCore {
     fn start_spill_if_due(&mut self, offload: &dyn Offload) {
         let bytes_max = (self.folding.table_bytes() / TABLE_FRACTION).clamp(OVERLAY_BYTES_MIN, OVERLAY_BYTES_MAX);
         let is_due = self.held.state.overlay_bytes() > bytes_max.min(self.options.snapshot_every_bytes / 8);
-        if is_due && self.folding.may_spill && self.folding.runs < RUNS_MAX {
+        let is_urgent = || self.held.state.overlay_bytes() > self.parts.tables.scratch().memory_bytes_max;
+        if is_due && (self.folding.may_spill || is_urgent()) && self.folding.runs < RUNS_MAX {
             self.rearrange(offload, Propagated::freeze_overlay);
             let scratch = self.parts.tables.scratch();
             let layers = self.held.state.layers().to_vec();
@@ -261,7 +274,8 @@ impl FollowerCore {
                 tracing::error!(%error, "cannot write the table; recent changes stay in the log and in memory");
                 metrics::counter!("cinnabar_feed_snapshot_failures_total").increment(1);
                 self.folding.may_spill = false;
-                self.folding.fold = Some(Fold { start_at: now + self.folding.backoff.next_pause(), ..fold });
+                self.folding.fold =
+                    Some(Fold { start_at: now + self.folding.backoff.next_pause(), has_failed: true, ..fold });
             }
         }
     }

@@ -35,6 +35,8 @@ pub struct FollowerStatus {
     pub last_fault: Option<&'static str>,
     /// The number of streams closed by a verification error.
     pub faults: u64,
+    /// Whether the last attempt to write the table has failed.
+    pub has_failed_fold: bool,
 }
 
 impl FollowerStatus {
@@ -45,6 +47,7 @@ impl FollowerStatus {
         self.published = core.published();
         self.checkpoint = core.checkpoint_time();
         self.progress = core.progress();
+        self.has_failed_fold = core.has_failed_fold();
         self.sync = if self.published.is_some() { sync } else { SyncState::NotSynced };
     }
 

@@ -192,12 +192,14 @@ fn failed_folds_are_retried_without_adding_layers() {
     }
     assert_serves(&cluster, &edge);
     assert_eq!(read_shape(&edge).1, 2);
+    assert!(core.has_failed_fold());
 
     edge.disk.set_faults(DiskFaults::default());
     for _ in 0..12 {
         idle(&cluster, &mut core);
     }
     assert_eq!(read_shape(&edge), (0, 1));
+    assert!(!core.has_failed_fold());
 }
 
 #[test]
