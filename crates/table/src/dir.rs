@@ -68,11 +68,13 @@ pub struct TableDir {
     /// The durable table, while anybody uses it. The lock is held while the directory changes.
     current: Mutex<Weak<Table>>,
     next_run: AtomicU64,
+    /// A deleted table may still be open, and sled uses its path.
+    last_number: AtomicU64,
 }
 
 impl TableDir {
     pub fn new(disk: Arc<dyn Disk>, options: TableOptions) -> Arc<Self> {
-        Arc::new(Self { disk, options, current: Mutex::default(), next_run: AtomicU64::new(0) })
+        Arc::new(Self { disk, options, current: Mutex::default(), next_run: 0.into(), last_number: 0.into() })
     }
 
     pub fn scratch(self: &Arc<Self>) -> Scratch {
@@ -115,7 +117,8 @@ impl TableDir {
         let mut current = self.current.lock();
         self.disk.create_dir_all(dir)?;
         let last = self.disk.list(dir)?.iter().filter_map(|name| name.parse::<u64>().ok()).max();
-        let number = last.unwrap_or(0).wrapping_add(1);
+        let number = last.unwrap_or(0).max(self.last_number.load(Ordering::Relaxed)).wrapping_add(1);
+        self.last_number.store(number, Ordering::Relaxed);
         let path = dir.join(number.to_string());
 
         let write = || {
@@ -149,6 +152,7 @@ impl TableDir {
     }
 
     fn open_table(&self, number: u64, index: Index) -> io::Result<Arc<Table>> {
+        self.last_number.store(number, Ordering::Relaxed);
         let store =
             self.options.engine.open(&*self.disk, &self.options.dir.join(number.to_string()), OpenMode::Read)?;
         let table = Table::new(store, index);
