@@ -14,7 +14,7 @@ pub(crate) fn open_tables(config: &EdgeConfig, disk: Arc<dyn Disk>, node_key: &N
     }
 
     let options = TableOptions {
-        engine: Engine::Sled { cache_bytes: config.limits.table_cache_bytes.bytes() },
+        engine: Engine::Sled,
         index_key: derive_index_key(&node_key.to_file_bytes()),
         cache_bytes: config.limits.index_bytes_max.bytes(),
         ..TableOptions::new(data.join("table"))

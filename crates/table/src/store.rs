@@ -30,9 +30,7 @@ pub(crate) trait Store: Send + Sync {
 /// What holds the durable table.
 #[derive(Clone, Copy, Debug)]
 pub enum Engine {
-    Sled {
-        cache_bytes: u64,
-    },
+    Sled,
     /// A plain file, used without any thread. sled cannot run on a simulated disk.
     Simulated,
 }
@@ -40,11 +38,11 @@ pub enum Engine {
 impl Engine {
     pub(crate) fn open(self, disk: &dyn Disk, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn Store>> {
         match self {
-            Self::Sled { cache_bytes } => {
+            Self::Sled => {
                 if mode == OpenMode::CreateNew {
                     disk.create_dir_all(path)?;
                 }
-                Ok(Arc::new(SledStore::open(path, cache_bytes, mode)?))
+                Ok(Arc::new(SledStore::open(path, mode)?))
             }
             Self::Simulated => self.open_file(disk, path, mode),
         }
@@ -58,7 +56,7 @@ impl Engine {
     /// Removes a file or a database. Handles that are open keep working.
     pub(crate) fn remove(self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         match self {
-            Self::Sled { .. } if path.is_dir() => std::fs::remove_dir_all(path),
+            Self::Sled if path.is_dir() => std::fs::remove_dir_all(path),
             _ => disk.remove_file(path),
         }
     }

@@ -39,7 +39,7 @@ fn simulate(disk: &SimDisk, cache_bytes: u64) -> Arc<TableDir> {
 }
 
 fn use_sled(dir: &Path) -> Arc<TableDir> {
-    let engine = Engine::Sled { cache_bytes: 1 << 20 };
+    let engine = Engine::Sled;
     TableDir::new(Arc::new(RealDisk), TableOptions { engine, cache_bytes: 0, ..TableOptions::new(dir) })
 }
 

@@ -45,7 +45,7 @@ impl Publish for Newest {
 
 fn open(dir: &Path, cluster: &TestCluster) -> (FollowerCore, Arc<Newest>) {
     let newest = Arc::new(Newest::default());
-    let engine = Engine::Sled { cache_bytes: 1 << 20 };
+    let engine = Engine::Sled;
     let parts = CoreParts {
         clock: cluster.clock.clone(),
         disk: Arc::new(RealDisk),

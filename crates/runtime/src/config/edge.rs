@@ -155,7 +155,7 @@ pub struct EdgeLimits {
     pub log_segment_bytes: ByteSize,
     /// When the log exceeds this size, the edge writes a snapshot and truncates the log.
     pub log_bytes_max: ByteSize,
-    /// Size of sled's own cache, behind that of the replica. Raise `index_bytes_max` instead.
+    /// Has no effect. `index_bytes_max` sets the size of the cache.
     pub table_cache_bytes: ByteSize,
     /// Maximum number of decrypted data keys cached in memory.
     pub deks_cached_max: usize,

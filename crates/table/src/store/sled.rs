@@ -29,6 +29,8 @@ use seams::OpenMode;
 use super::Store;
 use crate::format::PAGE_BYTES;
 
+/// A larger cache would only repeat the table's, and fill up with large values.
+const CACHE_BYTES: u64 = 1 << 20;
 /// sled splits a leaf at 17 keys, and leaves this many in the lower half.
 const KEYS_PER_LEAF: u8 = 9;
 /// A shard of sled's cache evicts once in 64 accesses. Repeating an access once for this many bytes therefore limits
@@ -54,13 +56,13 @@ struct Handles {
 }
 
 impl SledStore {
-    pub(super) fn open(dir: &Path, cache_bytes: u64, mode: OpenMode) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path, mode: OpenMode) -> io::Result<Self> {
         let data = dir.join("db");
         if mode != OpenMode::CreateNew {
             wait_until_unlocked(&File::open(&data)?)?;
         }
 
-        let config = sled::Config::new().path(dir).cache_capacity(cache_bytes).flush_every_ms(None);
+        let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
         let (opened, opening) = sync_channel(1);
         let (in_use, released) = sync_channel(0);
         thread::Builder::new().name("table".into()).spawn(move || own_database(config, &data, &opened, &released))?;
