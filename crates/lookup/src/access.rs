@@ -31,7 +31,7 @@ pub use self::{
     reader::{Origin, Reader},
     table::{Access, AccessOutcome, ServedValue},
 };
-use crate::Serving;
+use crate::{Serving, interner::Interner};
 
 /// How long a row of the access table may go without a lookup before it is removed. Rows that a cached lookup refers to
 /// are kept.
@@ -91,6 +91,7 @@ impl AccessEvent {
 #[derive(Default)]
 pub struct Accesses {
     rows: Vec<TrackedRow>,
+    names: Interner<KnownNames>,
     pub holders: Holders,
     /// The most recent denied lookups, oldest first.
     denials: Vec<(SecretId, v1::SecretHolder)>,
@@ -134,7 +135,8 @@ impl Serving {
 
         let mut finder = NameFinder::default();
         for row in new_rows {
-            let names = state.and_then(|state| finder.find(state, &row.access).ok()).unwrap_or_default();
+            let names =
+                state.and_then(|state| finder.find(state, &row.access, &accesses.names).ok()).unwrap_or_default();
             accesses.rows.push(TrackedRow {
                 row,
                 names,
@@ -184,6 +186,7 @@ impl Serving {
             !is_closed
         });
 
+        accesses.names.drop_unused();
         (events, std::mem::take(&mut accesses.lost))
     }
 

@@ -10,12 +10,12 @@ use state::{Propagated, RecordError, limits::PAGE_MAX, read_all_pages, record::B
 use types::{AccountId, BindingName, ConsumerRef, SecretId, SecretName, StoreId};
 
 use super::{Access, AccessOutcome};
-use crate::LookupTarget;
+use crate::{LookupTarget, interner::Interner};
 
 const SEARCHED_BINDINGS_MAX: usize = 10_000;
 
 /// The names that an access does not have itself. All reads from one store share them.
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq, Hash)]
 pub(super) struct KnownNames {
     pub(super) account: Option<String>,
     pub(super) store: Option<String>,
@@ -32,7 +32,12 @@ pub(super) struct NameFinder {
 }
 
 impl NameFinder {
-    pub(super) fn find(&mut self, state: &Propagated, access: &Access) -> Result<Arc<KnownNames>, RecordError> {
+    pub(super) fn find(
+        &mut self,
+        state: &Propagated,
+        access: &Access,
+        shared: &Interner<KnownNames>,
+    ) -> Result<Arc<KnownNames>, RecordError> {
         let Some(consumer) = &access.reader.consumer else { return Ok(Arc::default()) };
         let account = || state.account(consumer.account).map(|record| record.map(|record| record.name.to_string()));
 
@@ -41,7 +46,7 @@ impl NameFinder {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
                     let store = Some(name_store(state, value.store)?);
-                    new.insert(Arc::new(KnownNames { account: account()?, store, ..KnownNames::default() }))
+                    new.insert(shared.share(KnownNames { account: account()?, store, ..KnownNames::default() }))
                 }
             })),
             AccessOutcome::Denied { wanted, .. } => {
