@@ -5,3 +5,7 @@
 #[path = "../feed/harness/mod.rs"]
 mod harness;
 mod memory;
+
+/// A node's allocator. That of the C library would keep freed memory for each of sled's threads.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,6 +1,7 @@
 //! Measures the resident memory that large values use, with real files and sled.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::Path,
     sync::{Arc, Mutex},
@@ -9,17 +10,18 @@ use std::{
 use feed::{CoreOptions, CoreParts, FollowerCore, NoKeys, Publish, VerifiedCheckpoint};
 use runtime::RealDisk;
 use seams::{Entropy, sim::SimEntropy};
-use state::ServedState;
+use state::{BUCKETS, Content, Key, Propagated, ServedState};
 use table::{Engine, TableDir, TableOptions};
+use types::Hash;
 
 use crate::harness::{self, CLUSTER, CONTROL, TestCluster, anchor, batch, deliver, next_set, put, signing_key};
 
-const VALUES: u64 = 1200;
+const VALUES: u64 = 3600;
 const VALUE_BYTES: usize = 32 << 10;
 const VALUES_PER_SET: u64 = 24;
-/// The limit on the growth of resident memory. For comparison, the values total 37 MiB, and sled alone once used more
-/// than that despite a cache limit of 8 MiB.
-const GROWTH_KIB_MAX: u64 = 24 << 10;
+/// The limit on the growth of resident memory: half of the values. It peaks at about 44 MiB in a fold, which has two
+/// databases open, each with sled's smallest possible cache.
+const GROWTH_KIB_MAX: u64 = 56 << 10;
 
 /// Holds the newest state, as readers do.
 #[derive(Default)]
@@ -32,7 +34,7 @@ impl Newest {
 }
 
 impl Publish for Newest {
-    fn restrict(&self, _newer: &state::Propagated) {
+    fn restrict(&self, _newer: &Propagated) {
         unreachable!("these tests start no standby");
     }
 
@@ -79,6 +81,28 @@ impl Growth {
     }
 }
 
+/// Computes the state root without keeping any value.
+struct Buckets {
+    keys: Vec<BTreeSet<Key>>,
+    hashes: Vec<Hash>,
+}
+
+impl Buckets {
+    fn new() -> Self {
+        Self { keys: vec![BTreeSet::new(); BUCKETS.into()], hashes: vec![state::bucket_hash([]); BUCKETS.into()] }
+    }
+
+    fn add<'a>(&mut self, state: &Propagated, added: impl Iterator<Item = &'a Key>) -> Hash {
+        let read = |key: &Key| Content::copied(key.clone(), &state.read_bytes(key).unwrap().unwrap());
+        for key in added {
+            let bucket = usize::from(state::bucket_of(key));
+            self.keys[bucket].insert(key.clone());
+            self.hashes[bucket] = state::bucket_hash(&Vec::from_iter(self.keys[bucket].iter().map(read)));
+        }
+        state::state_root_of_buckets(&self.hashes).unwrap()
+    }
+}
+
 #[test]
 fn large_values_keep_resident_memory_bounded() {
     let dir = tempfile::tempdir().unwrap();
@@ -88,10 +112,8 @@ fn large_values_keep_resident_memory_bounded() {
 
     // Replicate the values.
     let mut growth = Growth { before: resident_kib(), peak: 0 };
-    let mut sizes = state::BucketSizes::default();
-    for (key, _) in cluster.propagated().records() {
-        sizes.count(key);
-    }
+    let mut buckets = Buckets::new();
+    buckets.add(cluster.propagated(), cluster.propagated().records().map(|(key, _)| key));
     let entropy = SimEntropy::new(1);
     for set_index in 0..VALUES / VALUES_PER_SET {
         let changes = (0..VALUES_PER_SET).map(|index| {
@@ -104,10 +126,7 @@ fn large_values_keep_resident_memory_bounded() {
         let mut state = newest.served().state.clone();
         let set = next_set(&state, harness::START_MS, changes.collect());
         state.accept(&set).unwrap();
-        for change in &set.changes {
-            sizes.count(&change.key);
-        }
-        state.assume_root(sizes.compute_root(state.read_all()).unwrap());
+        state.assume_root(buckets.add(&state, set.changes.iter().map(|change| &change.key)));
         let signed = signing_key().sign(state.batch_statement(CLUSTER), CONTROL, 1);
         deliver(&mut core, batch(&[Arc::new(set)], Some(&signed)));
         growth.sample();
