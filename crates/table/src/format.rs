@@ -29,6 +29,9 @@ pub(crate) struct Location {
 }
 
 impl Location {
+    /// Stands for a large value that a run in memory has left out.
+    pub(crate) const OMITTED: Self = Self { address: u64::MAX, len: 0, hash: [0; 32] };
+
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.address);
         out.put_u32_le(self.len);

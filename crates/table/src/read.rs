@@ -123,6 +123,7 @@ impl Table {
         match stored {
             Stored::Deleted => Ok(None),
             Stored::Inline(bytes) => Ok(Some(page.0.slice_ref(bytes))),
+            Stored::Large(location) if location.address == Location::OMITTED.address => Err(ReadError::Failed),
             Stored::Large(location) => self.read_verified(&location, mode).map(Some),
         }
     }

@@ -24,6 +24,8 @@ pub struct Scratch {
     run_bytes: usize,
     /// How many bytes of records may be kept in memory because the disk does not take them.
     pub memory_bytes_max: u64,
+    /// Beyond this many of those bytes, large values are left out. The rest still tells which lookups to deny.
+    pub complete_bytes_max: u64,
 }
 
 impl Default for Scratch {
@@ -34,6 +36,7 @@ impl Default for Scratch {
             inline_bytes_max: usize::MAX,
             run_bytes: 64 << 20,
             memory_bytes_max: u64::MAX,
+            complete_bytes_max: u64::MAX,
         }
     }
 }
@@ -46,6 +49,7 @@ impl Scratch {
             inline_bytes_max: options.inline_bytes_max,
             run_bytes: options.run_bytes,
             memory_bytes_max: options.cache_bytes.saturating_mul(2).max(MEMORY_BYTES_MIN),
+            complete_bytes_max: u64::MAX,
             files: Some((dir, disk)),
         }
     }
@@ -62,17 +66,19 @@ impl Scratch {
     /// Copies the newest of `layers` into a run. It is preloaded if the replica may still fit into the cache.
     pub fn spill(&self, layers: &[Arc<dyn Layer>]) -> io::Result<Arc<dyn Layer>> {
         let (newest, below) = layers.split_last().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut writer = TableWriter::new(self.create_file()?, self.inline_bytes_max);
-        for entry in newest.scan(&[], None, ReadMode::Bulk) {
-            let (key, value) = entry.map_err(io::Error::other)?;
-            writer.put(&key, value.as_deref())?;
-        }
-        let run = writer.finish()?;
+        let run = copy_layer(&**newest, TableWriter::new(self.create_file()?, self.inline_bytes_max))?;
 
         // Runs mostly replace records, so the layers of a replica that fits can take more than the cache.
         let total = run.bytes() + below.iter().map(|layer| layer.bytes()).sum::<u64>();
         let fits = total / 2 <= self.cache_bytes && below.iter().all(|layer| layer.bytes() <= self.cache_bytes);
         Ok(self.prepare_cache(run, fits))
+    }
+
+    /// Copies a layer into a run in memory, in which reading a large value fails.
+    pub fn omit_large_values(&self, layer: &dyn Layer) -> io::Result<Arc<dyn Layer>> {
+        let mut writer = TableWriter::new(Arc::new(MemoryStore::default()), self.inline_bytes_max);
+        writer.omits_large_values = true;
+        Ok(self.prepare_cache(copy_layer(layer, writer)?, false))
     }
 
     fn create_file(&self) -> io::Result<Arc<dyn Store>> {
@@ -85,6 +91,14 @@ impl Scratch {
         run.preload();
         Arc::new(run)
     }
+}
+
+fn copy_layer(layer: &dyn Layer, mut writer: TableWriter) -> io::Result<Table> {
+    for entry in layer.scan(&[], None, ReadMode::Bulk) {
+        let (key, value) = entry.map_err(io::Error::other)?;
+        writer.put(&key, value.as_deref())?;
+    }
+    writer.finish()
 }
 
 /// Stands for records that fitted neither on the disk nor into memory. Every read fails.
@@ -175,6 +189,7 @@ impl Sorter {
 
     fn write_to(&self, store: Arc<dyn Store>) -> io::Result<Table> {
         let mut writer = TableWriter::new(store, self.scratch.inline_bytes_max);
+        writer.omits_large_values = self.memory_bytes > self.scratch.complete_bytes_max;
         for (key, place) in &self.keys {
             writer.put(key, Some(&self.values[place.clone()]))?;
         }

@@ -302,3 +302,23 @@ fn snapshot_on_a_full_disk_stays_in_memory_up_to_a_limit() {
     assert_eq!(state.read_bytes(&key(1)), Err(ReadError::Failed));
     assert_eq!(state.read_bytes(&key(3)), sample().read_bytes(&key(3)));
 }
+
+#[test]
+fn memory_without_room_for_large_values_keeps_all_other_records() {
+    let expected = sample();
+    let mut scratch = simulate(&SimDisk::new(), 0).scratch().without_disk();
+    scratch.complete_bytes_max = 0;
+    let received = load(Loader::new(scratch.clone()), &expected);
+
+    let table = store(&simulate(&SimDisk::new(), 0), &expected).unwrap();
+    let mut followed = table.load_state(ChainHead::default()).unwrap();
+    followed.replace_layers(0..1, scratch.omit_large_values(&*table).unwrap());
+
+    for state in [received, followed] {
+        let is_lost = |number: &u8| state.read_bytes(&key(*number)) != expected.read_bytes(&key(*number));
+        let lost: Vec<u8> = (0..=255).filter(is_lost).collect();
+        assert!(!lost.is_empty() && lost.iter().all(|number| *number > 200 && number % 4 == 0), "{lost:?}");
+        assert!(lost.iter().all(|number| state.read_bytes(&key(*number)) == Err(ReadError::Failed)));
+        assert!(state.layers().iter().all(|layer| layer.describe_failure().is_none()));
+    }
+}

@@ -19,6 +19,7 @@ const SYNC_EVERY_BYTES: u64 = 16 << 20;
 pub struct TableWriter {
     store: Arc<dyn Store>,
     inline_bytes_max: usize,
+    pub(crate) omits_large_values: bool,
     index: Index,
     page: PageBuilder,
     page_bound: Box<[u8]>,
@@ -32,6 +33,7 @@ impl TableWriter {
         Self {
             store,
             inline_bytes_max,
+            omits_large_values: false,
             index: Index::default(),
             page: PageBuilder::default(),
             page_bound: Box::default(),
@@ -54,7 +56,7 @@ impl TableWriter {
         let stored = match value {
             None => Stored::Deleted,
             Some(value) if value.len() > self.inline_bytes_max && bytes[0] == Keyspace::Value.number() => {
-                Stored::Large(self.append(value)?)
+                Stored::Large(if self.omits_large_values { Location::OMITTED } else { self.append(value)? })
             }
             Some(value) => Stored::Inline(value),
         };

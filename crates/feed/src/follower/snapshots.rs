@@ -33,7 +33,9 @@ impl FollowerCore {
         self.sender.begin_snapshot()?;
 
         let bytes_max = self.options.resident_bytes_max;
-        let scratch = self.make_scratch();
+        let mut scratch = self.make_scratch();
+        // Without a disk, only a relay has much use for the values.
+        scratch.complete_bytes_max = scratch.memory_bytes_max / if self.relay.is_some() { 3 } else { 16 };
         let builder =
             SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, scratch, self.builder.take())?;
         self.check_newer(builder.position())?;

@@ -179,13 +179,23 @@ impl FollowerCore {
         if self.is_standby() { scratch.without_disk() } else { scratch }
     }
 
-    /// Bounds the memory of a standby. Lookups then fail, because the discarded changes may have revoked them.
+    /// Bounds the memory of a standby. Large values go first. If more has to go, lookups fail, because the discarded
+    /// changes may have revoked them.
     fn discard_overlay_if_full(&mut self) {
+        let scratch = self.parts.tables.scratch();
         let state = &mut self.held.state;
-        if state.overlay_bytes() > self.parts.tables.scratch().memory_bytes_max {
+        if state.overlay_bytes() <= scratch.memory_bytes_max / 2 {
+            return;
+        }
+
+        state.freeze_overlay();
+        let count = state.layers().len();
+        if let Ok(run) = scratch.omit_large_values(&*state.layers()[count - 1]) {
+            state.replace_layers(count - 1..count, run);
+        }
+        if state.layers()[1..].iter().map(|layer| layer.bytes()).sum::<u64>() > scratch.memory_bytes_max {
             tracing::error!("the changes since the disk failed do not fit into memory; lookups fail until it works");
-            state.freeze_overlay();
-            state.replace_layers(0..state.layers().len(), Arc::new(Discarded));
+            state.replace_layers(0..count, Arc::new(Discarded));
         }
     }
 
