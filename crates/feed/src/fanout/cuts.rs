@@ -40,6 +40,7 @@ impl Fanout {
         self: &Arc<Self>,
         resume: Option<PartialSnapshot>,
         held: Option<ChainPoint>,
+        may_be_incremental: bool,
     ) -> Option<Result<Arc<Cut>, CannotServe>> {
         loop {
             let Planning { turn, abandoned, .. } = self.cuts.planning.lock().clone();
@@ -49,7 +50,7 @@ impl Fanout {
             let work = move || {
                 // Hold the lock until the work finishes, even if the stream is dropped before that.
                 let _guard = guard;
-                fanout.cut_snapshot(resume, held)
+                fanout.cut_snapshot(resume, held, may_be_incremental)
             };
             if let Some(cut) = abandoned.run_until_cancelled(run_blocking(&*self.offload, work)).await {
                 return cut.ok();
@@ -59,7 +60,12 @@ impl Fanout {
 
     /// Reuses a cached snapshot or creates a new one. If a snapshot at `held` is cached, the result contains only the
     /// differences. This reads the whole state, so it blocks.
-    fn cut_snapshot(&self, resume: Option<PartialSnapshot>, held: Option<ChainPoint>) -> Result<Arc<Cut>, CannotServe> {
+    fn cut_snapshot(
+        &self,
+        resume: Option<PartialSnapshot>,
+        held: Option<ChainPoint>,
+        may_be_incremental: bool,
+    ) -> Result<Arc<Cut>, CannotServe> {
         self.check_may_serve()?;
         self.drop_old_cuts();
         let cached: Vec<Arc<Cut>> = self.cuts.cached.lock().iter().rev().map(|(_, cut)| cut.clone()).collect();
@@ -70,7 +76,7 @@ impl Fanout {
         }
 
         // Otherwise reuse a snapshot whose following change sets are all still buffered in the window.
-        let base = cached.iter().find(|cut| held == Some((cut.position(), cut.chain_hash())));
+        let base = cached.iter().find(|cut| may_be_incremental && held == Some((cut.position(), cut.chain_hash())));
         let inner = self.lock();
         // An older snapshot is useless: the subscriber could not catch up from it, or its values would need KEKs that
         // have been destroyed.

@@ -40,6 +40,8 @@ pub(super) struct Greeting {
     /// Whether readers at the subscriber see the state at `held`.
     pub(super) is_published: bool,
     pub(super) resume: Option<PartialSnapshot>,
+    /// Without a disk, the subscriber cannot complete an incremental snapshot from its replica.
+    pub(super) has_disk: bool,
     /// Set if the changes after `held` have overflowed the subscriber's index: the largest snapshot that it accepts.
     pub(super) snapshot_bytes_max: Option<u64>,
     pub(super) level: FeatureLevel,
@@ -83,6 +85,7 @@ impl Greeting {
             chain_points: chain_points_from_proto(&hello.marks, LAST_POSITION),
             is_published: !hello.held_back,
             resume,
+            has_disk: !hello.condition.as_ref().is_some_and(|node| node.cannot_store || node.disk_stalled),
             snapshot_bytes_max: (hello.snapshot_bytes_max != 0).then_some(hello.snapshot_bytes_max),
             level: FeatureLevel::new(hello.feature_level),
             holds: hello.holds.clone(),

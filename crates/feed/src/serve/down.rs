@@ -227,7 +227,7 @@ impl<'a> Downward<'a> {
         }
         let resume = self.greeting.resume.take();
         let turn_deadline = fanout.clock.monotonic() + TURN_MAX;
-        let mut planning = std::pin::pin!(fanout.plan_snapshot(resume, self.held));
+        let mut planning = std::pin::pin!(fanout.plan_snapshot(resume, self.held, self.greeting.has_disk));
         let cut = loop {
             match timeout(&*fanout.clock, QUEUE_UPDATE_INTERVAL, &mut planning).await {
                 Some(cut) => break cut,
