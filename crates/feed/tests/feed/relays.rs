@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use feed::{Handover, Inline, KeyReceiver, PublisherOptions, Relay, RelayOptions, RelayParts, Source};
+use feed::{Handoff, Handover, Inline, KeyReceiver, PublisherOptions, Relay, RelayOptions, RelayParts, Source};
 use futures::FutureExt;
 use seams::Link;
 use state::{
@@ -22,6 +22,7 @@ use crate::{
         CLUSTER, CONTROL, EDGE, Edge, TestCluster, control_node, line, options, put, recovery_key, served, settle,
     },
     serving::revoke,
+    tables::Paused,
 };
 
 const UPPER: NodeId = NodeId::new(20);
@@ -153,6 +154,38 @@ async fn chained_relays_forward_identical_bytes_and_envelopes() {
     let sent = drain(&mut direct).await;
     assert!(matches!(sent[..], [Message::Batch(_), Message::Checkpoint(_)]), "{sent:?}");
     assert_eq!(drain(&mut deep).await, sent);
+}
+
+#[tokio::test]
+async fn relay_plans_a_snapshot_again_when_its_disk_hangs() {
+    let cluster = cluster_with_relays();
+    let machine = Edge::new(&cluster.clock);
+    RunningRelay::start(&cluster, &machine, UPPER, Some(cluster.publisher.clone().into()))
+        .await
+        .running
+        .shutdown()
+        .await;
+
+    let offload = Arc::new(Paused::default());
+    let parts =
+        RelayParts { clock: cluster.clock.clone(), offload: offload.clone(), disk: Arc::new(machine.disk.clone()) };
+    let relay =
+        Relay::open(RelayOptions { stream: PublisherOptions { node: UPPER, ..options() }, dir: "edge".into() }, parts);
+    let handoff = Handoff::new(cluster.clock.clone());
+    let mut core = machine.open();
+    core.attach_handoff(handoff.clone());
+    let _running = start_relaying(&cluster, core, UPPER, &relay);
+    let has_snapshot = |sent: Vec<Message>| sent.iter().any(|message| matches!(message, Message::SnapshotBegin(_)));
+
+    let mut link = subscribe(&relay, EDGE, 64, Hello::default()).await;
+    advance(&cluster, 3000).await;
+    let _hung = offload.take();
+    assert!(!has_snapshot(drain(&mut link).await));
+
+    machine.open_standby(handoff).feed_relay(relay.clone());
+    settle().await;
+    offload.finish();
+    assert!(has_snapshot(drain(&mut link).await));
 }
 
 #[tokio::test]

@@ -92,7 +92,7 @@ fn read_shape(edge: &Edge) -> (u64, usize) {
 
 /// Runs background work only when it is told to.
 #[derive(Default)]
-struct Paused(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+pub(crate) struct Paused(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
 impl Offload for Paused {
     fn run(&self, work: Box<dyn FnOnce() + Send>) {
@@ -101,8 +101,12 @@ impl Offload for Paused {
 }
 
 impl Paused {
-    fn finish(self) {
-        self.0.into_inner().unwrap().into_iter().for_each(|work| work());
+    pub(crate) fn finish(&self) {
+        self.take().into_iter().for_each(|work| work());
+    }
+
+    pub(crate) fn take(&self) -> Vec<Box<dyn FnOnce() + Send>> {
+        std::mem::take(&mut self.0.lock().unwrap())
     }
 }
 

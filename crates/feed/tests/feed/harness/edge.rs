@@ -140,14 +140,22 @@ impl Edge {
         options.segment_bytes = self.segment_bytes;
         options.snapshot_every_bytes = self.snapshot_every_bytes;
 
-        let parts = CoreParts {
+        FollowerCore::open(options, self.make_parts())
+    }
+
+    pub fn open_standby(&self, handoff: Arc<feed::Handoff>) -> FollowerCore {
+        let options = CoreOptions::new(CLUSTER, self.anchor, PathBuf::from("edge"));
+        FollowerCore::open_standby(options, self.make_parts(), handoff).unwrap()
+    }
+
+    fn make_parts(&self) -> CoreParts {
+        CoreParts {
             clock: self.clock.clone() as Arc<dyn Clock>,
             disk: Arc::new(self.disk.clone()),
             tables: self.open_tables(Arc::new(self.disk.clone())),
             publish: self.observer.clone(),
             keys: self.keys.clone(),
-        };
-        FollowerCore::open(options, parts)
+        }
     }
 
     /// Simulates a power cycle, which loses some unsynced data. The observer survives, because readers remember what
