@@ -153,8 +153,12 @@ impl<R: Runtime> Voter<R> {
 
         let row =
             |id: u64| (NodeId::new(id), membership.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default());
+        let mut voters: Vec<_> = membership.voter_ids().map(row).collect();
+        voters.sort_unstable();
+        voters.dedup();
+
         Membership {
-            voters: membership.voter_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
+            voters,
             learners: membership.non_write_voter_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
             joint: membership.get_joint_config().len() > 1,
         }
