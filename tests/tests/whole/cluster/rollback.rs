@@ -3,7 +3,11 @@
 use std::fs;
 
 use feed::SigningKey;
-use runtime::config::{self, EdgeConfig};
+use runtime::{
+    RealClock,
+    config::{self, EdgeConfig},
+};
+use seams::Clock;
 use state::BatchStatement;
 use tests::{
     process::{Fleet, FleetOptions, Ports, Server, raw, until},
@@ -51,8 +55,15 @@ async fn forked_control_plane_stops_and_continues_with_the_lost_withdrawals() {
     fleet.cli.ok(&["node", "revoke", "edge-2", "--yes"]).await;
     fleet.add_edge("edge-3").await;
     let (_, lost) = operator.set("DB", b"lost").await;
+    let clock = RealClock::new();
+    let written = clock.monotonic();
     for edge in ["edge-1", "edge-3"] {
         until_served_fresh(&fleet, edge, b"lost").await;
+        // Without a checkpoint from the lost history, a restore would also withdraw what was bound after the rollback.
+        let reader = fleet.reader(edge);
+        let read =
+            async || reader.get_within("DB", clock.monotonic() - written).await.map_err(|error| error.to_string());
+        until("a later checkpoint", read).await;
         fleet.stop(edge).await;
     }
 
