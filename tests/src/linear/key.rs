@@ -16,6 +16,11 @@ impl Operation for Call {
         if self.outcome == Outcome::Unknown { NEVER } else { self.ended }
     }
 
+    fn is_interchangeable_with(&self, other: &Self) -> bool {
+        [self.outcome, other.outcome] == [Outcome::Unknown; 2]
+            && matches!((self.op, other.op), (Op::Set { expect: one, .. }, Op::Set { expect: two, .. }) if one == two)
+    }
+
     fn step(&self, key: Self::State) -> Option<Self::State> {
         let written = |version: u64| match self.outcome {
             Outcome::Written { version: returned, .. } if returned == version => Some(Some(version)),

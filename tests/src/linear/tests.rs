@@ -53,6 +53,15 @@ fn assert_linearizable(calls: &[Call], valid: bool, what: &str) {
 }
 
 #[test]
+fn search_does_not_try_every_subset_of_lost_writes() {
+    for (seen, valid) in [(31, true), (62, false)] {
+        let mut calls = vec![call(0, 1, create(0), written(1, 1)), call(100, 101, Op::Read, Outcome::Seen(seen))];
+        calls.extend((2..62).map(|time| lost(time, set(time))));
+        assert_linearizable(&calls, valid, "sixty lost writes");
+    }
+}
+
+#[test]
 fn search_accepts_linearizable_histories() {
     let creation = call(0, 1, create(10), written(1, 1));
     for (what, more) in [

@@ -21,6 +21,11 @@ pub(super) trait Operation: Copy {
     /// Returns the next state, or `None` if the response is impossible in `state`. A no-op without a response also
     /// returns `None`, because the search can omit it.
     fn step(&self, state: Self::State) -> Option<Self::State>;
+
+    /// Whether both have no response, and the same effect in every state.
+    fn is_interchangeable_with(&self, _other: &Self) -> bool {
+        false
+    }
 }
 
 /// The start or end of the call with this index.
@@ -93,9 +98,22 @@ fn build_list(calls: &[impl Operation]) -> (EventList, Vec<Option<usize>>) {
     (list, ends)
 }
 
+/// For each call, finds the last one that began earlier and could take its place. Trying such calls only in order saves
+/// the search from trying all their subsets.
+fn find_predecessors<Call: Operation>(calls: &[Call]) -> Vec<Option<usize>> {
+    let lost: Vec<_> = calls.iter().enumerate().filter(|(_, call)| call.ended() == NEVER).collect();
+    let find = |call: &Call| {
+        let earlier =
+            lost.iter().filter(|(_, other)| other.began() < call.began() && other.is_interchangeable_with(call));
+        earlier.max_by_key(|(_, other)| other.began()).map(|(number, _)| *number)
+    };
+    calls.iter().map(find).collect()
+}
+
 /// Succeeds if some order explains all responses. Otherwise returns the call that blocked the longest attempt.
 pub(super) fn check<Call: Operation>(calls: &[Call]) -> Result<(), Call> {
     let (mut list, ends) = build_list(calls);
+    let predecessors = find_predecessors(calls);
 
     let mut remaining = ends.iter().flatten().count();
     let mut applied_bits = vec![0_u64; calls.len().div_ceil(64)];
@@ -110,6 +128,9 @@ pub(super) fn check<Call: Operation>(calls: &[Call]) -> Result<(), Call> {
         match list.next(index) {
             Some((at, Event::Begin(number))) => {
                 index = at;
+                if predecessors[number].is_some_and(|earlier| applied_bits[earlier / 64] & (1 << (earlier % 64)) == 0) {
+                    continue;
+                }
                 let Some(after) = calls[number].step(state) else { continue };
                 applied_bits[number / 64] |= 1 << (number % 64);
                 if !tried.insert((applied_bits.clone(), after)) {
