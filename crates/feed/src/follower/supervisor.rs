@@ -19,7 +19,10 @@ use super::{
     CoreOptions, CoreParts, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Handoff,
     KeyReceiver, NoKeys, Publish,
 };
-use crate::{FeedError, Offload, Relay, SignReport, blocking::run_blocking};
+use crate::{
+    FeedError, Offload, Relay, SignReport,
+    blocking::{run_blocking, run_bulk},
+};
 
 /// The initial delay before the follower is reopened after a disk failure. The delay doubles with each failure.
 const REOPEN_MIN: Duration = Duration::from_secs(1);
@@ -88,7 +91,7 @@ impl Supervisor {
             core.attach_handoff(handoff);
             Ok::<_, FeedError>(core)
         };
-        let core = run_blocking(&*self.offload, open).await.map_err(|_| FeedError::Lost)??;
+        let core = run_bulk(&*self.offload, open).await.map_err(|_| FeedError::Lost)??;
 
         let follower = self.build_follower(core, Arc::clone(&self.keys), self.condition.clone());
         self.health.send_replace(FollowerHealth::Running(follower.status()));
