@@ -192,6 +192,7 @@ impl Follower {
         };
 
         self.report_loss(&error);
+        self.core.record_served_layers();
         if let Some(running) = self.snapshot.take() {
             // Wait for the background snapshot writer, because the caller will reopen the directory after this error.
             let _ = running.await;

@@ -9,7 +9,7 @@
 //! 2. A process has one stream at a time. A follower leaves its stream when the other one has begun a newer one, so
 //!    that upstreams do not mistake the two for machines that share an identity.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use seams::{Clock, Disk};
@@ -36,6 +36,8 @@ pub struct Handoff {
     pub(super) installation: IoTimer,
     pub(super) streams: StreamHistory,
     newest: Mutex<Option<VerifiedState>>,
+    /// The layers that lookups were left with when the regular follower last failed.
+    served: Mutex<Vec<Weak<dyn Layer>>>,
     /// Set from a failed subscription until the next checkpoint.
     stranded: Mutex<Option<Stranded>>,
 }
@@ -55,8 +57,13 @@ impl Handoff {
             installation: IoTimer::new(clock),
             streams: StreamHistory::default(),
             newest: Mutex::default(),
+            served: Mutex::default(),
             stranded: Mutex::default(),
         })
+    }
+
+    pub(super) fn is_serving_corrupt_layer(&self) -> bool {
+        self.served.lock().iter().filter_map(Weak::upgrade).any(|layer| layer.describe_failure().is_some())
     }
 
     pub fn read_stranded(&self) -> Option<Stranded> {
@@ -205,6 +212,14 @@ impl FollowerCore {
         let mut newest = handoff.newest.lock();
         if newest.as_ref().is_none_or(|newest| newest.state.position() <= verified.state.position()) {
             *newest = Some(verified.clone());
+        }
+    }
+
+    pub(super) fn record_served_layers(&self) {
+        if let Some(handoff) = &self.handoff
+            && !self.is_standby()
+        {
+            *handoff.served.lock() = self.held.state.layers().iter().map(Arc::downgrade).collect();
         }
     }
 

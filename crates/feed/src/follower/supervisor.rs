@@ -9,6 +9,7 @@ use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use seams::{Clock, Dial, Disk, Entropy, sleep_aligned};
+use storage::SnapshotDir;
 use table::TableDir;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +18,7 @@ use wire::internal::{KeeperReport, NodeCondition, SubscribeDown, SubscribeUp};
 
 use super::{
     CoreOptions, CoreParts, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Handoff,
-    KeyReceiver, NoKeys, Publish,
+    KeyReceiver, NoKeys, Publish, snapshots::SNAPSHOTS_DIR,
 };
 use crate::{
     FeedError, Offload, Relay, SignReport,
@@ -29,6 +30,7 @@ const REOPEN_MIN: Duration = Duration::from_secs(1);
 /// The longest delay before the follower is reopened. Replication therefore resumes within a minute after the disk
 /// recovers.
 const REOPEN_MAX: Duration = Duration::from_secs(60);
+const PROBE_BYTES: usize = 64 << 10;
 
 pub const DISK_STALLED_AFTER: Duration = Duration::from_secs(3);
 const CONDITION_INTERVAL: Duration = Duration::from_secs(5);
@@ -171,11 +173,28 @@ impl Supervisor {
             self.health.send_replace(FollowerHealth::Failed(chain));
 
             stop.run_until_cancelled(self.clock.sleep(pause)).await?;
+            if let Err(next) = self.probe_disk(&error).await {
+                error = next;
+                continue;
+            }
             match self.open().await {
                 Ok(follower) => return Some(follower),
                 Err(next) => error = next,
             }
         }
+    }
+
+    /// Fails if the follower would download another snapshot that it cannot store. A corrupt table is rebuilt anyway.
+    async fn probe_disk(&self, last_error: &FeedError) -> Result<(), FeedError> {
+        if !matches!(last_error, FeedError::Snapshot { .. }) || self.handoff.is_serving_corrupt_layer() {
+            return Ok(());
+        }
+
+        let disk = Arc::clone(&self.disk);
+        let dir = self.core.dir.join(SNAPSHOTS_DIR);
+        // An unfinished file is removed when its writer is dropped.
+        let probe = move || SnapshotDir::open(disk, dir)?.create(0, &vec![0; PROBE_BYTES]).map(drop);
+        run_blocking(&*self.offload, probe).await.map_err(|_| FeedError::Lost)?.map_err(FeedError::snapshot("creating"))
     }
 
     async fn run_standby_during_stalls(&self) -> Infallible {
