@@ -5,14 +5,17 @@
 //! 1. A query in which any read has failed ends with [`LookupError::Unreadable`].
 //! 2. A query that needs no disk never waits for one that does.
 
+mod threads;
+
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use seams::Clock;
 use state::{ReadError, ReadMode, guard_reads};
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::threads::Threads;
 use crate::{Lookup, LookupError};
 
 /// The maximum number of queries that read from disk concurrently. This bounds threads and memory.
@@ -37,13 +40,18 @@ pub(crate) fn read_blocking<T>(query: impl FnOnce() -> Result<T, LookupError>) -
 /// A bounded number of blocking threads.
 pub(crate) struct Pool {
     permits: Arc<Semaphore>,
+    threads: Threads,
     /// The monotonic time at which work last began.
     last_start: Mutex<Duration>,
 }
 
 impl Pool {
     pub(crate) fn new(threads: usize) -> Arc<Self> {
-        Arc::new(Self { permits: Arc::new(Semaphore::new(threads)), last_start: Mutex::default() })
+        Arc::new(Self {
+            permits: Arc::new(Semaphore::new(threads)),
+            threads: Threads::default(),
+            last_start: Mutex::default(),
+        })
     }
 
     fn is_stuck(&self, clock: &dyn Clock) -> bool {
@@ -61,7 +69,7 @@ impl Pool {
         let pool = Arc::clone(self);
         let start = move |permits| {
             *pool.last_start.lock() = lookup.serving().clock().monotonic();
-            spawn_blocking(move || {
+            pool.threads.run(move || {
                 let _permits = permits;
                 work(&lookup)
             })
@@ -77,8 +85,7 @@ impl Pool {
                 AbortOnDropHandle::new(task).await.ok().flatten()
             }
         };
-        // The tasks fail only when the runtime shuts down.
-        finished.ok_or(LookupError::Stopping)
+        finished.ok_or(LookupError::Unreadable)
     }
 }
 
