@@ -10,6 +10,7 @@
 //! 2. Values are cached encrypted. Each lookup decrypts the value again.
 //! 3. An entry's keys are wiped when it is replaced, or within [`SWEEPS`] sweeps after it becomes invalid.
 //! 4. The cache stays within its size. When it is full, a new entry can only replace an idle one.
+//! 5. Lookups that are never repeated take at most an eighth of it.
 //!
 //! **Concurrency**: readers take no lock. If two writers race for a slot, the last one wins.
 
@@ -17,7 +18,7 @@ use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -40,6 +41,8 @@ const BYTES_PER_SLOT: usize = 256;
 const ENTRY_BYTES: usize = 640;
 /// An eighth of the cache is for the expanded keys of busy entries.
 const EXPANDED_SHARE: usize = 8;
+/// Beyond an eighth of the cache, a lookup is cached only when it is repeated.
+const UNREPEATED_SHARE: usize = 8;
 /// An entry is busy if it has this many hits in one pass of the sweeps. A supervisor's polls stay below that.
 const BUSY_HITS: u8 = 16;
 /// The size of the largest cached value. Caching larger ones gains little, because decryption dominates their lookups.
@@ -173,6 +176,8 @@ pub(crate) struct PreparedLookups {
     slot_count: usize,
     /// Allocated on the first insert.
     slots: OnceLock<Box<[Slot]>>,
+    /// For each slot, part of the hash of a lookup that was not admitted. Allocated on the first such lookup.
+    seen: OnceLock<Box<[AtomicU16]>>,
     /// The next sweep begins here.
     sweep: AtomicUsize,
     /// The size of the entries in `slots`, and its limit.
@@ -192,6 +197,7 @@ impl PreparedLookups {
         Self {
             slot_count,
             slots: OnceLock::new(),
+            seen: OnceLock::new(),
             sweep: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             bytes_max: size.saturating_sub(expanded_bytes + slot_count * size_of::<Slot>()),
@@ -208,7 +214,7 @@ impl PreparedLookups {
         caller: &Caller,
         target: RawTarget<'_>,
     ) -> Option<Arc<Prepared>> {
-        for slot in choose_slots(self.slots.get()?, caller, target) {
+        for slot in choose_slots(self.slots.get()?, hash_lookup(caller, target)) {
             let entry = slot.load();
             if let Some(prepared) = entry.as_ref().filter(|entry| entry.is_for(caller, target)) {
                 if prepared.usage.count_hit() {
@@ -237,14 +243,28 @@ impl PreparedLookups {
         // Second-chance eviction, so that alternating lookups do not keep evicting each other.
         let is_idle = |slot: &&Slot| slot.load().as_ref().is_some_and(|entry| entry.usage.take_idle());
 
-        let candidates = choose_slots(slots, caller, target).into_iter();
-        let chosen = (candidates.clone().find(is_own))
-            .or_else(|| candidates.clone().find(is_free))
-            .or_else(|| candidates.clone().find(is_idle));
+        let hash = hash_lookup(caller, target);
+        let candidates = choose_slots(slots, hash).into_iter();
+        let mut chosen = candidates.clone().find(is_own);
+        if chosen.is_none() && self.admit(hash) {
+            chosen = candidates.clone().find(is_free).or_else(|| candidates.clone().find(is_idle));
+        }
         if let Some(slot) = chosen {
             self.replace(slot, Some(Arc::clone(&prepared)));
         }
         prepared
+    }
+
+    /// Returns whether a lookup may get a new entry. If not, it may on its next attempt.
+    fn admit(&self, hash: u64) -> bool {
+        if self.bytes.load(Ordering::Relaxed) < self.bytes_max / UNREPEATED_SHARE {
+            return true;
+        }
+
+        let seen = self.seen.get_or_init(|| (0..self.slot_count).map(|_| AtomicU16::new(0)).collect());
+        let mark = (hash >> 48) as u16;
+        // Two places, so that two alternating lookups rarely erase each other's marks.
+        choose_slots(seen, hash).map(|seen| seen.swap(mark, Ordering::Relaxed)).contains(&mark)
     }
 
     fn replace(&self, slot: &Slot, entry: Option<Arc<Prepared>>) {
@@ -312,8 +332,11 @@ impl Drop for PreparedLookups {
     }
 }
 
-fn choose_slots<'a>(slots: &'a [Slot], caller: &Caller, target: RawTarget<'_>) -> [&'a Slot; 2] {
-    let hash = hash_key(target) ^ caller.cached_hash();
+fn hash_lookup(caller: &Caller, target: RawTarget<'_>) -> u64 {
+    hash_key(target) ^ caller.cached_hash()
+}
+
+fn choose_slots<T>(slots: &[T], hash: u64) -> [&T; 2] {
     let at = |hash: u64| &slots[hash as usize & (slots.len() - 1)];
     [at(hash), at(hash >> 32)]
 }

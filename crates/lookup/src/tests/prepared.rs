@@ -77,9 +77,20 @@ fn invalid_cache_entries_are_wiped() {
 }
 
 #[test]
-fn full_cache_stays_within_its_size_and_every_lookup_succeeds() {
+fn lookups_that_are_not_repeated_leave_the_cache_mostly_empty() {
     let fixture = Fixture::new();
     for pid in 0..5000 {
+        read(&fixture, &process(pid, ReaderKind::Unmarked, None));
+    }
+
+    let entries = fixture.serving.prepared().len();
+    assert!((100..200).contains(&entries), "{entries}");
+}
+
+#[test]
+fn full_cache_stays_within_its_size_and_every_lookup_succeeds() {
+    let fixture = Fixture::new();
+    for pid in (0..5000).flat_map(|pid| [pid, pid]) {
         read(&fixture, &process(pid, ReaderKind::Unmarked, None));
     }
 
