@@ -53,6 +53,7 @@ use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
 pub use rehearsal::Rehearsal;
 use rollouts::dropped;
+pub use secrets::trash::{DeletionPreview, DestroyedSecret};
 use secrets::{SecretRef, cascade, copies, deleted, preconditions, readers, stores, vault_mounts, version_limit};
 pub use verdict::Halt;
 use verdict::{Stop, Verdict, reject, split_rejection};
@@ -102,7 +103,8 @@ impl State {
             (result.is_ok() && !is_retry) || view.list_propagated_writes().next().is_none(),
             "a rejection or a retry has left writes behind"
         );
-        let changes = effects::list_changes(&view)?;
+        let mut changes = effects::list_changes(&view)?;
+        changes.splice(..0, std::mem::take(&mut view.other_effects));
 
         // Remove some of the expired records. The number is bounded, so that no command takes long.
         requests::sweep(&mut view)?;

@@ -192,6 +192,8 @@ features! {
     Etags: level 11;
     /// A new token is kept for a few minutes, encrypted for its requester, so that a retry gets it too.
     TokenCopies: level 11;
+    /// Deleted secrets are limited only in bytes by default, and each store is sure of its share.
+    FairUndelete: level 11;
 }
 
 impl Feature {

@@ -57,7 +57,7 @@ pub mod statement;
 
 pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
 pub use access_item::AccessItem;
-pub use apply::{Halt, Rehearsal};
+pub use apply::{DeletionPreview, DestroyedSecret, Halt, Rehearsal};
 pub use audit::{
     AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights,
     AuditTarget, AuditValue, CopySources, NodePublicKeys, fields::AuditField,
@@ -92,9 +92,9 @@ pub use reads::{Read, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody, WrittenSecret};
 pub use state::{
-    Applied, BoundSecret, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle,
-    Operator, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State,
-    StorageUse, TrustedIssuer, Unused, Write, read_all_pages,
+    Applied, BoundSecret, DeletedStore, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle, Operator, Page,
+    ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, StorageUse,
+    TrustedIssuer, Unused, Write, read_all_pages,
 };
 pub use statement::{
     AccessStatement, BatchStatement, CheckpointStatement, RenewalStatement, RevocationStatement, Signed, Statement,

@@ -95,6 +95,10 @@ pub const ROTATE_INTERVAL_MAX_MS: u64 = 100 * 365 * 86_400_000;
 pub const UNDELETE_WINDOW_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// Upper bound for an account's limit on the number of deleted secrets kept for undelete.
 pub const UNDELETE_SECRETS_MAX: u32 = 100_000;
+/// Stands for no such limit, which is the default since feature level 11.
+pub const UNDELETE_SECRETS_UNLIMITED: u32 = u32::MAX;
+/// What a deleted secret then counts besides its values and its comment.
+pub const DELETED_SECRET_BYTES: usize = 256;
 /// Upper bound for an account's limit on the total size of deleted secrets kept for undelete: 1 GiB.
 pub const UNDELETE_BYTES_MAX: u64 = 1 << 30;
 /// Maximum number of readers tracked per secret.

@@ -280,8 +280,8 @@ async fn preview_delete(
     let is_one_secret = found.len() == 1;
 
     let preview = move || {
-        let DeletionPreview { secrets, kept, displaced } =
-            state.preview_deletion(store.account, store.id, ids.as_deref())?;
+        let DeletionPreview { secrets, kept, displaced, .. } =
+            write::convert_check_result(state.preview_deletion(store.account, store.id, ids.as_deref()).map(Ok))?;
         let dependents = match ids {
             None => usage::find_dependents(&state, store.id, usage::each_secret(&state, store.id), true)?,
             Some(_) => usage::find_dependents(&state, store.id, found.into_iter().map(Ok), false)?,

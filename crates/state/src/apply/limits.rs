@@ -8,8 +8,8 @@ use super::{Halt, Verdict, View, access::operators, keys::domains, reject, secre
 use crate::{
     AccountEdit, Feature, LimitsEdit, Modifier, Reason, ReplyBody, StorageEdit, key,
     limits::{
-        UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX, VERSIONS_MAX, VERSIONS_MIN,
-        WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX,
+        UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_SECRETS_UNLIMITED, UNDELETE_WINDOW_MAX, VERSIONS_MAX,
+        VERSIONS_MIN, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX,
     },
     record::{HoldingsRecord, LimitsRecord},
     state::own_account,
@@ -62,7 +62,8 @@ pub(crate) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &Limit
     if undelete_window_ms.is_some_and(|window| u128::from(window) > UNDELETE_WINDOW_MAX.as_millis()) {
         return reject(Reason::UndeleteWindowTooLong { max_days: UNDELETE_WINDOW_MAX.as_secs() / 86_400 });
     }
-    if undelete_secrets.is_some_and(|max| max > UNDELETE_SECRETS_MAX)
+    let lifts_limit = undelete_secrets == Some(UNDELETE_SECRETS_UNLIMITED) && view.supports(Feature::FairUndelete)?;
+    if undelete_secrets.is_some_and(|max| max > UNDELETE_SECRETS_MAX && !lifts_limit)
         || undelete_bytes.is_some_and(|max| max > UNDELETE_BYTES_MAX)
     {
         return reject(Reason::UndeleteLimitTooLarge {

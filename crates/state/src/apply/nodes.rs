@@ -380,5 +380,8 @@ pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     if to == Feature::ByteLimits.level() {
         super::byte_limits::count_existing_data(view)?;
     }
+    if to == Feature::FairUndelete.level() {
+        super::secrets::trash::count_existing_shares(view)?;
+    }
     Ok(ReplyBody::LevelRaised)
 }

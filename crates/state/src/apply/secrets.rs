@@ -13,6 +13,7 @@ pub(super) mod reminders;
 mod secret_ref;
 pub(super) mod store_write;
 pub(super) mod stores;
+pub(super) mod trash;
 pub(super) mod variables;
 pub(super) mod vault_mounts;
 pub(super) mod version_limit;

@@ -11,7 +11,7 @@ use types::{
 
 use super::{Halt, Verdict, reject};
 use crate::{
-    Change, ChangeSet, Feature, Key, Keyspace, Modifier, Prefix, Reason, State, TypedKey,
+    AuditChange, Change, ChangeSet, Feature, Key, Keyspace, Modifier, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
     format::Stored,
     key::{self, RecordKey},
@@ -40,6 +40,8 @@ pub(crate) struct View<'a> {
     /// The command's effects on rollouts. They are collected for the audit entry, because the command itself does not
     /// say which rollouts it starts or ends.
     pub(crate) rollout_events: Vec<RolloutEvent>,
+    /// Effects for the audit entry that the written records do not show.
+    pub(crate) other_effects: Vec<AuditChange>,
     pub(crate) modifiers: &'a [Modifier],
     pub(crate) author: Option<&'a PrincipalName>,
     /// The highest feature level among the optional fields that were written.
@@ -54,6 +56,7 @@ impl<'a> View<'a> {
             index,
             time,
             rollout_events: Vec::new(),
+            other_effects: Vec::new(),
             modifiers: &[],
             author: None,
             level_of_fields: None,
@@ -165,6 +168,7 @@ impl<'a> View<'a> {
     pub(crate) fn discard(&mut self) {
         self.overlay.clear();
         self.rollout_events.clear();
+        self.other_effects.clear();
     }
 
     /// Reads the cluster's settings, which exist once the cluster is bootstrapped.

@@ -128,6 +128,10 @@ impl Prefix {
         Self(Writer::new(Keyspace::DeletedOf).part(&account).end_prefix())
     }
 
+    pub(crate) fn deleted_uses(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::DeletedUse).part(&account).end_prefix())
+    }
+
     /// All deleted stores of an account, by id.
     pub fn deleted_stores(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::DeletedStore).part(&account).end_prefix())

@@ -304,6 +304,8 @@ keyspaces! {
     0xb9 => WorkerOverdraft { account: AccountId, worker: WorkerName }: u64,
     /// The `Destroyed` records of deleted secrets.
     0xba => DeletedDestroyed { secret: SecretId }: record::DestroyedRecord,
+    /// The number and size of each store's deleted secrets.
+    0xbb => DeletedUse { account: AccountId, store: StoreId }: record::DeletedUseRecord,
     /// The newest backup that was saved, one record.
     0xc0 => LastBackup: record::LastBackupRecord,
     /// The last write that made earlier backups unsafe to restore, one record.

@@ -20,7 +20,7 @@ pub struct DeletedRecord {
     pub until: UnixMillis,
     /// The index of the command that deleted it.
     pub index: LogIndex,
-    /// The total size of its stored values.
+    /// What it counts towards the account's limit.
     pub bytes: u64,
 }
 stored!(DeletedRecord, "a deleted secret record", optional secret.extras);
@@ -34,6 +34,14 @@ pub struct DeletedStoreRecord {
     pub deleted: UnixMillis,
 }
 stored!(DeletedStoreRecord, "a deleted store record", optional store.options);
+
+/// What one store has among its account's deleted secrets. Since feature level 11.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedUseRecord {
+    pub secrets: u32,
+    pub bytes: u64,
+}
+stored!(DeletedUseRecord, "a store's use of the undelete limits");
 
 /// The reminder of a secret, stored under the secret's store and id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -208,7 +208,10 @@ impl State {
     pub fn limits(&self, account: AccountId) -> Result<Limits, RecordError> {
         let own: LimitsRecord = self.limits_set(Some(account))?;
         let cluster = self.limits_set(None)?;
-        let built_in = Limits::default();
+        let mut built_in = Limits::default();
+        if self.supports(crate::Feature::FairUndelete)? {
+            built_in.undelete_secrets = crate::limits::UNDELETE_SECRETS_UNLIMITED;
+        }
 
         Ok(Limits {
             tokens: own.tokens.or(cluster.tokens).unwrap_or(built_in.tokens),

@@ -194,6 +194,7 @@ prop_compose! {
             Keyspace::Overdraft => TypedKey::Overdraft { secret },
             Keyspace::WorkerOverdraft => TypedKey::WorkerOverdraft { account, worker: "shop".parse().unwrap() },
             Keyspace::DeletedDestroyed => TypedKey::DeletedDestroyed { secret },
+            Keyspace::DeletedUse => TypedKey::DeletedUse { account, store },
             Keyspace::JsonObject => TypedKey::JsonObject { store, secret },
             Keyspace::JoinTokenRemoval => TypedKey::JoinTokenRemoval { token },
             Keyspace::AutoRemoval => TypedKey::AutoRemoval { node: NodeId::new(large) },

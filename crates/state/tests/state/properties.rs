@@ -351,6 +351,13 @@ fn assert_consistent(state: &State) {
                     |key: &Key| matches!(key.decode(), Ok(TypedKey::DeletedStore { store: of, .. }) if of == store);
                 assert!(state.records().any(|(key, _)| is_of(&key)), "scopes of a store that is not deleted");
             }
+            TypedKey::DeletedUse { store, .. } => {
+                let is_of = |key: &Key| matches!(key.decode(), Ok(TypedKey::Deleted { store: of, .. }) if of == store);
+                let own = state.records().filter(|(key, _)| is_of(key));
+                let sizes: Vec<_> = own.map(|(_, record)| DeletedRecord::decode(&record).unwrap().bytes).collect();
+                let used = state::record::DeletedUseRecord::decode(&bytes).unwrap();
+                assert_eq!((used.secrets as usize, used.bytes), (sizes.len(), sizes.iter().sum()));
+            }
             TypedKey::DeletedValue { .. } => copies -= 1,
             TypedKey::DeletedUntil { .. } | TypedKey::DeletedOf { .. } => indexed -= 1,
             TypedKey::Reminder { store, secret } => {

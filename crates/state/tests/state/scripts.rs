@@ -81,6 +81,7 @@ scripts! {
     limits;
     undelete;
     deleted_stores;
+    undelete_shares;
     reminders;
     enrolment;
     authorities;

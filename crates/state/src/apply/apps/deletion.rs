@@ -59,11 +59,14 @@ fn describe_store_to_delete(
     }))
 }
 
-/// Forgets the account's deleted apps that have expired, and the oldest ones beyond the limit.
+/// Forgets the account's deleted apps that have expired, and the oldest ones beyond the limit. An app whose secrets
+/// are kept does not count, because their limit bounds such apps.
 fn make_room(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
     let mut kept = Vec::new();
     for key in view.state.keys_of::<key::DeletedApp>(&Prefix::deleted_apps(account)) {
         match view.state.deleted_app(&key.consumer, view.time)? {
+            Some(record)
+                if record.store.is_some() && view.has(key::DeletedUse { account, store: record.app.store }) => {}
             Some(record) => kept.push((record.index, key)),
             None => view.delete(key),
         }

@@ -8,11 +8,7 @@ use std::collections::BTreeSet;
 
 use types::{AccountId, SecretId, StoreId, UnixMillis};
 
-use super::{
-    SecretRef,
-    deleted::{self, Trash},
-    find_secret, readers, reminders, versions,
-};
+use super::{SecretRef, deleted, find_secret, readers, reminders, trash::Trash, versions};
 use crate::{
     JobId, List, Optional, Prefix, Reason, RecordError, ReplyBody, State, TypedKey,
     apply::{

@@ -6,110 +6,21 @@
 //! The copies stay readable after a key rotation, because their data keys are kept and reseals include them. If a
 //! revoked node could decrypt the values, the undeleted secret is listed as exposed again.
 //!
-//! Retention is limited in log time, and by the number of secrets and bytes per account. The oldest secrets are
-//! destroyed first.
+//! Retention is limited in log time, and by [the size of the trash](trash).
 //!
 //! A deleted store is remembered as long as any of its secrets is kept. The store must be undeleted first. It gets its
 //! old id, so grants and bindings work again. Then each of its secrets can be undeleted.
 
-use std::collections::VecDeque;
-
 use types::{AccountId, SecretId, StoreId, StoreName, Version};
 
-use super::{SecretRef, find_secret, reminders, reserve_quota, stores, versions};
+use super::{SecretRef, find_secret, reminders, reserve_quota, stores, trash, versions};
 use crate::{
-    Feature, Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey,
-    apply::{Halt, Verdict, View, limits, reject, rollouts},
+    Feature, Keyspace, Prefix, Reason, ReplyBody, TypedKey,
+    apply::{Halt, Verdict, View, reject, rollouts},
     key,
-    limits::{DELETED_SWEPT_MAX, Limits},
-    record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, RolloutEnd, SecretRecord, StoreRecord},
-    state::trim_to_fit,
+    limits::DELETED_SWEPT_MAX,
+    record::{DeletedRecord, DeletedStoreRecord, RolloutEnd, SecretRecord, StoreRecord},
 };
-
-/// Keeps copies of the secrets that one command deletes, so that they can be undeleted.
-pub(crate) struct Trash {
-    account: AccountId,
-    /// The account's undelete limits; `None` if deleted secrets are not kept.
-    limits: Option<Limits>,
-    /// The key of the last deleted secret that eviction has visited. The next eviction continues after this key.
-    after: Option<Key>,
-    /// The secrets that this command has deleted and kept copies of for undeletion, oldest first.
-    kept: VecDeque<(StoreId, SecretId)>,
-}
-
-impl Trash {
-    pub(crate) fn new(view: &View<'_>, account: AccountId) -> Result<Self, Halt> {
-        let mut limits = None;
-        if view.supports(Feature::SecretUndelete)? {
-            let configured = view.state.limits(account)?;
-            if configured.undelete_window_ms > 0 && configured.undelete_secrets > 0 {
-                limits = Some(configured);
-            }
-        }
-        Ok(Self { account, limits, after: None, kept: VecDeque::new() })
-    }
-
-    /// Keeps a copy of a secret that is being deleted, if it fits into the account's undelete size limit. If not all
-    /// versions fit, only the current and previous versions are kept.
-    pub(crate) fn keep_secret(
-        &mut self,
-        view: &mut View<'_>,
-        at: SecretRef,
-        record: &SecretRecord,
-        reminder: Reminder,
-    ) -> Result<(), Halt> {
-        let Some(limits) = self.limits else { return Ok(()) };
-        let SecretRef { account, store, secret } = at;
-        let bytes_of =
-            |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
-        let Some((copy, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
-
-        for entry in &copy.versions {
-            view.copy_record(
-                key::Value { secret, value: entry.value_id },
-                key::DeletedValue { secret, value: entry.value_id },
-            );
-        }
-
-        view.copy_record(key::Destroyed { secret }, key::DeletedDestroyed { secret });
-
-        let until = view.time.plus(std::time::Duration::from_millis(limits.undelete_window_ms));
-        let deleted = view.time;
-        let index = view.index;
-        let record = DeletedRecord { secret: copy, reminder, deleted, until, index, bytes };
-        view.put(key::Deleted { store, secret }, &record);
-        view.put(key::DeletedUntil { until, store, secret }, &());
-        view.put(key::DeletedOf { account, index, store, secret }, &());
-        self.kept.push_back((store, secret));
-
-        let mut held = limits::holdings(view, account)?;
-        held.deleted_secrets += 1;
-        held.deleted_bytes += bytes;
-        view.put(key::Holdings { account: Some(account) }, &held);
-        self.evict_oldest(view, limits)
-    }
-
-    /// Destroys the oldest deleted secrets until the account is within its undelete limits.
-    fn evict_oldest(&mut self, view: &mut View<'_>, limits: Limits) -> Result<(), Halt> {
-        let is_over_limit = |held: &HoldingsRecord| {
-            held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes
-        };
-
-        while is_over_limit(&limits::holdings(view, self.account)?) {
-            let all = Prefix::deleted_of(self.account);
-            if let Some((key, _)) = view.state.scan_control_after(&all, self.after.clone().as_ref()).next() {
-                self.after = Some(key.clone());
-                if let Ok(TypedKey::DeletedOf { store, secret, .. }) = key.decode() {
-                    destroy(view, store, secret)?;
-                }
-            } else {
-                let Some((store, secret)) = self.kept.pop_front() else { break };
-                destroy(view, store, secret)?;
-            }
-        }
-        Ok(())
-    }
-}
 
 /// Destroys the copy of a deleted secret. Returns how many records it had.
 pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> Result<usize, Halt> {
@@ -124,10 +35,7 @@ pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
     view.delete(key::DeletedUntil { until: record.until, store, secret });
     view.delete(key::DeletedOf { account, index: record.index, store, secret });
 
-    let mut held = limits::holdings(view, account)?;
-    held.deleted_secrets = held.deleted_secrets.saturating_sub(1);
-    held.deleted_bytes = held.deleted_bytes.saturating_sub(record.bytes);
-    view.put(key::Holdings { account: Some(account) }, &held);
+    trash::count_use(view, account, store, -1, -record.bytes.cast_signed())?;
 
     forget_secret(view, store, secret);
     forget_store(view, account, store);
@@ -161,7 +69,8 @@ pub(crate) fn is_store_kept(view: &View<'_>, account: AccountId, store: StoreId)
 /// Permanently deletes a deleted store's records, once its data is removed and none of its secrets can be undeleted.
 pub(crate) fn forget_store(view: &mut View<'_>, account: AccountId, store: StoreId) {
     let key = key::DeletedStore { account, store };
-    if view.has(key.clone()) && !view.has(key::Store { store }) && !view.any(&Prefix::deleted(store)) {
+    let has_secrets = || view.has(key::DeletedUse { account, store }) || view.any(&Prefix::deleted(store));
+    if view.has(key.clone()) && !view.has(key::Store { store }) && !has_secrets() {
         view.delete(key);
         view.delete(key::DeletedStoreScopes { store });
         view.delete(key::StoreDomain { store });

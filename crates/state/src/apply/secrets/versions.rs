@@ -92,9 +92,7 @@ fn trim_deleted(view: &mut View<'_>, store: StoreId, secret: SecretId) -> Result
     let freed = freed.min(record.bytes);
     record.bytes -= freed;
     view.put(key::Deleted { store, secret }, &record);
-    view.update(key::Holdings { account: Some(record.secret.account) }, |held| {
-        held.deleted_bytes = held.deleted_bytes.saturating_sub(freed);
-    })?;
+    super::trash::count_use(view, record.secret.account, store, 0, -freed.cast_signed())?;
     Ok(excess.len())
 }
 
