@@ -12,6 +12,7 @@ pub(crate) mod bindings;
 pub(crate) mod browse;
 pub(crate) mod cluster;
 pub(crate) mod consumers;
+mod deletions;
 pub(crate) mod doctor;
 pub(crate) mod exclusions;
 pub(crate) mod fleet;

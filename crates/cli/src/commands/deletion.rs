@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     fn preview(secrets: u64, kept: u64, displaced: u64) -> v1::PreviewDeleteReply {
-        v1::PreviewDeleteReply { secrets, kept, displaced, dependents: None }
+        v1::PreviewDeleteReply { secrets, kept, displaced, ..Default::default() }
     }
 
     #[test]

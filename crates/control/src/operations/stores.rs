@@ -267,8 +267,8 @@ async fn preview_delete(
 ) -> Result<v1::PreviewDeleteReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let secrets = secrets::parse_secret_refs(message.secrets)?;
-    let (state, store) =
-        core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?))).await?;
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    let store = resolve::store(&state, &caller, &target)?;
 
     // Deduplicate the secrets. Otherwise a small request that repeats one name could make the node scan the same
     // bindings many times.
@@ -280,7 +280,7 @@ async fn preview_delete(
     let is_one_secret = found.len() == 1;
 
     let preview = move || {
-        let DeletionPreview { secrets, kept, displaced, .. } =
+        let DeletionPreview { secrets, kept, displaced, destroyed } =
             write::convert_check_result(state.preview_deletion(store.account, store.id, ids.as_deref()).map(Ok))?;
         let dependents = match ids {
             None => usage::find_dependents(&state, store.id, usage::each_secret(&state, store.id), true)?,
@@ -291,6 +291,7 @@ async fn preview_delete(
             kept: kept as u64,
             displaced: displaced as u64,
             dependents: Some(dependents),
+            destroyed: super::deletions::name_destroyed(&caller, store.account, &destroyed),
         })
     };
     if is_one_secret { preview() } else { lists::run_scan(preview).await }

@@ -34,6 +34,7 @@ use crate::{
     keys,
     operations::{
         apps::warnings::VariableChange,
+        deletions::Deletion,
         legacy,
         planning::{Planned, Planning},
     },
@@ -273,6 +274,9 @@ pub(super) async fn dry_run(
     if let Some(change) = VariableChange::expect(state, &command.body) {
         change.report(core, call, after).await;
     }
+    if let Some(deletion) = Deletion::expect(state, &command.body) {
+        deletion.report(core, call).await;
+    }
     Ok(reply)
 }
 
@@ -322,6 +326,7 @@ impl Core {
             convert_check_result(legacy::checks::check_and_strip_preconditions(self, &state, &mut command))?;
             legacy::checks::reject_own_secret_write(&state, &command)?;
             let change = VariableChange::expect(&state, &command.body);
+            let deletion = Deletion::expect(&state, &command.body);
             drop(state);
 
             let planned = first_planned_id(&command.body);
@@ -339,6 +344,9 @@ impl Core {
 
             if let Some(change) = change {
                 change.report(self, call, self.consensus.local_state()).await;
+            }
+            if let Some(deletion) = deletion {
+                deletion.report(self, call).await;
             }
             Ok(reply)
         })

@@ -1,0 +1,65 @@
+//! Tells callers which secrets a deletion destroys because the account has no room to keep them.
+
+use state::{CommandBody, DestroyedSecret, State};
+use types::{AccountId, SecretId, StoreId};
+
+use crate::{
+    api::{call::Call, caller::Caller},
+    core::Core,
+};
+
+/// Warnings travel in a response header, whose size gRPC clients limit.
+const NAMED_MAX: usize = 5;
+
+/// A deletion, with the state before it.
+pub(super) struct Deletion {
+    before: State,
+    account: AccountId,
+    store: StoreId,
+    /// `None` for the whole store.
+    secrets: Option<Vec<SecretId>>,
+}
+
+impl Deletion {
+    pub(super) fn expect(state: &State, body: &CommandBody) -> Option<Box<Self>> {
+        let (account, store, secrets) = match body {
+            CommandBody::DeleteSecrets { account, store, secrets, .. } => (*account, *store, Some(secrets.clone())),
+            CommandBody::WriteSecrets(write) if !write.delete.is_empty() => {
+                (write.account, write.store, Some(write.delete.clone()))
+            }
+            CommandBody::DeleteStore { account, store, .. } => (*account, *store, None),
+            CommandBody::DeleteApp { consumer } => {
+                let app = state.app(consumer).ok()?.filter(|app| !state.is_bound_by_others(app.store, consumer))?;
+                (consumer.account, app.store, None)
+            }
+            _ => return None,
+        };
+        Some(Box::new(Self { before: state.clone(), account, store, secrets }))
+    }
+
+    /// Adds the warning to the call. The command has been applied, so a failure here must not fail the call.
+    pub(super) async fn report(self: Box<Self>, core: &Core, call: &Call) {
+        let Ok(caller) = Caller::identify(&self.before, call, core.now()) else { return };
+        let warning = tokio::task::spawn_blocking(move || self.describe(&caller)).await;
+        call.lock_trace().warnings.extend(warning.ok().flatten());
+    }
+
+    fn describe(&self, caller: &Caller) -> Option<String> {
+        let destroyed = self.before.preview_deletion(self.account, self.store, self.secrets.as_deref()).ok()?.destroyed;
+        if destroyed.is_empty() {
+            return None;
+        }
+
+        let names = name_destroyed(caller, self.account, &destroyed);
+        let examples = if names.is_empty() { String::new() } else { format!(", including {}", names.join(", ")) };
+        Some(format!(
+            "the account's quota for deleted secrets is full, so this permanently destroys {} of them{examples}",
+            destroyed.len()
+        ))
+    }
+}
+
+pub(super) fn name_destroyed(caller: &Caller, account: AccountId, destroyed: &[DestroyedSecret]) -> Vec<String> {
+    let visible = destroyed.iter().filter(|secret| caller.sees_store(account, secret.store));
+    visible.take(NAMED_MAX).map(|secret| format!("{}/{}", secret.store_name, secret.name)).collect()
+}
