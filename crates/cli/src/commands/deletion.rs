@@ -60,7 +60,7 @@ fn append_losses(description: String, preview: Option<&v1::PreviewDeleteReply>) 
 }
 
 /// Describes the secrets that are permanently lost because the account's quota for deleted secrets is full, if any.
-pub(super) fn describe_losses(preview: &v1::PreviewDeleteReply) -> Option<String> {
+fn describe_losses(preview: &v1::PreviewDeleteReply) -> Option<String> {
     let lost = preview.secrets.saturating_sub(preview.kept);
     let mut losses = Vec::new();
     if lost > 0 && preview.kept > 0 {
@@ -73,12 +73,19 @@ pub(super) fn describe_losses(preview: &v1::PreviewDeleteReply) -> Option<String
         return None;
     }
 
+    let names = &preview.destroyed;
+    let examples = if names.is_empty() { String::new() } else { format!(", including {}", names.join(", ")) };
     Some(format!(
-        "The account's quota for deleted secrets is full, so these will be permanently destroyed: {}. To \
+        "The account's quota for deleted secrets is full, so these will be permanently destroyed: {}{examples}. To \
          retain more, run `cinnabar account quota set` with --undelete-secrets or --undelete-bytes (see `cinnabar \
          account quota show`)",
         losses.join(", and ")
     ))
+}
+
+/// Like [`describe_losses`], for after the deletion. A node that names the secrets sends its own warning.
+pub(super) fn describe_unreported_losses(preview: &v1::PreviewDeleteReply) -> Option<String> {
+    if preview.destroyed.is_empty() { describe_losses(preview) } else { None }
 }
 
 fn count_secrets(secrets: u64) -> String {
@@ -100,7 +107,7 @@ pub(super) fn describe_excess(quota: &v1::Quota) -> Option<String> {
         count => format!("{count} deleted secrets"),
     };
     Some(format!(
-        "the account retains {retained}, which exceeds this quota: the next deletion permanently destroys the oldest. \
+        "the account retains {retained}, which exceeds this quota: the next deletion permanently destroys the excess. \
          Raise the quota first to keep them"
     ))
 }

@@ -127,7 +127,7 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         ("value bytes", format!("at most {}", row.value_bytes_max)),
         ("tokens", format!("{} of {}", row.tokens, row.tokens_max)),
         ("undelete", window),
-        ("deleted secrets", format!("{} of {}", row.deleted_secrets, row.undelete_secrets_max)),
+        ("deleted secrets", describe_deleted(row.deleted_secrets, row.undelete_secrets_max)),
         ("deleted bytes", format!("{} of {}", row.deleted_bytes, row.undelete_bytes_max)),
     ];
     let Some(storage) = quota.storage else { return session.out.record(&row, &fields) };
@@ -152,6 +152,10 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
     Ok(())
 }
 
+fn describe_deleted(count: u64, max: u64) -> String {
+    if max == u64::from(u32::MAX) { count.to_string() } else { format!("{count} of {max}") }
+}
+
 fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
     if quota.undelete_window_ms == 0 || quota.undelete_secrets_max == 0 || quota.undelete_bytes_max == 0 {
         session.out.say("deleted secrets are not retained, so deletion is permanent");
@@ -164,7 +168,7 @@ fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
         let kept = quota.undelete_secrets_max;
         let wanted = quota.secrets_max;
         session.out.say(&format!(
-            "only the newest {kept} deleted secrets are retained. To match the account's secret limit, use \
+            "only {kept} deleted secrets are retained. To match the account's secret limit, use \
              `--undelete-secrets {wanted}`"
         ));
     }

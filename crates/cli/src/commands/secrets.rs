@@ -538,7 +538,7 @@ async fn delete_secret(
              (see `cinnabar account quota show`)"
         ),
     });
-    if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {
+    if let Some(losses) = preview.as_ref().and_then(deletion::describe_unreported_losses) {
         session.out.say(&losses);
     }
 

@@ -373,7 +373,7 @@ async fn delete_store(
         }
         None => format!("permanently deleted {store}"),
     });
-    if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {
+    if let Some(losses) = preview.as_ref().and_then(deletion::describe_unreported_losses) {
         session.out.say(&losses);
     }
 

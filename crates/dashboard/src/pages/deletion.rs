@@ -60,6 +60,9 @@ pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Markup {
             @if preview.displaced > 0 {
                 " To make room, it destroys " (ui::count(preview.displaced, "secret")) " that you deleted earlier."
             }
+            @if !preview.destroyed.is_empty() {
+                " The destroyed secrets include " (preview.destroyed.join(", ")) "."
+            }
         }
     }
 }

@@ -18,8 +18,11 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         ("Secrets", quota.secrets, quota.secrets_max),
         ("Stores", quota.stores, quota.stores_max),
         ("Tokens", quota.tokens, quota.tokens_max),
-        ("Deleted secrets", quota.deleted_secrets, quota.undelete_secrets_max),
+        ("Bytes of deleted secrets", quota.deleted_bytes, quota.undelete_bytes_max),
     ];
+    if quota.undelete_secrets_max < u32::MAX.into() {
+        uses.push(("Deleted secrets", quota.deleted_secrets, quota.undelete_secrets_max));
+    }
     let mut limits = vec![
         ("Secrets", "secrets_max", quota.secrets_max),
         ("Stores", "stores_max", quota.stores_max),

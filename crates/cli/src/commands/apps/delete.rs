@@ -43,7 +43,7 @@ pub(super) async fn run(session: &Session, arguments: &AppDelete) -> Result<(), 
                 "`cinnabar app delete {name} --undo` restores it within the retention period (see `cinnabar account \
                  quota show`), but not its tokens, read grants or issuer rules"
             ));
-            preview.as_ref().and_then(deletion::describe_losses).inspect(|losses| out.warn(losses));
+            preview.as_ref().and_then(deletion::describe_unreported_losses).inspect(|losses| out.warn(losses));
         }
     }
 
