@@ -31,7 +31,7 @@ pub use control::{
     AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
     OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
 };
-pub use deleted::{DeletedRecord, DeletedStoreRecord, DeletedUseRecord, ReminderRecord};
+pub use deleted::{DeletedRecord, DeletedStoreRecord, DeletedUseRecord, ReminderRecord, StoreDeletionRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
 pub use issuers::{
     AutoRemoval, Claims, ClientSecret, ClusterNameRecord, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord,

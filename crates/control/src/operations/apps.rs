@@ -6,7 +6,6 @@ pub(super) mod warnings;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures::{StreamExt, TryStreamExt, stream};
 use seams::Entropy;
 use state::{
     AppEdit, CommandBody, CommandKind, Feature, GrantScope, Modifier, NewApp, Principal, Reason, ReplyBody, State,
@@ -17,7 +16,7 @@ use types::{
     variables::{NameRisk, name_variable},
 };
 use wire::{
-    ErrorKind, parse,
+    parse,
     parse::{ConsumerTarget, FieldError},
     v1,
 };
@@ -40,9 +39,6 @@ use crate::{
     keys::SealingKey,
     operations::planning::{Planned, Planning},
 };
-
-/// How many secrets are undeleted at a time. They share a log sync.
-const UNDELETES_MAX: usize = 64;
 
 pub(crate) static CREATE: Operation<v1::CreateAppWithValuesRequest, v1::CreateAppWithValuesReply> =
     Operation::change("apps.create", Need::Of(CommandKind::CreateApp.right()), &create)
@@ -291,17 +287,10 @@ async fn undelete_store(
         {
             return Err(from_rejection(Reason::StoreExists { store: old.name.clone() }.into()));
         }
+        super::stores::wait_until_cleared(core, store).await?;
         core.propose(call, principal, CommandBody::UndeleteStore { account, store, name: None }).await?;
     }
     drop(state);
 
-    let secrets = core.newest_state().await?.list_deleted_with(deleted)?;
-    let undelete = |secret| async move {
-        match core.propose(call, principal, CommandBody::Undelete { account, store, secret }).await {
-            // An interrupted or concurrent call has restored the secret, or someone has written a new one.
-            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists) => Ok(()),
-            result => result.map(drop),
-        }
-    };
-    stream::iter(secrets).map(undelete).buffer_unordered(UNDELETES_MAX).try_collect().await
+    super::secrets::deleted::undelete_all(core, call, store, |secret| secret.index >= deleted.index).await.map(drop)
 }

@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use state::{
-    CommandBody, CommandKind, DeletionPreview, Feature, ReplyBody, Right, State, StoreEdit, record::OutcomeRecord,
+    CommandBody, CommandKind, DeletionPreview, Feature, Reply, ReplyBody, Right, State, StoreEdit,
+    record::{DeletedRecord, OutcomeRecord},
     target::Target,
 };
-use types::{KeyDomain, StoreId, StoreName};
+use types::{KeyDomain, Position, StoreId, StoreName, UnixMillis};
 use wire::{
-    parse,
+    ErrorKind, parse,
     parse::{AccountTarget, StoreTarget},
     v1,
 };
@@ -25,7 +26,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, IntoApi, wrong_reply},
+    error::{ApiError, wrong_reply},
     operations::{
         outcome,
         planning::{Planned, Planning},
@@ -319,18 +320,14 @@ async fn list_deleted(
 }
 
 /// Waits while a deleted store is being emptied in the background, so that an immediate undelete needs no retry.
-async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
-    let is_clearing = |state: &State, caller: &Caller| {
-        let (_, store) = resolve::deleted_store(state, caller, target)?;
-        Ok(state.store_even_deleting(store).into_api()?.is_some())
-    };
-
+pub(super) async fn wait_until_cleared(core: &Core, store: StoreId) -> Result<(), ApiError> {
     for _ in 0..CLEAR_POLLS_MAX {
-        match core.find(call, is_clearing).await {
-            Ok(true) => core.clock.sleep(POLL_INTERVAL).await,
-            _ => return,
+        if !core.consensus.local_state().store_even_deleting(store)?.is_some_and(|record| record.deleting) {
+            break;
         }
+        core.clock.sleep(POLL_INTERVAL).await;
     }
+    Ok(())
 }
 
 pub(crate) static UNDELETE: Operation<v1::UndeleteStoreRequest, v1::UndeleteStoreReply> =
@@ -348,11 +345,61 @@ async fn undelete(
         let (account, store) = resolve::deleted_store(state, caller, &target)?;
         Ok(CommandBody::UndeleteStore { account, store, name: name.clone() })
     };
-    wait_until_cleared(&core, &call, &target).await;
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::StoreUndeleted { store } = reply.body else { return Err(wrong_reply()) };
+    let find_deleted = |state: &State, caller: &Caller| {
+        let (account, store) = resolve::deleted_store(state, caller, &target)?;
+        Ok((store, state.deleted_store_record(account, store)?.map(|record| record.deleted)))
+    };
+    let mut deleted_at = None;
+    if let Ok((store, time)) = core.find(&call, find_deleted).await {
+        deleted_at = time;
+        wait_until_cleared(&core, store).await?;
+    }
+
+    let (store, mut position) = match write::commit_command(&core, &call, plan).await {
+        Ok((_, Reply { body: ReplyBody::StoreUndeleted { store }, position, .. })) => (store, position),
+        Ok(_) => return Err(wrong_reply()),
+        Err(error) if message.secrets && error.kind == ErrorKind::NotFound => {
+            let found = core.read(&call, |state, caller| find_undeleted(state, caller, &target)).await;
+            (found.ok().flatten().ok_or(error)?, Position::default())
+        }
+        Err(error) => return Err(error),
+    };
+
+    let mut secrets_lost = None;
+    if message.secrets {
+        let state = undelete_secrets(&core, &call, store, deleted_at).await?;
+        position = state.position();
+        secrets_lost = Some(state.store_deletion(store)?.map_or(0, |deletion| deletion.secrets));
+    }
 
     let shown =
         show_changed_store(&core, store)?.unwrap_or_else(|| v1::Store { id: store.to_string(), ..Default::default() });
-    Ok(v1::UndeleteStoreReply { store: Some(shown), receipt: Some(reply.position.into()) })
+    Ok(v1::UndeleteStoreReply { store: Some(shown), receipt: Some(position.into()), secrets_lost })
+}
+
+/// Finds a store that an earlier request has undeleted.
+fn find_undeleted(state: &State, caller: &Caller, target: &StoreTarget) -> Result<Option<StoreId>, ApiError> {
+    let store = resolve::store(state, caller, target)?;
+    caller.require(store.reach())?;
+    Ok(state.store_deletion(store.id)?.map(|_| store.id))
+}
+
+async fn undelete_secrets(
+    core: &Core,
+    call: &Call,
+    store: StoreId,
+    deleted_at: Option<UnixMillis>,
+) -> Result<State, ApiError> {
+    let deletion = core.newest_state().await?.store_deletion(store)?;
+    if deletion.is_none() {
+        let warning =
+            "the store was deleted below feature level 11, so it is unknown whether all its secrets were kept";
+        call.lock_trace().warnings.push(warning.to_owned());
+    }
+
+    let is_wanted = |secret: &DeletedRecord| match deletion {
+        Some(deletion) => deletion.includes(secret),
+        None => deleted_at.is_some_and(|time| secret.deleted >= time),
+    };
+    secrets::deleted::undelete_all(core, call, store, is_wanted).await
 }

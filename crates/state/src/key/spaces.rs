@@ -306,6 +306,8 @@ keyspaces! {
     0xba => DeletedDestroyed { secret: SecretId }: record::DestroyedRecord,
     /// The number and size of each store's deleted secrets.
     0xbb => DeletedUse { account: AccountId, store: StoreId }: record::DeletedUseRecord,
+    /// The last deletion of each store that exists again, or can be undeleted.
+    0xbc => StoreDeletion { store: StoreId }: record::StoreDeletionRecord,
     /// The newest backup that was saved, one record.
     0xc0 => LastBackup: record::LastBackupRecord,
     /// The last write that made earlier backups unsafe to restore, one record.

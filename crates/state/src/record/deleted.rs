@@ -35,6 +35,22 @@ pub struct DeletedStoreRecord {
 }
 stored!(DeletedStoreRecord, "a deleted store record", optional store.options);
 
+/// Tells which secrets were deleted with a store: those from `deleted` up to `undone`. Since feature level 11.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreDeletionRecord {
+    pub deleted: LogIndex,
+    pub undone: Option<LogIndex>,
+    /// How many of them have not been undeleted, whether or not they are kept.
+    pub secrets: u64,
+}
+stored!(StoreDeletionRecord, "a store's deletion");
+
+impl StoreDeletionRecord {
+    pub fn includes(&self, secret: &DeletedRecord) -> bool {
+        secret.index >= self.deleted && self.undone.is_none_or(|undone| secret.index < undone)
+    }
+}
+
 /// What one store has among its account's deleted secrets. Since feature level 11.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedUseRecord {

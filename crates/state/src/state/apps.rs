@@ -195,17 +195,4 @@ impl State {
         let record = self.read_control(key::DeletedApp { consumer: consumer.clone() })?;
         Ok(record.filter(|record| now < record.deleted.plus(window)))
     }
-
-    /// Lists the secrets that were deleted with an app, and can still be undeleted.
-    pub fn list_deleted_with(&self, app: &DeletedAppRecord) -> Result<Vec<SecretId>, RecordError> {
-        let mut secrets = Vec::new();
-        for key in self.keys(&Prefix::deleted(app.app.store)) {
-            let TypedKey::Deleted { store, secret } = key else { continue };
-            let record = self.read_control(key::Deleted { store, secret })?;
-            if record.is_some_and(|record| record.index >= app.index && self.time < record.until) {
-                secrets.push(secret);
-            }
-        }
-        Ok(secrets)
-    }
 }

@@ -6,7 +6,7 @@ use super::{Page, State, lists::page};
 use crate::{
     Key, Keyspace, Prefix, RecordError, ReminderKind, TypedKey, key,
     propagated::decode_content as decode,
-    record::{DeletedRecord, DeletedStoreRecord, ReminderRecord, ValueRecord},
+    record::{DeletedRecord, DeletedStoreRecord, ReminderRecord, StoreDeletionRecord, ValueRecord},
 };
 
 /// A deleted store that can be undeleted.
@@ -84,6 +84,22 @@ impl State {
         store: StoreId,
     ) -> Result<Option<DeletedStoreRecord>, RecordError> {
         self.read_control(key::DeletedStore { account, store })
+    }
+
+    pub fn store_deletion(&self, store: StoreId) -> Result<Option<StoreDeletionRecord>, RecordError> {
+        self.read_control(key::StoreDeletion { store })
+    }
+
+    /// The deleted secrets that are kept for a store, even if the store is deleted too.
+    pub fn list_kept_secrets(&self, store: StoreId) -> Result<Vec<(SecretId, DeletedRecord)>, RecordError> {
+        let mut kept = Vec::new();
+        for key in self.keys_of::<key::Deleted>(&Prefix::deleted(store)) {
+            let secret = key.secret;
+            kept.extend(
+                self.read_control(key)?.filter(|record| self.time < record.until).map(|record| (secret, record)),
+            );
+        }
+        Ok(kept)
     }
 
     /// Finds a deleted store, and counts its secrets that can be undeleted. This reads the record of every such secret.

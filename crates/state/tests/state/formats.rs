@@ -195,6 +195,7 @@ prop_compose! {
             Keyspace::WorkerOverdraft => TypedKey::WorkerOverdraft { account, worker: "shop".parse().unwrap() },
             Keyspace::DeletedDestroyed => TypedKey::DeletedDestroyed { secret },
             Keyspace::DeletedUse => TypedKey::DeletedUse { account, store },
+            Keyspace::StoreDeletion => TypedKey::StoreDeletion { store },
             Keyspace::JsonObject => TypedKey::JsonObject { store, secret },
             Keyspace::JoinTokenRemoval => TypedKey::JoinTokenRemoval { token },
             Keyspace::AutoRemoval => TypedKey::AutoRemoval { node: NodeId::new(large) },

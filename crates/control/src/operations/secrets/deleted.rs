@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use state::{CommandBody, CommandKind, Right, State, record::DeletedRecord};
-use types::{SecretId, Version};
+use types::{SecretId, StoreId, Version};
 use wire::{
+    ErrorKind,
     parse::{FieldError, SecretTarget, StoreTarget},
     v1,
 };
@@ -24,6 +26,9 @@ use crate::{
         show, write,
     },
 };
+
+/// How many secrets are undeleted at a time. They share a log sync.
+const UNDELETES_MAX: usize = 64;
 
 pub(crate) static LIST_DELETED: Operation<v1::ListDeletedSecretsRequest, v1::ListSecretsReply> =
     Operation::read("secrets.list_deleted", Need::Of(Right::ReadMetadata), &list);
@@ -91,6 +96,36 @@ async fn undelete(
     Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 
+/// Undeletes the secrets of a store that `is_wanted` accepts. Returns the state after that.
+pub(crate) async fn undelete_all(
+    core: &Core,
+    call: &Call,
+    store: StoreId,
+    is_wanted: impl Fn(&DeletedRecord) -> bool,
+) -> Result<State, ApiError> {
+    // The request's id belongs to its first command.
+    let call = &Call { sent: None, deadline: None, ..call.clone() };
+    let (caller, state) = core.identify_on_newest(call).await?;
+    let principal = caller.principal();
+    let mut commands = Vec::new();
+    for (secret, record) in state.list_kept_secrets(store)? {
+        if is_wanted(&record) {
+            commands.push(CommandBody::Undelete { account: record.secret.account, store, secret });
+        }
+    }
+    drop(state);
+
+    let undelete = |command| async move {
+        match core.propose(call, principal, command).await {
+            // A concurrent call has restored the secret, or someone has written a new one.
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::AlreadyExists) => Ok(()),
+            result => result.map(drop),
+        }
+    };
+    stream::iter(commands).map(undelete).buffer_unordered(UNDELETES_MAX).try_collect::<()>().await?;
+    core.newest_state().await
+}
+
 pub(crate) static DESTROY: Operation<v1::DestroySecretRequest, v1::DestroySecretReply> =
     Operation::change("secrets.destroy", Need::Of(CommandKind::Destroy.right()), &destroy);
 
@@ -113,7 +148,7 @@ async fn destroy(
                     let message = format!(
                         "a retained Worker version needs version {version} of this secret; keep it, or use force"
                     );
-                    return Err(ApiError::new(wire::ErrorKind::Precondition, message));
+                    return Err(ApiError::new(ErrorKind::Precondition, message));
                 }
                 (found.store, found.id)
             }

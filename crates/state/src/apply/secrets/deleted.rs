@@ -19,7 +19,7 @@ use crate::{
     apply::{Halt, Verdict, View, reject, rollouts},
     key,
     limits::DELETED_SWEPT_MAX,
-    record::{DeletedRecord, DeletedStoreRecord, RolloutEnd, SecretRecord, StoreRecord},
+    record::{DeletedRecord, DeletedStoreRecord, RolloutEnd, SecretRecord, StoreDeletionRecord, StoreRecord},
 };
 
 /// Destroys the copy of a deleted secret. Returns how many records it had.
@@ -57,6 +57,10 @@ pub(crate) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreReco
         let deleted = DeletedStoreRecord { store: record.clone(), deleted: view.time };
         view.put(key::DeletedStore { account: record.account, store }, &deleted);
     }
+    if view.supports(Feature::FairUndelete)? {
+        let secrets = view.state.count_secrets(store)? as u64;
+        view.put(key::StoreDeletion { store }, &StoreDeletionRecord { deleted: view.index, undone: None, secrets });
+    }
     Ok(())
 }
 
@@ -76,6 +80,7 @@ pub(crate) fn forget_store(view: &mut View<'_>, account: AccountId, store: Store
         view.delete(key::StoreDomain { store });
         view.delete(key::DefaultPlan { store });
         view.delete(key::VersionLimit { store });
+        view.delete(key::StoreDeletion { store });
     }
 }
 
@@ -119,6 +124,9 @@ pub(crate) fn undelete_store(
         view.delete(key::DeletedStoreScopes { store });
         view.put(key::StoreScopes { store }, &scopes);
     }
+    if let Some(deletion) = view.read(key::StoreDeletion { store })? {
+        view.put(key::StoreDeletion { store }, &StoreDeletionRecord { undone: Some(view.index), ..deletion });
+    }
     Ok(ReplyBody::StoreUndeleted { store })
 }
 
@@ -157,6 +165,10 @@ pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
         return reject(Reason::DeletedSecretNameTaken { secret: name.clone() });
     }
     reserve_quota(view, account, 1)?;
+    if let Some(mut deletion) = view.read(key::StoreDeletion { store })?.filter(|deletion| deletion.includes(&record)) {
+        deletion.secrets = deletion.secrets.saturating_sub(1);
+        view.put(key::StoreDeletion { store }, &deletion);
+    }
 
     for entry in &record.secret.versions {
         view.copy_record(
