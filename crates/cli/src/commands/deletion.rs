@@ -88,6 +88,13 @@ pub(super) fn describe_unreported_losses(preview: &v1::PreviewDeleteReply) -> Op
     if preview.destroyed.is_empty() { describe_losses(preview) } else { None }
 }
 
+pub(super) fn describe_lost_secrets(store: &str, lost: u64) -> String {
+    format!(
+        "{} did not come back. To look in a backup, run `cinnabar backup recover {store} --at TIME --dry-run`",
+        count_secrets(lost)
+    )
+}
+
 fn count_secrets(secrets: u64) -> String {
     if secrets == 1 { "1 secret".to_owned() } else { format!("{secrets} secrets") }
 }

@@ -149,19 +149,30 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
         StoreCommand::Delete { store, force, yes, wait } => {
             delete_store(session, &client, &store, force, yes, wait).await
         }
-        StoreCommand::Undelete { store, name, wait } => {
+        StoreCommand::Undelete { store, secrets, name, wait } => {
             let name = name.unwrap_or_default();
-            let request = v1::UndeleteStoreRequest { store: Some(session.store(&store)?), name, ..Default::default() };
+            let request =
+                v1::UndeleteStoreRequest { store: Some(session.store(&store)?), name, secrets, ..Default::default() };
             let reply = client.undelete_store(request).await?;
 
             let restored = StoreRow::from(reply.store.unwrap_or_default());
             restored.print(session)?;
+            session.wait_if(wait, &client, reply.receipt).await?;
+
             let name = &restored.name;
-            session.out.say(&format!(
+            let still_deleted = format!(
                 "its secrets are still deleted: `cinnabar secret list {name} --deleted`, `cinnabar secret \
                  undelete {name}/SECRET`"
-            ));
-            session.wait_if(wait, &client, reply.receipt).await
+            );
+            match reply.secrets_lost {
+                Some(0) => session.out.say("its secrets are back too"),
+                Some(lost) => return Err(Failure::failed(deletion::describe_lost_secrets(name, lost))),
+                None if secrets => {
+                    return Err(Failure::failed(format!("the control node is too old, so {still_deleted}")));
+                }
+                None => session.out.say(&still_deleted),
+            }
+            Ok(())
         }
     }
 }
@@ -367,7 +378,7 @@ async fn delete_store(
             let until = format_time(kept.undelete_until_ms);
             let secrets = match preview.as_ref().map_or(0, |preview| preview.kept) {
                 0 => String::new(),
-                secrets => format!(", then `cinnabar secret undelete` recovers each of its {secrets} retained secrets"),
+                secrets => format!(", and with --secrets its {secrets} retained secrets"),
             };
             format!("deleted {store}. Until {until}, `cinnabar store undelete {}` recovers the store{secrets}", kept.id)
         }

@@ -129,10 +129,13 @@ pub enum StoreCommand {
     },
     /// Recover a deleted store with its original id.
     ///
-    /// Its bindings and roles work again. Its secrets stay deleted until you recover each one with `secret undelete`.
+    /// Its bindings and roles work again. Without --secrets, its secrets stay deleted.
     Undelete {
         /// The store, by name, or by id if several deleted stores had that name
         store: String,
+        /// Also recover the secrets that were deleted with it. Fails if any of them is lost
+        #[arg(long)]
+        secrets: bool,
         /// Recover the store under this name, if its old name is taken
         #[arg(long, value_name = "NAME")]
         name: Option<String>,

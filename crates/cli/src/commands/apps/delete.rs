@@ -75,18 +75,24 @@ pub(super) async fn undo(session: &Session, arguments: &AppDelete) -> Result<(),
 
     let out = session.out;
     out.say(&format!("restored {name}. Create its tokens, read grants and issuer rules again, if it had any"));
-    if reply.secrets_lost > 0 {
-        out.warn(&format!("warning: secrets that were destroyed in the meantime: {}", reply.secrets_lost));
-    }
-    if !reply.bindings_lost.is_empty() {
-        out.warn(&format!(
-            "warning: these bindings were not restored, because their targets are gone or lack the app's scope: {}",
-            join_first(&reply.bindings_lost, NAMED_MAX)
-        ));
-    }
-
     if !arguments.wait {
         super::create::wait_briefly(session, &client, name, reply.receipt).await;
     }
-    session.wait_if(arguments.wait, &client, reply.receipt).await
+    session.wait_if(arguments.wait, &client, reply.receipt).await?;
+
+    let mut losses = Vec::new();
+    if reply.secrets_lost > 0 {
+        losses.push(deletion::describe_lost_secrets("STORE", reply.secrets_lost.into()));
+    }
+    if !reply.bindings_lost.is_empty() {
+        losses.push(format!(
+            "these bindings were not restored, because their targets are gone or lack the app's scope: {}",
+            join_first(&reply.bindings_lost, NAMED_MAX)
+        ));
+    }
+    if losses.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!("{name} is incomplete: {}", losses.join("; "))))
+    }
 }
