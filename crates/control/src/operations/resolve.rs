@@ -206,7 +206,31 @@ pub(crate) fn deleted(
         ));
     };
     let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
+    deleted_in_store(state, store, target)
+}
 
+/// Like [`deleted`], but also looks in a deleted store.
+pub(crate) fn deleted_anywhere(
+    state: &State,
+    caller: &Caller,
+    target: &SecretTarget,
+) -> Result<(ResolvedStore, SecretId), ApiError> {
+    let found = deleted(state, caller, target);
+    if found.as_ref().is_err_and(|error| error.kind == ErrorKind::NotFound)
+        && let Some(store) = target.store.clone()
+        && let Ok((account, id)) = deleted_store(state, caller, &StoreTarget { account: target.account.clone(), store })
+        && let Some(deleted) = state.deleted_store_record(account, id)?
+    {
+        return deleted_in_store(state, ResolvedStore { account, id, record: deleted.store }, target);
+    }
+    found
+}
+
+fn deleted_in_store(
+    state: &State,
+    store: ResolvedStore,
+    target: &SecretTarget,
+) -> Result<(ResolvedStore, SecretId), ApiError> {
     if let Some(id) = target.secret.id
         && state.deleted_secret(store.id, id)?.is_some()
     {
@@ -214,8 +238,10 @@ pub(crate) fn deleted(
     }
 
     let mut found = Vec::new();
-    for deleted in state::read_all_pages(|after| state.deleted_secrets(store.id, after, PAGE_MAX, |_| true)) {
-        let (id, record) = deleted?;
+    for (id, record) in state.list_kept_secrets(store.id)? {
+        if target.secret.id == Some(id) {
+            return Ok((store, id));
+        }
         if target.secret.name.as_ref() == Some(&record.secret.name) {
             found.push(id);
         }
@@ -223,7 +249,10 @@ pub(crate) fn deleted(
 
     match found[..] {
         [id] => Ok((store, id)),
-        [] => Err(does_not_exist("secret", format_args!("deleted secret {} in store {named}", target.secret))),
+        [] => Err(does_not_exist(
+            "secret",
+            format_args!("deleted secret {} in store {}", target.secret, store.record.name),
+        )),
         [first, ..] => {
             let message = format!("{} deleted secrets have this name: specify one by id, such as {first}", found.len());
             Err(ApiError::new(ErrorKind::Precondition, message))

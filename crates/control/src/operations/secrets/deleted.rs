@@ -141,7 +141,7 @@ async fn destroy(
 
     let plan = |state: &State, caller: &Caller| {
         let (store, secret) = match version {
-            None => resolve::deleted(state, caller, &target)?,
+            None => resolve::deleted_anywhere(state, caller, &target)?,
             Some(version) => {
                 let found = resolve::secret(state, caller, &target)?;
                 if !message.force && state.values_needed_by_worker(found.store.account, found.id)?.contains(&version) {

@@ -145,7 +145,6 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
 
 /// Finds a deleted secret of this account and store that can be undeleted.
 fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef) -> Verdict<DeletedRecord> {
-    view.store(account, store)?;
     match view.read(key::Deleted { store, secret })? {
         Some(record) if record.secret.account == account && view.time < record.until => Ok(record),
         _ => reject(Reason::NoDeletedSecret { secret }),
@@ -153,6 +152,7 @@ fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef
 }
 
 pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody> {
+    view.store(at.account, at.store)?;
     let record = find_deleted(view, at)?;
     let SecretRef { account, store, secret } = at;
     let name = record.secret.name.clone();
@@ -197,6 +197,10 @@ pub(crate) fn destroy_secret_or_version(
     version: Option<Version>,
 ) -> Verdict<ReplyBody> {
     let Some(version) = version else {
+        // A full account may have no room to undelete the store first.
+        if !(is_store_kept(view, at.account, at.store) && view.supports(Feature::FairUndelete)?) {
+            view.store(at.account, at.store)?;
+        }
         if let Err(missing) = find_deleted(view, at) {
             // Reject destroying a live secret. As a safeguard, the operator must delete it first, because destruction
             // cannot be undone.
