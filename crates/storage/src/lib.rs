@@ -17,6 +17,9 @@ mod sha256;
 pub mod snapshot;
 mod timer;
 
-pub use log::{Done, Drive, LogError, LogOptions, LogReader, LogTail, LogWriter, Slot, TornEnd, completion, read_tail};
+pub use log::{
+    Done, Drive, LogError, LogOptions, LogReader, LogTail, LogWriter, Slot, TornEnd, completion, read_intact_entries,
+    read_prefix, read_tail,
+};
 pub use snapshot::{SnapshotDir, SnapshotError, SnapshotInfo, SnapshotReader, SnapshotWriter};
 pub use timer::{IoTimer, Timed, TimedIo};

@@ -105,7 +105,7 @@ pub use error::LogError;
 pub use format::entry_crc;
 pub use reader::LogReader;
 pub use recover::TornEnd;
-pub use tail::{LogTail, read_tail};
+pub use tail::{LogTail, read_intact_entries, read_prefix, read_tail};
 pub use writer::{LogWriter, completion};
 
 /// The maximum size of a slot value or purge note.

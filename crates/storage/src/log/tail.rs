@@ -1,4 +1,4 @@
-//! Reads the intact end of a corrupt log, without changing a file.
+//! Reads the intact parts of a corrupt log, without changing a file.
 //!
 //! A caller with a snapshot needs only the entries after the snapshot. A corrupt block may have held anything,
 //! including a truncation, so nothing before that block can be trusted. But entries are always appended at the end of
@@ -12,7 +12,7 @@
 //!
 //! A vote in a corrupt block is not lost, because it is synced to the `marks` file before it is acknowledged.
 
-use std::{io::Cursor, path::Path};
+use std::{collections::BTreeMap, io::Cursor, path::Path};
 
 use bytes::Bytes;
 use seams::{Disk, OpenMode};
@@ -22,7 +22,7 @@ use super::{
     format::{
         ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderError, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
     },
-    marks::{HighWaterMark, SlotValue, StoredMarks},
+    marks::{SlotValue, StoredMarks},
     pieces::Pieces,
     segments::{parse_segment_name, segment_name},
 };
@@ -38,14 +38,8 @@ pub struct LogTail {
 /// Returns the entries from `first` on, or `None` if any of them, or the newest vote, may be lost. Blocks.
 pub fn read_tail(disk: &dyn Disk, dir: &Path, first: u64) -> Result<Option<LogTail>, LogError> {
     let Some(marks) = StoredMarks::read_if_intact(disk, dir)? else { return Ok(None) };
-    let names = disk.list(dir).map_err(LogError::io("list", dir))?;
-
-    let mut scan = Scan { first, mark: &marks.newest, run: Run::default(), has_reached_mark: false, is_at_end: false };
-    for number in names.iter().filter_map(|name| parse_segment_name(name)) {
-        scan.read_segment(disk, &dir.join(segment_name(number)), number)?;
-    }
-
-    let Scan { mut run, has_reached_mark, is_at_end, .. } = scan;
+    let Scan { mut run, end, is_at_end, .. } = Scan::read(disk, dir, first)?;
+    let has_reached_mark = end >= Some((marks.newest.segment, marks.newest.offset));
     let knows_vote = marks.are_both_intact || run.slots[Slot::Vote as usize].sequence > 0;
     if !(run.covers_first && has_reached_mark && is_at_end && knows_vote) {
         return Ok(None);
@@ -56,6 +50,22 @@ pub fn read_tail(disk: &dyn Disk, dir: &Path, first: u64) -> Result<Option<LogTa
     }
     let [vote, committed] = run.slots.map(|slot| (slot.sequence > 0).then_some(slot.bytes));
     Ok(Some(LogTail { entries: run.entries, vote, committed }))
+}
+
+/// Returns the entries from `first` up to the first corrupt block after it. The log may have had more entries, or may
+/// have replaced the last of these. Blocks.
+pub fn read_prefix(disk: &dyn Disk, dir: &Path, first: u64) -> Result<LogTail, LogError> {
+    let mut scan = Scan::read(disk, dir, first)?;
+    scan.end_run();
+    let [vote, committed] = scan.prefix.slots.map(|slot| (slot.sequence > 0).then_some(slot.bytes));
+    Ok(LogTail { entries: scan.prefix.entries, vote, committed })
+}
+
+/// Returns the entries of all intact blocks, by index. Only for a log that is never truncated. Blocks.
+pub fn read_intact_entries(disk: &dyn Disk, dir: &Path) -> Result<BTreeMap<u64, Bytes>, LogError> {
+    let mut scan = Scan { first: u64::MAX, all: Some(BTreeMap::new()), ..Scan::default() };
+    scan.read_segments(disk, dir)?;
+    Ok(scan.all.unwrap_or_default())
 }
 
 /// The state replayed from a run of consecutive intact blocks.
@@ -70,14 +80,6 @@ struct Run {
 }
 
 impl Run {
-    /// Extends the run with a header. Starts a new run if the header does not repeat the previous header's checksum.
-    fn link(&mut self, previous: u32, own: u32) {
-        if self.chain != Some(previous) {
-            *self = Self::default();
-        }
-        self.chain = Some(own);
-    }
-
     fn replay(&mut self, payload: &[u8], records: u32, first: u64) {
         let mut fields = Cursor::new(payload);
         for _ in 0..records {
@@ -113,17 +115,57 @@ impl Run {
     }
 }
 
-struct Scan<'a> {
+#[derive(Default)]
+struct Scan {
     first: u64,
-    mark: &'a HighWaterMark,
     run: Run,
-    /// True once an intact block has ended at or after the high-water mark.
-    has_reached_mark: bool,
+    /// The last run before `run` that includes the entries from `first` on.
+    prefix: Run,
+    /// Collects every intact entry, if set.
+    all: Option<BTreeMap<u64, Bytes>>,
+    /// The segment and offset at which the last intact block ends.
+    end: Option<(u64, u64)>,
     /// True if the run of intact blocks reaches the end of the log, ignoring one torn last block.
     is_at_end: bool,
 }
 
-impl Scan<'_> {
+impl Scan {
+    fn read(disk: &dyn Disk, dir: &Path, first: u64) -> Result<Self, LogError> {
+        let mut scan = Self { first, ..Self::default() };
+        scan.read_segments(disk, dir).map(|()| scan)
+    }
+
+    fn read_segments(&mut self, disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
+        let names = disk.list(dir).map_err(LogError::io("list", dir))?;
+        let mut numbers = names.iter().filter_map(|name| parse_segment_name(name));
+        numbers.try_for_each(|number| self.read_segment(disk, &dir.join(segment_name(number)), number))
+    }
+
+    /// Extends the run with a header. Starts a new run if the header does not repeat the previous header's checksum.
+    fn link(&mut self, previous: u32, own: u32) {
+        if self.run.chain != Some(previous) {
+            self.end_run();
+        }
+        self.run.chain = Some(own);
+    }
+
+    fn end_run(&mut self) {
+        let ended = std::mem::take(&mut self.run);
+        if ended.covers_first {
+            self.prefix = ended;
+        }
+    }
+
+    fn collect_entries(&mut self, payload: &[u8], records: u32) {
+        let Some(all) = &mut self.all else { return };
+        let mut fields = Cursor::new(payload);
+        for record in (0..records).map_while(|_| Record::decode(&mut fields)) {
+            if let Record::Entry { index, at, len } = record {
+                all.insert(index, Bytes::copy_from_slice(&payload[at..][..len as usize]));
+            }
+        }
+    }
+
     fn read_segment(&mut self, disk: &dyn Disk, path: &Path, number: u64) -> Result<(), LogError> {
         let file = disk.open(path, OpenMode::Read).map_err(LogError::io("open", path))?;
         let len = file.len().map_err(LogError::io("measure", path))?;
@@ -131,7 +173,7 @@ impl Scan<'_> {
 
         let header = match SegmentHeader::decode(pieces.read(0, SEGMENT_HEADER_BYTES)?) {
             Ok((header, crc)) => {
-                self.run.link(header.chain, crc);
+                self.link(header.chain, crc);
                 Some(header)
             }
             Err(HeaderError::Newer(found)) => {
@@ -163,9 +205,10 @@ impl Scan<'_> {
             let end = offset + header.block_len();
 
             if let Some(payload) = header.verify_payload(pieces.read(offset, header.block_len())?) {
-                self.run.link(header.chain, header.crc);
+                self.link(header.chain, header.crc);
                 self.run.replay(payload, header.records, self.first);
-                self.has_reached_mark |= (number, end) >= (self.mark.segment, self.mark.offset);
+                self.collect_entries(payload, header.records);
+                self.end = Some((number, end));
                 self.is_at_end = true;
                 run_end = end;
             } else {

@@ -93,3 +93,15 @@ fn rotated_segment_can_be_purged() {
     purge(&log, 12, b"note").unwrap();
     assert_eq!(reader.segments(), [3]);
 }
+
+#[test]
+fn corrupt_block_ends_the_prefix_and_costs_no_other_entry() {
+    let disk = SimDisk::new();
+    build(&disk);
+    disk.corrupt(&segment_path(&disk, 1), 3 * 512 + 60, 4).unwrap();
+
+    assert_eq!(crate::read_prefix(&disk, Path::new(DIR), 2).unwrap().entries, entries(2, 8, 100));
+    assert!(crate::read_prefix(&disk, Path::new(DIR), 8).unwrap().entries.is_empty());
+    let intact = crate::read_intact_entries(&disk, Path::new(DIR)).unwrap();
+    assert!(intact.into_keys().eq((0..12).filter(|index| *index != 8)));
+}
