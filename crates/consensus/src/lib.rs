@@ -90,7 +90,7 @@ pub use network::{Form, forms};
 pub use openraft::AsyncRuntime as Runtime;
 pub use options::{Applied, Bootstrap, IntegrityOptions, Limits, Options, Timing};
 pub use peer::{PeerError, PeerRpc, PeerTransport, Unconnected};
-pub use salvage::{Salvaged, salvage};
+pub use salvage::{LogCorruption, Salvaged, salvage};
 pub use seed::seed;
 pub use storage::Drive;
 pub use store::list_corrupt_files;

@@ -30,12 +30,18 @@ pub struct Salvaged {
     /// The number of entries in `audit` whose commands come after the voter's last known commit index. The cluster
     /// might never have committed those commands.
     pub unconfirmed: usize,
-    /// Corruption in the log that lost no data, because the snapshot file covers it.
-    pub corruption: Option<String>,
+    pub corruption: Option<LogCorruption>,
     /// The term and the index of the last entry. Raft orders logs by this pair when it elects a leader.
     /// A `Position` could not order logs, because not every entry raises it, and a deposed leader may have uncommitted
     /// entries.
     pub end: (u64, u64),
+}
+
+pub enum LogCorruption {
+    /// It lost no data, because the snapshot file covers it.
+    Covered(String),
+    /// The state ends before it, and may lack acknowledged writes.
+    Truncating(String),
 }
 
 /// Loads the newest snapshot file in `dir`, and applies the whole log to it. Blocks.
@@ -43,7 +49,7 @@ pub struct Salvaged {
 /// Opening a log repairs it. To leave the directory unchanged, pass a `disk` that redirects writes.
 ///
 /// # Errors
-/// An error of the disk, corruption above the snapshot file, or a command that this build cannot apply.
+/// An error of the disk, or a command that this build cannot apply.
 pub fn salvage(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Salvaged> {
     let snapshots =
         Snapshots::open(disk.clone(), &dir.join("snapshots"), dir.join("incoming"), SnapshotCoverage::new())?;
@@ -80,25 +86,32 @@ pub fn salvage(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Salvaged> {
     Ok(Salvaged { state, audit, unconfirmed, corruption, end: last.map_or((0, 0), |id| (id.leader_id.term, id.index)) })
 }
 
-/// Returns the entries above the snapshot, and a description of any corruption below it.
+/// Returns the entries above the snapshot, and a description of any corruption.
 fn read_log_above(
     disk: Arc<dyn Disk>,
     dir: &Path,
     snapshots: &Snapshots,
     snapshot: &LogPosition,
-) -> io::Result<(LogTail, Option<String>)> {
+) -> io::Result<(LogTail, Option<LogCorruption>)> {
+    let read_prefix = |corruption| {
+        let prefix = storage::read_prefix(&*disk, dir, snapshot.next_index()).map_err(io::Error::other)?;
+        Ok((prefix, Some(LogCorruption::Truncating(corruption))))
+    };
+
     let options = LogOptions { name: "raft", cache_bytes_max: 0, ..LogOptions::new(dir) };
     let (_writer, log) = match LogWriter::open(disk.clone(), options, Drive::Inline) {
         Ok(opened) => opened,
         Err(error) => {
             let Some(corruption) = describe_corruption(&error) else { return Err(io::Error::other(error)) };
             return match storage::read_tail(&*disk, dir, snapshot.next_index()).map_err(io::Error::other)? {
-                Some(tail) => Ok((tail, Some(corruption))),
-                None => Err(io::Error::new(io::ErrorKind::InvalidData, corruption)),
+                Some(tail) => Ok((tail, Some(LogCorruption::Covered(corruption)))),
+                None => read_prefix(corruption),
             };
         }
     };
-    snapshots.check_covers(snapshot, log.first_index()).map_err(io::Error::other)?;
+    if let Err(gap) = snapshots.check_covers(snapshot, log.first_index()) {
+        return read_prefix(gap.to_string());
+    }
 
     let records = log.read(snapshot.next_index()..u64::MAX, usize::MAX).map_err(io::Error::other)?;
     let entries = records.into_iter().map(|(_, record)| record).collect();

@@ -15,11 +15,11 @@ use std::{
 };
 
 use cli_core::{Failure, FromData, Global, Output, failed, misused};
-use consensus::{AuditLog, AuditOptions, Salvaged};
+use consensus::{AuditLog, AuditOptions, LogCorruption, Salvaged};
 use feed::SigningKey;
 use keeper::{KeeperError, KeyName, KeyStore};
 use runtime::config::{self, ControlConfig};
-use state::record::SignerSetRecord;
+use state::{State, record::SignerSetRecord};
 use types::{ClusterId, NodeId, NodeName};
 
 use crate::{blocking::block_on, key_files::read_recovery_key};
@@ -56,15 +56,32 @@ pub(crate) fn lock_data_dir(dir: &Path) -> Result<Option<File>, Failure> {
     acquire_shared_lock(dir)
 }
 
-pub(crate) fn replay_log(dir: &Path) -> Result<Salvaged, Failure> {
-    let shown = dir.display();
-    consensus::salvage(Arc::new(ShadowDisk::default()), &dir.join("raft")).map_err(|error| {
+pub(crate) fn replay_log(dir: &Path, accepts_prefix: bool) -> Result<Salvaged, Failure> {
+    let reject = |problem: &str, last_resort: &str| {
         Failure::failed(format!(
-            "cannot read the state in {shown}: {}. Use another surviving node, or restore the latest backup \
-             with --audit and your latest audit export",
-            types::with_causes(&error)
+            "cannot read the state in {}: {problem}. Use another surviving node, or restore a backup \
+             directory{last_resort}",
+            dir.display()
         ))
-    })
+    };
+    let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &dir.join("raft"))
+        .map_err(|error| reject(&types::with_causes(&error), ""))?;
+
+    match &salvaged.corruption {
+        Some(LogCorruption::Truncating(problem)) if !accepts_prefix => {
+            let last_resort = format!(
+                ". This log is intact up to {}: get that part with `cinnabar backup save FILE --from-data DIR \
+                 --intact-prefix`",
+                describe_end(&salvaged.state)
+            );
+            Err(reject(problem, &last_resort))
+        }
+        _ => Ok(salvaged),
+    }
+}
+
+fn describe_end(state: &State) -> String {
+    format!("position {}, {}", state.position(), runtime::date(state.last_time().get()))
 }
 
 impl StoppedNode {
@@ -73,7 +90,7 @@ impl StoppedNode {
         let shown = dir.display();
         let lock = lock_data_dir(dir)?;
         let (newest, previous) = open_signing_keys(global, dir, arguments)?;
-        let salvaged = replay_log(dir)?;
+        let salvaged = replay_log(dir, arguments.intact_prefix)?;
 
         let state = &salvaged.state;
         let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?)
@@ -124,8 +141,15 @@ impl StoppedNode {
              index"
         ));
 
-        if let Some(corruption) = &self.salvaged.corruption {
-            out.warn(&format!("{corruption}. A snapshot covers that part, so nothing is lost"));
+        match &self.salvaged.corruption {
+            Some(LogCorruption::Covered(problem)) => {
+                out.warn(&format!("{problem}. A snapshot covers that part, so nothing is lost"));
+            }
+            Some(LogCorruption::Truncating(problem)) => out.warn(&format!(
+                "{problem}. The intact part ends at {}. Any later writes and revocations are missing",
+                describe_end(state)
+            )),
+            None => {}
         }
         if *unconfirmed > 0 {
             out.say(&format!("changes included from its log that were not yet confirmed as committed: {unconfirmed}"));

@@ -50,6 +50,9 @@ pub struct FromData {
     /// Decrypt the stopped node's key file with the recovery key in this file instead of its keeper; `-` is stdin
     #[arg(long, value_name = "FILE", requires = "from_data")]
     pub recovery_key_file: Option<PathBuf>,
+    /// If the stopped node's Raft log is corrupt, use the part before the corruption
+    #[arg(long, requires = "from_data")]
+    pub intact_prefix: bool,
 }
 
 #[derive(Debug, Args)]

@@ -58,7 +58,7 @@ impl Source {
 
     fn read_data(dir: &Path) -> Result<Self, Failure> {
         let _lock = lock_data_dir(dir)?;
-        let state = replay_log(dir)?.state;
+        let state = replay_log(dir, false)?.state;
         let empty =
             || Failure::failed(format!("{} has no state: the node was never added to its cluster", dir.display()));
         let cluster = state.settings().map_err(failed)?.ok_or_else(empty)?.cluster;
