@@ -142,7 +142,7 @@ impl AuditLog {
     /// Opens the audit log in its directory, or creates it. Blocks while it reads the newest files from disk.
     ///
     /// # Errors
-    /// [`LogError`] on a disk error or corruption.
+    /// [`LogError`] on a disk error. A corrupt part is set aside.
     pub fn open(disk: Arc<dyn Disk>, options: AuditOptions) -> Result<Self, LogError> {
         Self::open_signing(disk, options, None)
     }
@@ -270,6 +270,16 @@ impl AuditLog {
     /// Returns the record of the last entry that retention removed, if any.
     pub fn cut(&self) -> Option<AuditCut> {
         self.parts.lock().cut()
+    }
+
+    /// Whether a gap that begins at `sequence` is due to corruption.
+    pub fn is_lost(&self, sequence: u64) -> bool {
+        self.parts.lock().corrupt.iter().any(|range| range.contains(&sequence))
+    }
+
+    /// Lists the directories with corrupt files that were set aside. Blocks.
+    pub fn list_corrupt_dirs(&self) -> Vec<String> {
+        self.parts.lock().list_corrupt_dirs()
     }
 
     /// Returns the size on disk, in bytes.

@@ -11,9 +11,12 @@
 //! there is no signer. It is replaced atomically, and is durable before the part is removed. An interrupted removal is
 //! completed at the next startup.
 
+mod corrupt;
+
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     io,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -90,6 +93,10 @@ pub(super) struct Parts {
     closed: VecDeque<ClosedPart>,
     open: Option<OpenPart>,
     cut: Option<AuditCut>,
+    /// Where the gaps that corruption has left can begin.
+    pub(super) corrupt: Vec<RangeInclusive<u64>>,
+    /// The first sequence numbers of the closed parts that this process has rebuilt.
+    rebuilt: BTreeSet<u64>,
     /// The sequence after the last stored entry, or 0 if nothing was ever stored.
     next: u64,
     /// Readers of closed parts by first sequence number, most recently used last. Cached because opening a part reads
@@ -148,29 +155,36 @@ impl Parts {
         disk.create_dir_all(&dir).map_err(io_error("create", &dir))?;
         let names = disk.list(&dir).map_err(io_error("list", &dir))?;
 
-        let cut = if names.iter().any(|name| name == CUT_FILE) {
-            // The previous process may have crashed before syncing this file's directory entry. It must be durable
-            // before parts are removed below.
-            disk.sync_dir(&dir).map_err(io_error("sync", &dir))?;
-            Some(read_cut(&*disk, &dir.join(CUT_FILE))?)
-        } else {
-            None
-        };
-
         let mut parts = Self {
             disk,
             options,
             signer,
             closed: VecDeque::new(),
             open: None,
-            cut,
-            next: cut.map_or(0, |cut| cut.sequence + 1),
+            cut: None,
+            corrupt: names.iter().filter_map(|name| corrupt::parse_corrupt_name(name)).collect(),
+            rebuilt: BTreeSet::new(),
+            next: 0,
             cached_readers: VecDeque::new(),
         };
         let mut found: VecDeque<(String, u64, UnixMillis)> = names
-            .into_iter()
-            .filter_map(|name| parse_name(&name).map(|(from, started)| (name, from, started)))
+            .iter()
+            .filter_map(|name| parse_name(name).map(|(from, started)| (name.clone(), from, started)))
             .collect();
+
+        if names.iter().any(|name| name == CUT_FILE) {
+            // The previous process may have crashed before syncing this file's directory entry. It must be durable
+            // before parts are removed below.
+            parts.disk.sync_dir(&dir).map_err(io_error("sync", &dir))?;
+            match read_cut(&*parts.disk, &dir.join(CUT_FILE)) {
+                Err(cause @ LogError::Corrupt { .. }) => {
+                    parts.set_cut_aside(found.front().map_or(0, |(_, from, _)| *from), &cause)?;
+                }
+                read => parts.cut = Some(read?),
+            }
+        }
+        let cut = parts.cut;
+        parts.next = cut.map_or(0, |cut| cut.sequence + 1);
 
         // Delete any part that is already recorded as removed. A crash during removal can leave one behind.
         while let Some((name, ..)) = found.pop_front_if(|(_, from, _)| cut.is_some_and(|cut| *from <= cut.sequence)) {
@@ -184,7 +198,17 @@ impl Parts {
                     let bytes = parts.measure_part(&name)?;
                     parts.closed.push_back(ClosedPart { name, from, end: *end, bytes });
                 }
-                None => parts.open = Some(parts.open_part(name, from, started)?),
+                None => match parts.open_part(name.clone(), from, started) {
+                    Err(cause @ LogError::Corrupt { .. }) => {
+                        parts.next = from;
+                        parts.rebuild_part(&name, &cause)?;
+                        // Only an open part tells the next start where the log ends.
+                        if parts.open.is_none() {
+                            parts.open = Some(parts.open_part(name, from, started)?);
+                        }
+                    }
+                    opened => parts.open = Some(opened?),
+                },
             }
         }
 
@@ -328,6 +352,7 @@ impl Parts {
             self.closed.pop_front();
             self.cached_readers.retain(|(from, _)| *from != oldest.from);
             self.remove(&oldest.name)?;
+            self.remove_corrupt_before(cut.sequence + 1)?;
 
             metrics::counter!("cinnabar_audit_parts_cut_total", "bound" => bound).increment(1);
             tracing::info!(
@@ -405,9 +430,11 @@ impl Parts {
         LogWriter::open(self.disk.clone(), options, Drive::Inline).map(|(_, reader)| reader)
     }
 
-    /// Returns the sequence of the first stored entry, or of the next one if none is stored.
+    /// Returns the sequence of the first entry that is stored or was lost to corruption, or else of the next one.
     pub(super) fn first(&self) -> u64 {
-        self.closed.front().map(|part| part.from).or(self.open.as_ref().map(|open| open.from)).unwrap_or(self.next)
+        let stored = self.closed.front().map(|part| part.from).or(self.open.as_ref().map(|open| open.from));
+        let retained_from = self.cut.map_or(0, |cut| cut.sequence + 1);
+        self.corrupt.iter().map(|range| retained_from.max(*range.start())).fold(stored.unwrap_or(self.next), u64::min)
     }
 
     /// Returns the first part with an entry of this sequence or a later one.
@@ -416,7 +443,7 @@ impl Parts {
         let ends: Vec<u64> =
             self.closed.iter().skip(1).map(|part| part.from).chain([open]).take(self.closed.len()).collect();
         match ends.iter().position(|end| *end > sequence) {
-            Some(index) => self.closed_part(index, ends[index]),
+            Some(index) => self.closed_part(index, ends[index], |parts| parts.part_from(sequence)),
             None => Ok(self.current_part().filter(|part| part.end > sequence)),
         }
     }
@@ -427,7 +454,7 @@ impl Parts {
             return Ok(self.current_part());
         }
         match self.closed.iter().rposition(|part| part.from < sequence) {
-            Some(index) => self.closed_part(index, u64::MAX),
+            Some(index) => self.closed_part(index, u64::MAX, |parts| parts.part_before(sequence)),
             None => Ok(None),
         }
     }
@@ -440,7 +467,7 @@ impl Parts {
 
         let started = |part: &ClosedPart| parse_name(&part.name).is_some_and(|(_, started)| started < time);
         match self.closed.iter().rposition(started) {
-            Some(index) => self.closed_part(index, u64::MAX),
+            Some(index) => self.closed_part(index, u64::MAX, |parts| parts.part_started_before(time)),
             None => Ok(None),
         }
     }
@@ -449,14 +476,27 @@ impl Parts {
         self.open.as_ref().map(|open| PartReader { from: open.from, end: open.next(), reader: open.reader.clone() })
     }
 
-    fn closed_part(&mut self, index: usize, end: u64) -> Result<Option<PartReader>, LogError> {
+    /// If the part is corrupt, this rebuilds it and calls `search_again`.
+    fn closed_part(
+        &mut self,
+        index: usize,
+        end: u64,
+        search_again: impl FnOnce(&mut Self) -> Result<Option<PartReader>, LogError>,
+    ) -> Result<Option<PartReader>, LogError> {
         let Some(part) = self.closed.get(index) else { return Ok(None) };
         let from = part.from;
 
         let cached = self.cached_readers.iter().position(|(first, _)| *first == from);
         let reader = match cached.and_then(|at| self.cached_readers.remove(at)) {
             Some((_, reader)) => reader,
-            None => self.open_reader(part)?,
+            None => match self.open_reader(part) {
+                // Rebuild a part only once, in case the disk corrupts whatever is written.
+                Err(cause @ LogError::Corrupt { .. }) if self.rebuilt.insert(from) => {
+                    self.rebuild_closed_part(index, &cause)?;
+                    return search_again(self);
+                }
+                opened => opened?,
+            },
         };
 
         self.cached_readers.push_back((from, reader.clone()));

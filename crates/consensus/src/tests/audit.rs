@@ -148,8 +148,8 @@ fn startup_finishes_removing_old_audit_files() {
     assert_eq!(sequences(&open(&disk, None)), [2, 3, 4]);
 
     cut.write_all_at(b"nonsense", 0).unwrap();
-    let options = AuditOptions::new("audit");
-    assert!(AuditLog::open(Arc::new(disk), options).is_err(), "a corrupt cut record must not be ignored");
+    let log = open(&disk, None);
+    assert_eq!((sequences(&log), log.is_lost(1)), (vec![2, 3, 4], true), "a corrupt cut record must not be ignored");
 }
 
 /// Covers `read_last` and `seek`, also across gaps in the sequence numbers.
@@ -302,4 +302,36 @@ fn audit_truncation_signature_covers_every_field() {
     assert!(cut.verify(ClusterId::from_bytes([4; 16]), by_node).is_err());
     let unsigned = AuditCut { signature: None, ..cut };
     assert_eq!(unsigned.verify(CLUSTER, by_node), Err(CutVerifyError::Unsigned { sequence: cut.sequence }));
+}
+
+#[test]
+fn corruption_in_any_part_costs_only_its_own_entry() {
+    // Each part takes five entries.
+    let age_max = Some(Duration::from_secs(80 * 3600));
+    for lost in 1..15 {
+        let disk = SimDisk::new();
+        let log = open(&disk, age_max);
+        for entry in &chain(1..16) {
+            emit(&log, std::slice::from_ref(entry));
+            log.sync().unwrap();
+        }
+        log.close().unwrap();
+
+        let part = PathBuf::from("audit").join(&disk.list("audit".as_ref()).unwrap()[(lost as usize - 1) / 5]);
+        let segment = part.join(&disk.list(&part).unwrap()[0]);
+        let file = disk.open(&segment, seams::OpenMode::Read).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_exact_at(&mut bytes, 0).unwrap();
+        let stored = chain(1..16)[lost as usize - 1].encode();
+        disk.corrupt(&segment, bytes.windows(stored.len()).position(|found| found == stored).unwrap() as u64, 4)
+            .unwrap();
+
+        for end in [17, 18] {
+            let log = open(&disk, age_max);
+            emit(&log, &chain(1..end));
+            log.sync().unwrap();
+            assert_eq!(sequences(&log), Vec::from_iter((1..end).filter(|sequence| *sequence != lost)));
+            assert_eq!((log.is_lost(lost), log.list_corrupt_dirs().len(), log.bounds().0), (true, 1, 1), "{lost}");
+        }
+    }
 }
