@@ -159,6 +159,9 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              seconds. If the port was in use, free it and restart the node.",
         FindingKind::DashboardCertificateExpires =>
             "Renew dashboard.cert and dashboard.key on the node. No restart is needed.",
+        FindingKind::AuditCorrupt =>
+            "Check the disk, and verify a new `cinnabar audit export FILE`. Then move the files out of that directory, \
+             and leave it empty.",
         FindingKind::BackupFails =>
             "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar server config \
              check --role control FILE`",

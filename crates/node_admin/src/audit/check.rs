@@ -354,8 +354,8 @@ impl Checker {
         self.report_broken_entry(None);
         for (from, to) in std::mem::take(&mut self.gaps) {
             self.faults.push(match from == to {
-                true => format!("entry {from} is missing: it was removed"),
-                false => format!("entries {from} to {to} are missing: they were removed"),
+                true => format!("entry {from} is missing: it was removed, or lost to corruption"),
+                false => format!("entries {from} to {to} are missing: they were removed, or lost to corruption"),
             });
         }
 
@@ -439,7 +439,7 @@ impl Checker {
         let last = last.unwrap_or(LogHead { sequence: 0, hash: Hash::ZERO });
         if end.sequence > last.sequence {
             self.faults.push(format!(
-                "entries {} to {} are missing at the end: they were removed",
+                "entries {} to {} are missing at the end: they were removed, or lost to corruption",
                 last.sequence + 1,
                 end.sequence
             ));

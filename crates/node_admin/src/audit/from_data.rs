@@ -26,6 +26,10 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
     let log = stopped.open_audit_log()?;
     let run = find_last_run(out, &stopped, &log, &times)?;
 
+    let (oldest, _) = log.bounds();
+    let has_lost_start = log.is_lost(oldest) && log.read(oldest..run.start, 0).map_err(failed)?.is_empty();
+    let held_from = if has_lost_start { oldest } else { run.start };
+
     let mut file = destination.open()?;
     let mut write = |line: AuditLine| file.write((serde_json::to_string(&line).map_err(failed)? + "\n").as_bytes());
     write(AuditLine::Begin(AuditBegin {
@@ -33,7 +37,7 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         cluster: stopped.cluster.to_string(),
         node: stopped.node.get(),
         node_name: stopped.name.to_string(),
-        held_from: if arguments.filters.since.is_none() { run.start } else { 0 },
+        held_from: if arguments.filters.since.is_none() { held_from } else { 0 },
         whole: true,
         cut: log.cut().map(|cut| export_cut(&stopped, cut)),
         signers: stopped
@@ -44,13 +48,23 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
             .collect(),
     }))?;
 
+    let mut entries = 0;
     let mut first = None;
     let mut last = (0, Hash::ZERO);
     visit_entries(&stopped, &log, run.clone(), |entry, stored| {
+        entries += 1;
         first.get_or_insert((entry.sequence, entry.previous));
         last = (entry.sequence, AuditEntry::hash_of(stored));
         write(AuditLine::Entry(control::exported_audit_entry(stored).map_err(failed)?.into()))
     })?;
+
+    let head = stopped.salvaged.state.audit_head().map_err(failed)?;
+    if last.0 < head.sequence && times.end == u64::MAX && log.is_lost(last.0 + 1) {
+        last = (head.sequence, head.hash);
+    }
+    if !log.list_corrupt_dirs().is_empty() {
+        out.warn("a part of this audit log is corrupt: `cinnabar audit verify` lists any entries that are lost");
+    }
 
     let signature = stopped.key.sign_bytes(&audit_head_signing_bytes(
         stopped.cluster,
@@ -59,7 +73,6 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         last,
     ));
     let (sequence, hash) = last;
-    let entries = run.end - run.start;
     write(AuditLine::End(AuditEnd { sequence, hash: hash.to_string(), signature: to_hex(&signature), entries }))?;
     file.finish()?;
 
@@ -85,7 +98,7 @@ fn find_last_run(
     visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
         // A range is broken only by a missing sequence number. If cluster time was reset, the range may therefore
         // include entries whose time is outside `times`.
-        let held_from = if entry.sequence == held.end { held.start } else { entry.sequence };
+        let held_from = if entry.sequence == held.end || log.is_lost(held.end) { held.start } else { entry.sequence };
         held = held_from..entry.sequence + 1;
         if !times.contains(&entry.time.get()) {
             return Ok(());

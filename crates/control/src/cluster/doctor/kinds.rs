@@ -159,6 +159,8 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::FormerNodesRunning,
         "The restore ran without --stop-former-nodes, or a former node runs 0.3.0 or older. A former control plane \
          accepts revoked tokens, and acknowledges writes that reach no edge."),
+    warning(FindingKind::AuditCorrupt,
+        "The disk is failing, or the files were changed. Exports take lost entries from other control nodes."),
     warning(FindingKind::SecretFileLeft,
         "No keeper protects this file, so any copy of the disk exposes it."),
     warning(FindingKind::DashboardCertificateExpires,

@@ -187,9 +187,11 @@ fn check_setup(survey: &Survey, cases: &mut Cases) {
     let is_scheduled = reports().any(|(_, setup)| setup.has_backup_schedule);
 
     for (node, setup) in reports() {
-        for (kind, problem) in
-            [(FindingKind::DashboardFails, &setup.dashboard_problem), (FindingKind::BackupFails, &setup.backup_problem)]
-        {
+        for (kind, problem) in [
+            (FindingKind::DashboardFails, &setup.dashboard_problem),
+            (FindingKind::BackupFails, &setup.backup_problem),
+            (FindingKind::AuditCorrupt, &setup.audit_problem),
+        ] {
             if !problem.is_empty() {
                 cases.add(kind, &node.name, problem);
             }

@@ -42,6 +42,11 @@ fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
         report.backup_problem = format!("cannot write to {}: {error}", directory.display());
     }
 
+    let corrupt = core.audit.log.list_corrupt_dirs();
+    if !corrupt.is_empty() {
+        report.audit_problem = format!("has moved corrupt audit files to {}", types::join_first(&corrupt, 3));
+    }
+
     let Some(dashboard) = &config.dashboard else { return report };
     if core.is_open() && core.dashboard.get().is_none() {
         report.dashboard_problem = format!("could not listen on {} (dashboard.listen)", dashboard.listen);

@@ -190,6 +190,7 @@ fn send_all(
     }))?;
 
     let mut has_fetched = false;
+    let mut resumed_at = 0;
     let mut first = None;
     let mut last: Option<(u64, Bytes)> = None;
     let mut sent: u64 = 0;
@@ -210,7 +211,12 @@ fn send_all(
 
         let available = entries.first().map_or(gap.end, |(sequence, _)| *sequence);
         if available != cursor {
-            return Err(missing_entries(cursor, available).into());
+            if after.is_some() || !log.is_lost(cursor) {
+                return Err(missing_entries(cursor, available).into());
+            }
+            // The export leaves out what corruption has destroyed, so that its verification reports that.
+            cursor = available;
+            resumed_at = available;
         }
 
         for (sequence, stored) in entries {
@@ -228,7 +234,10 @@ fn send_all(
             }
 
             // Entries from other nodes must fit into this node's hash chain.
-            let follows_last = || last.as_ref().is_none_or(|(_, last)| AuditEntry::hash_of(last) == entry.previous);
+            let follows_last = || {
+                sequence == resumed_at
+                    || last.as_ref().is_none_or(|(_, last)| AuditEntry::hash_of(last) == entry.previous)
+            };
             if has_fetched && (!follows_last() || cursor == end && AuditEntry::hash_of(&stored) != head.hash) {
                 return Err(broken_chain(sequence));
             }
@@ -257,6 +266,7 @@ fn send_all(
     // Sign the exported range, so that a verifier can detect truncation.
     let first = first.unwrap_or((0, Hash::ZERO));
     let last = last.map_or((0, Hash::ZERO), |(sequence, stored)| (sequence, AuditEntry::hash_of(&stored)));
+    let last = if resumed_at == end { (head.sequence, head.hash) } else { last };
     let signature = audit.signer.sign(&audit_head_signing_bytes(core.cluster, core.node, first, last));
     let head = v1::AuditHead { sequence: last.0, hash: last.1.to_string() };
     emit(Part::End(v1::AuditEnd { head: Some(head), signature: to_hex(&signature), entries: sent }))

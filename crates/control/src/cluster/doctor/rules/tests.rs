@@ -137,6 +137,7 @@ fn each_injected_problem_produces_the_expected_findings() {
         (|survey| survey.nodes[3].contact = Contact::Silent(Some(HOUR)), "edge_silent:n3"),
         (|survey| survey.nodes[3].lag = Some("lags".into()), "edge_behind:n3"),
         (|survey| survey.nodes[3].machine.cannot_store = true, "disk_failing:n3"),
+        (|survey| survey.nodes[1].setup.get_or_insert_default().audit_problem = "corrupt".into(), "audit_corrupt:n1"),
         (|survey| survey.nodes[1].machine.disk_free_bytes = 0, "disk_failing:n1"),
         (|survey| survey.nodes[1].machine.disk_free_bytes = 1 << 30, "disk_low:n1"),
         (|survey| survey.nodes.iter_mut().for_each(|node| node.clock_ahead_ms = Some(-2000)), "clock_wrong:n0,n1,n2"),
