@@ -74,6 +74,13 @@ impl<R: Runtime> Voter<R> {
     /// Runs a membership change or leadership transfer on the leader, which may be this node. Both are idempotent, so
     /// this retries until the deadline.
     pub(crate) async fn submit_change(self: &Arc<Self>, change: Change) -> Result<NodeId, ChangeError> {
+        if let Change::Add { node, address } = &change
+            && *node == self.node.get()
+            && !self.core.integrity.is_intact()
+        {
+            return self.move_during_repair(address).await.map(|()| self.node);
+        }
+
         let deadline = R::Instant::now() + self.timing.deadline;
         let mut backoff = RETRY_BACKOFF;
         let mut may_have_succeeded = false;

@@ -20,7 +20,7 @@ use super::{Phase, marker::Marker};
 use crate::{
     Runtime,
     error::{StartError, StopReason},
-    members::{Overview, Progress},
+    members::{ChangeError, Overview, Progress},
     network::{Change, EncodedOverview, LeaderResponse, Timed, encode_forward},
     peer::PeerRpc,
     raft::{Vote, log_id},
@@ -128,6 +128,27 @@ impl<R: Runtime> Voter<R> {
         tracing::info!(term = barrier.term, index = barrier.index, "repairing this node from the leader");
         self.core.integrity.advance(phase, Phase::CatchingUp { cause: cause.to_owned(), barrier: barrier.index });
         Ok(())
+    }
+
+    /// Tells the leader where to send the log. This waits for the barrier, which shows that no other process has this
+    /// node's identity. Only the leader's membership counts, so that a removed node does not add itself again.
+    pub(crate) async fn move_during_repair(&self, address: &str) -> Result<(), ChangeError> {
+        if !matches!(*self.core.integrity.phase.lock(), Phase::CatchingUp { .. }) {
+            return Ok(());
+        }
+
+        let unavailable = |blocked: Blocked| ChangeError::Unavailable { reason: blocked.to_string() };
+        let leader = self.find_confirmed_leader().await.map_err(unavailable)?;
+        let overview = self.fetch_overview(&leader).await.map_err(unavailable)?;
+        if overview.progress.iter().all(|row| row.node != self.node) {
+            return Ok(());
+        }
+
+        let change = Change::Add { node: self.node.get(), address: address.to_owned() };
+        match self.forward_change(&leader, &change, self.timing.deadline).await {
+            LeaderResponse::Done(_) => Ok(()),
+            other => Err(ChangeError::Unavailable { reason: other.into_reason() }),
+        }
     }
 
     async fn finish_repair(&self, phase: &Phase, barrier: u64) -> io::Result<()> {

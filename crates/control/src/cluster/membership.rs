@@ -62,6 +62,11 @@ pub(crate) fn watch(core: &Arc<Core>, check: Check) {
 
 /// Sends this node's address to the leader if the membership lists a different one.
 async fn announce_address(core: &Core) -> JobResult {
+    if let Some(DataFault::Lost(_)) = core.consensus.status().data_fault {
+        core.consensus.add_learner(core.node, core.advertised.clone()).await?;
+        return Ok(Outcome::Done);
+    }
+
     let members = core.consensus.membership();
     let is_working = !core.is_removed() && core.consensus.is_intact();
     if is_working
