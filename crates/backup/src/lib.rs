@@ -64,6 +64,7 @@
 //! **Failure**: [`BackupError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate
 //! error.
 
+mod excerpt;
 pub mod fixture;
 mod format;
 mod read;
@@ -75,11 +76,14 @@ mod tests;
 
 use std::io;
 
+pub use excerpt::open_excerpt;
 pub use format::Header;
 pub use read::{BackupReader, Chunk};
 pub use seal::Recipient;
 use seal::SealError;
-pub use verify::{CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open};
+pub use verify::{
+    CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open, unwrap_backup_key,
+};
 pub use write::{Draft, Identity, Sink};
 
 /// An error from writing, reading or verifying a backup.

@@ -1,6 +1,6 @@
 //! Verifies a backup: partly without a key, and completely with one.
 
-use state::{Key, Keyspace, State, limits::PAGE_MAX, record::KekState};
+use state::{Key, Keyspace, Signed, State, limits::PAGE_MAX, record::KekState, statement::BackupStatement};
 use std::{collections::BTreeMap, io::Read};
 
 use bytes::Bytes;
@@ -85,10 +85,33 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
     let header = reader.header().clone();
     let (opened_as, backup_key) = unwrap_backup_key(&header, key)?;
 
-    // Decrypt the records.
-    let mut opener = BackupOpener::new(&backup_key, reader.header_hash());
-    let mut records: Vec<(Key, Bytes)> = Vec::new();
+    let mut records = Vec::new();
+    let chunks = decrypt_records(&mut reader, &backup_key, &mut |key, value| {
+        records.push((key.clone(), Bytes::copy_from_slice(value)));
+    })?;
+
+    let contents = check_and_count_records(&records)?;
+    let state = State::from_records(records)?;
+    ensure_matches(state.state_root() == header.state_root, "state root")?;
+    let anchor = authenticate(&state, &header, reader.signed(), origin)?;
+
+    let checked = CheckedBackup { length: reader.length().unwrap_or_default(), chunks, header };
+    Ok(OpenedBackup { checked, state, contents, opened_as, anchor, origin })
+}
+
+pub(super) const fn ensure_matches(matches: bool, what: &'static str) -> Result<(), BackupError> {
+    if matches { Ok(()) } else { Err(BackupError::Differs { what }) }
+}
+
+/// Passes each record to `visit`, and compares them all with the header. Returns the number of chunks.
+pub(super) fn decrypt_records(
+    reader: &mut BackupReader<impl Read>,
+    key: &BackupKey,
+    visit: &mut dyn FnMut(&Key, &[u8]),
+) -> Result<u32, BackupError> {
+    let mut opener = BackupOpener::new(key, reader.header_hash());
     let mut hash = RecordsHash::default();
+    let mut previous = None;
     let mut chunks = 0;
     let mut plain = Vec::new();
     while let Some(chunk) = reader.next_chunk()? {
@@ -97,26 +120,28 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
         for (key, value) in format::split_records(&plain).ok_or(BackupError::Differs { what: "record framing" })? {
             hash.add(key, value);
             let key = Key::from_bytes(key);
-            if records.last().is_some_and(|(previous, _)| *previous >= key) {
-                return Err(BackupError::Differs { what: "record order" });
-            }
-            records.push((key, Bytes::copy_from_slice(value)));
+            ensure_matches(previous.as_ref() < Some(&key), "record order")?;
+            visit(previous.insert(key), value);
         }
     }
 
-    // Rebuild the state and compare it with the header.
-    let ensure_matches = |matches: bool, what| if matches { Ok(()) } else { Err(BackupError::Differs { what }) };
+    let header = reader.header();
     ensure_matches(hash.records == header.records && hash.bytes == header.bytes, "record count")?;
     ensure_matches(hash.finish() == header.records_hash, "hash of all records")?;
+    Ok(chunks)
+}
 
-    let contents = check_and_count_records(&records)?;
-    let state = State::from_records(records)?;
+pub(super) fn authenticate(
+    state: &State,
+    header: &Header,
+    signed: &Signed<BackupStatement>,
+    origin: Origin,
+) -> Result<Anchor, BackupError> {
     let settings = state.settings()?.ok_or(BackupError::Empty)?;
     ensure_matches(settings.cluster == header.cluster, "cluster")?;
     ensure_matches(settings.feature_level == header.level, "feature level")?;
     ensure_matches(state.position() == header.position && state.head().chain == header.chain, "position")?;
     ensure_matches(state.chain_hash() == header.chain_hash, "chain hash")?;
-    ensure_matches(state.state_root() == header.state_root, "state root")?;
     ensure_matches(state.applied_index() == header.applied && state.last_time() == header.time, "log position")?;
 
     // Verify the origin and the signature.
@@ -128,15 +153,12 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
         }
         Origin::Unproven => None,
     };
-    let anchor = feed::verify_signed(state.propagated(), header.cluster, anchor, "archive", reader.signed())
-        .map_err(|error| BackupError::Unsigned(Box::new(error)))?;
-
-    let checked = CheckedBackup { length: reader.length().unwrap_or_default(), chunks, header };
-    Ok(OpenedBackup { checked, state, contents, opened_as, anchor, origin })
+    feed::verify_signed(state.propagated(), header.cluster, anchor, "archive", signed)
+        .map_err(|error| BackupError::Unsigned(Box::new(error)))
 }
 
 /// Finds the envelope that this key opens, and returns the backup's key.
-fn unwrap_backup_key(header: &Header, key: &NodeKeyPair) -> Result<(Recipient, BackupKey), BackupError> {
+pub fn unwrap_backup_key(header: &Header, key: &NodeKeyPair) -> Result<(Recipient, BackupKey), BackupError> {
     for (recipient, envelope) in &header.envelopes {
         match seal::open_backup_key(header.cluster, header.id, *recipient, key, envelope) {
             Ok(opened) => return Ok((*recipient, opened)),

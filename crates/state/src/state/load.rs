@@ -50,12 +50,21 @@ impl State {
     /// Builds a state from records in any order, copying each as it arrives. The propagated records must match the
     /// head's state root.
     pub fn from_records(records: impl IntoIterator<Item = (Key, Bytes)>) -> Result<Self, LoadError> {
+        Self::load(&mut records.into_iter(), true)
+    }
+
+    /// Builds a state that lacks some records, to read the others. The caller must have authenticated them.
+    pub fn from_some_records(records: Vec<(Key, Bytes)>) -> Result<Self, LoadError> {
+        Self::load(&mut records.into_iter(), false)
+    }
+
+    fn load(records: &mut dyn Iterator<Item = (Key, Bytes)>, is_complete: bool) -> Result<Self, LoadError> {
         // Stream the propagated records into their map, and set the others aside.
         let mut head = None;
         let mut count = 0_usize;
         let mut control = Vec::new();
         let mut key_error = None;
-        let propagated = records.into_iter().filter_map(|(key, value)| {
+        let propagated = records.filter_map(|(key, value)| {
             count += 1;
             match key.decode() {
                 Err(error) => key_error = Some(error),
@@ -79,7 +88,7 @@ impl State {
         if head.applied.get() == 0 {
             return Err(LoadError::Unapplied { records: count });
         }
-        if propagated.state_root() != head.state_root {
+        if is_complete && propagated.state_root() != head.state_root {
             return Err(LoadError::StateRoot { position: head.position });
         }
 
