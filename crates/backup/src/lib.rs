@@ -64,6 +64,7 @@
 //! **Failure**: [`BackupError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate
 //! error.
 
+mod audit;
 mod excerpt;
 pub mod fixture;
 mod format;
@@ -76,6 +77,7 @@ mod tests;
 
 use std::io;
 
+pub use audit::{UnprovenAudit, open_audit};
 pub use excerpt::open_excerpt;
 pub use format::Header;
 pub use read::{BackupReader, Chunk};
@@ -84,7 +86,7 @@ use seal::SealError;
 pub use verify::{
     CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open, unwrap_backup_key,
 };
-pub use write::{Draft, Identity, Sink};
+pub use write::{Draft, Identity, Sign, Sink};
 
 /// An error from writing, reading or verifying a backup.
 #[derive(Debug, thiserror::Error)]

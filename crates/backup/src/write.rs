@@ -1,10 +1,11 @@
 //! Writes a backup in two passes over the records. The first pass computes their hash for the signed header. The second
 //! pass encrypts and writes them.
 
+use bytes::Bytes;
 use seal::{BackupKey, BackupSealer, NodePublicKey, Recipient};
 use seams::Entropy;
 use sha2::{Digest, Sha256};
-use state::{Signed, State, statement::BackupStatement};
+use state::{Key, Signed, State, statement::BackupStatement};
 use types::{NodeId, UnixMillis};
 
 use super::{
@@ -24,11 +25,27 @@ pub type Sink<'a> = dyn FnMut(Vec<u8>) -> Result<(), BackupError> + 'a;
 
 /// A backup that is ready to be written, with its header and signature.
 pub struct Draft {
-    state: State,
+    content: Content,
     header: Header,
     preamble: Vec<u8>,
     sealer: BackupSealer,
 }
+
+pub(super) enum Content {
+    State(Box<State>),
+    Records(Vec<(Key, Bytes)>),
+}
+
+impl Content {
+    fn records(&self) -> Box<dyn Iterator<Item = (Key, Bytes)> + '_> {
+        match self {
+            Self::State(state) => Box::new(state.records()),
+            Self::Records(records) => Box::new(records.iter().cloned()),
+        }
+    }
+}
+
+pub type Sign<'a> = dyn Fn(BackupStatement) -> Option<Signed<BackupStatement>> + 'a;
 
 impl Draft {
     /// Prepares a backup of `state`. `sign` signs as `identity.node`, and returns `None` if that node is not a signer
@@ -40,12 +57,22 @@ impl Draft {
         state: State,
         identity: Identity,
         entropy: &dyn Entropy,
-        sign: &dyn Fn(BackupStatement) -> Option<Signed<BackupStatement>>,
+        sign: &Sign<'_>,
+    ) -> Result<Self, BackupError> {
+        Self::prepare_content(&state.clone(), Content::State(state.into()), identity, entropy, sign)
+    }
+
+    pub(super) fn prepare_content(
+        state: &State,
+        content: Content,
+        identity: Identity,
+        entropy: &dyn Entropy,
+        sign: &Sign<'_>,
     ) -> Result<Self, BackupError> {
         let settings = state.settings()?.ok_or(BackupError::Empty)?;
 
         let mut hash = RecordsHash::default();
-        for (key, value) in state.records() {
+        for (key, value) in content.records() {
             hash.add(key.as_bytes(), &value);
         }
         let records = hash.records;
@@ -73,7 +100,7 @@ impl Draft {
             records_hash: hash.finish(),
             saved_by: identity.node,
             software: concat!("cinnabar ", env!("CARGO_PKG_VERSION")).to_owned(),
-            envelopes: recipients(&state)?.into_iter().map(envelope).collect::<Result<_, BackupError>>()?,
+            envelopes: recipients(state)?.into_iter().map(envelope).collect::<Result<_, BackupError>>()?,
         };
 
         // Encode and sign the header.
@@ -90,7 +117,7 @@ impl Draft {
         let crc = crc32c::crc32c(&preamble[format::PREFIX_BYTES..]);
         preamble.extend_from_slice(&crc.to_be_bytes());
 
-        Ok(Self { sealer: BackupSealer::new(&key, header_hash), state, header, preamble })
+        Ok(Self { sealer: BackupSealer::new(&key, header_hash), content, header, preamble })
     }
 
     pub fn header(&self) -> &Header {
@@ -113,7 +140,7 @@ impl Draft {
     pub fn write(self, sink: &mut Sink<'_>) -> Result<u64, BackupError> {
         let mut out = HashingSink { sink, file: Sha256::new(), length: 0 };
         out.put(self.preamble)?;
-        let chunks = seal_records(&self.state, self.sealer, &mut out)?;
+        let chunks = seal_records(&self.content, self.sealer, &mut out)?;
 
         let mut footer = Totals { chunks, records: self.header.records, length: out.length }.encode().to_vec();
         let file_hash = out.file.clone().chain_update(&footer).finalize();
@@ -154,7 +181,11 @@ impl HashingSink<'_, '_> {
     }
 }
 
-fn seal_records(state: &State, mut sealer: BackupSealer, out: &mut HashingSink<'_, '_>) -> Result<u32, BackupError> {
+fn seal_records(
+    content: &Content,
+    mut sealer: BackupSealer,
+    out: &mut HashingSink<'_, '_>,
+) -> Result<u32, BackupError> {
     let mut plain = Vec::with_capacity(CHUNK_BYTES + (128 << 10));
     let mut sealed = Vec::new();
     let mut chunks = 0;
@@ -166,7 +197,7 @@ fn seal_records(state: &State, mut sealer: BackupSealer, out: &mut HashingSink<'
         out.put(chunk)
     };
 
-    for (key, value) in state.records() {
+    for (key, value) in content.records() {
         // Write a full chunk only when another record follows, so that the last chunk can be marked as the last.
         if plain.len() >= CHUNK_BYTES {
             write_chunk(false, &mut plain)?;
