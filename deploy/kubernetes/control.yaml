@@ -282,7 +282,7 @@ spec:
         resources:
           requests:
             storage: 20Gi
-    # The leader writes backups here. Set a storageClassName in a different failure domain from `data`.
+    # Each voter writes backups here. Set a storageClassName in a different failure domain from `data`.
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:

@@ -295,7 +295,7 @@ groups:
         annotations:
           summary: 'Scheduled backup failed.'
           description: >-
-            A backup could not be written or verified in the last 10 minutes. The leader retries within 5 minutes. Check the backup
+            A backup could not be written or verified in the last 10 minutes. The node retries within 5 minutes. Check the backup
             directory and free space.
           first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
       - alert: CinnabarBackupOld
@@ -305,7 +305,7 @@ groups:
         annotations:
           summary: 'Latest backup is too old.'
           description: >-
-            The latest backup is more than two days old. Check the backup directory, free space and keys on the leader.
+            The latest backup is more than two days old. Check the backup directory, free space and keys on this node.
           first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
       - alert: CinnabarNoBackup
         expr: absent(cinnabar_control_snapshot_age_seconds >= 0)

@@ -242,7 +242,7 @@ spec:
         name: data
       spec:
         {{- include "cinnabar.claim" .Values.control | nindent 8 }}
-    # The leader writes backups here. Set a storageClassName in a different failure domain from `data`.
+    # Each voter writes backups here. Set a storageClassName in a different failure domain from `data`.
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:

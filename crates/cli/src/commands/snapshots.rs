@@ -99,7 +99,7 @@ impl BackupsReport {
             None => format!("NONE: set `snapshots.every`, or {advice}"),
             Some(saved) if self.overdue => format!("{saved}, TOO OLD: {advice}"),
             Some(saved) if self.outdated && self.scheduled => {
-                format!("{saved}, OUTDATED: the leader is saving a new one")
+                format!("{saved}, OUTDATED: a new one is being saved")
             }
             Some(saved) if self.outdated => format!("{saved}, OUTDATED: {advice}"),
             Some(saved) => saved.clone(),

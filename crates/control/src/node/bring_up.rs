@@ -198,7 +198,7 @@ fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     core.publisher.watch_for_fork();
     chain_points::start_job(core, file);
 
-    snapshots::start_jobs(core, config.snapshots.clone());
+    snapshots::start_jobs(core, config);
     epochs::start_jobs(core, unlocked);
     keys::jobs::start(core);
     housekeeping::start_jobs(core);

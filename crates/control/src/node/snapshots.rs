@@ -2,14 +2,18 @@
 //! crate defines the file format.
 
 mod age;
+mod audit_files;
+pub(crate) mod directory;
+mod retention;
 mod schedule;
+mod space;
 
 use backup::{BackupError, Draft, Identity};
 use state::State;
 
 use crate::core::Core;
 pub(crate) use age::{describe, note_saved};
-pub use schedule::find_newer_backup;
+pub use directory::find_newer_backup;
 pub(crate) use schedule::start_jobs;
 
 /// Prepares the backup of a state, signed by this node. Blocks.

@@ -188,7 +188,7 @@ async fn scheduled_backups_are_valid_and_pruned() {
     let names = || {
         let entries = std::fs::read_dir(&dir).into_iter().flatten();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-        names.retain(|name| !name.starts_with('.') && name != future);
+        names.retain(|name| name.ends_with(".cbsnap") && name != future);
         names.sort();
         names
     };

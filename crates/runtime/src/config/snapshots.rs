@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 
 use super::{DurationOrNever, InvalidSetting, check_range, check_range_ms};
 
-/// Scheduled backups. The leader writes a full backup and verifies it by reading it back. Any control node can become
-/// the leader, so use the same settings on all of them.
+/// Scheduled backups. Each voter writes full backups and a copy of the audit log, so use the same settings on all of
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SnapshotsConfig {
-    /// Backup directory, created with mode 0700 if missing. Mount a separate disk there, and also copy the backups
-    /// elsewhere. The systemd unit allows writes only to the default directory; to use another, add `ReadWritePaths=`
+    /// Backup directory, created with mode 0700 if missing. Voters may share one. Copy it to another machine
+    /// regularly. The systemd unit allows writes only to the default directory; to use another, add `ReadWritePaths=`
     /// with `systemctl edit cinnabar-control`.
     pub folder: PathBuf,
     /// Backup interval. A restore loses up to one interval of changes. An extra backup is taken immediately after a
-    /// revocation or CA rotation. `"never"` disables scheduled backups.
+    /// join, revocation or CA rotation. `"never"` disables scheduled backups.
     pub every: DurationOrNever,
-    /// Number of backups to keep. With hourly backups, 168 cover a week. The oldest is deleted after a new one has been
-    /// verified.
+    /// For how many intervals backups are kept. With hourly backups, 168 is a week. Beyond the newest 24, they are
+    /// thinned out with age. Old ones are deleted sooner if the disk is nearly full.
     pub keep: u32,
 }
 
 /// The default number of backups to keep: two weeks of daily backups.
 const KEEP: u32 = 14;
-/// The shortest allowed backup interval. Below it, the leader would write backups continuously.
+/// The shortest allowed backup interval. Below it, a node would write backups continuously.
 const INTERVAL_MIN_MS: u128 = 1000;
 const INTERVAL_MAX_MS: u128 = 366 * 86_400_000;
 

@@ -143,7 +143,7 @@ async fn production_guide_builds_ha_cluster_within_13_commands() {
 
     let inherited = fixture.read("three/control.toml");
     assert!(
-        ["every = \"1h\"", "keep = 168", "three/backups", "[dashboard]"].iter().all(|text| inherited.contains(text)),
+        ["every = \"1h\"", "keep = 2160", "three/backups", "[dashboard]"].iter().all(|text| inherited.contains(text)),
         "{inherited}"
     );
 

@@ -105,7 +105,7 @@ pub(super) const KINDS: &[Kind] = &[
         "The cluster was restored from a backup taken before this node joined. The node still serves its pre-restore \
          data."),
     fault(FindingKind::ArchiveOverdue,
-        "The leader's backup directory is missing, full or not writable, or the leader has no backup schedule."),
+        "The voters' backup directories are missing, full or not writable."),
     fault(FindingKind::AdminTokenExpires,
         "This is the last Super Administrator token to expire. After that, you need SSO or the recovery key to \
          administer the cluster."),
@@ -117,7 +117,7 @@ pub(super) const KINDS: &[Kind] = &[
          The API is not affected."),
     fault(FindingKind::BackupFails,
         "The backup directory is not mounted, belongs to another user, or is missing from the unit's ReadWritePaths=. \
-         No backups are saved while this node is the leader."),
+         This node saves no backups."),
     fault(FindingKind::EdgeCannotCall,
         "An upstream relay has relay.tunnels_max = 0 or cannot reach a control node. The edge cannot report rollout \
          health, fetch scripts or renew its certificate."),
@@ -166,7 +166,7 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::DashboardCertificateExpires,
         "The certificate renewal job has not run, or writes to different files."),
     warning(FindingKind::BackupUnscheduled,
-        "Only the leader saves backups, so backups stop while this node is the leader."),
+        "If only this machine survives, it has no backups."),
     warning(FindingKind::LinkCut,
         "A firewall or routing problem separates two running nodes, or one of them has only just started."),
     warning(FindingKind::SingleVoter,

@@ -189,7 +189,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     let level = state.feature_level()?;
     let backup = snapshots::describe(core, state)?;
     // Without `BackupTracking`, a node knows only of its own backups. Only the leader then reports the status, because
-    // it runs the scheduled backups.
+    // it saves them in every release.
     let has_backup_status = Feature::BackupTracking.is_enabled_at(level) || leader == Some(core.node);
 
     let mut failing_issuers = Vec::new();

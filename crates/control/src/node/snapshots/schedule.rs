@@ -1,382 +1,260 @@
-//! Scheduled backups. The leader saves one when the newest in its directory is old enough, verifies it, and removes the
-//! oldest.
+//! Scheduled backups. Each voter saves one from its own state when the newest in its directory is old enough. It saves
+//! an extra one after a join, and after a change that [outdates backups](State::last_backup_invalidation).
 //!
-//! After a change that [outdates backups](State::last_backup_invalidation), the leader saves an extra one immediately.
-//! Extra backups do not count towards `snapshots.keep`, or a series of revocations would evict two weeks of backups.
-//! Each is kept only until there is a newer backup of the same history, so the last backup from before a restore is
-//! never removed.
-//!
-//! A file dated in the future was saved with a wrong clock. It is ignored, or it would stop the schedule until that
-//! date.
+//! What is due follows from the directory alone, so voters that share one do not repeat each other's work.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use backup::{BackupError, Origin};
 use parking_lot::Mutex;
 use runtime::{
-    RealDisk,
-    config::SnapshotsConfig,
+    config::ControlConfig,
     jobs::{Job, JobResult, Outcome, step},
 };
-use seams::{Disk, PendingFile};
-use state::{
-    State,
-    record::{BackupInvalidationRecord, LastBackupRecord},
-};
-use types::{Backoff, LogIndex, Position, UnixMillis};
+use state::{State, record::LastBackupRecord};
+use types::{Backoff, LogIndex, UnixMillis};
 
-use super::{draft_backup, note_saved};
-use crate::{core::Core, error::IntoApi, keys::run_blocking};
+use super::{
+    audit_files::AuditCopy,
+    directory::{BackupFile, BackupName, Directory, remove_file},
+    draft_backup, note_saved,
+    retention::select_expired,
+    space::Reserve,
+};
+use crate::{core::Core, keys::run_blocking};
 
 /// The node checks this often whether a backup is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Some file systems take seconds to report freed space.
+const SPACE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often new audit entries are copied between backups, unless one is a revocation.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 /// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
-
-/// The minimum pause before an unscheduled backup, as a multiple of the time that the previous backup took. Revoking a
-/// node triggers such a backup, so without a pause a series of revocations could keep the leader busy.
+/// The minimum pause before an extra backup, as a multiple of the time that the previous backup took. Without it, a
+/// series of revocations could keep the voters busy.
 const COOLDOWN_FACTOR: u32 = 10;
-/// The tolerance when comparing the time in a backup's file name with the clock or with log time.
-const NAME_TIME_TOLERANCE: Duration = Duration::from_secs(5);
-
-/// A backup in the directory. They sort by age, the oldest first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct BackupFile {
-    saved: UnixMillis,
-    position: Position,
-    is_extra: bool,
-}
-
-impl BackupFile {
-    fn is_future(&self, now: UnixMillis) -> bool {
-        self.saved > now.plus(NAME_TIME_TOLERANCE)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum ScheduleError {
-    #[error("cannot write or verify the backup")]
-    Backup(#[from] BackupError),
-    #[error("cannot {operation} {}", path.display())]
-    Io {
-        operation: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("the backup was saved at position {written}, but verification found {read}")]
-    Other { written: Position, read: Position },
-}
 
 /// Starts the scheduled backups, if they are on.
-pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
-    let Some(every) = config.every.duration() else { return };
+pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
+    let Some(every) = config.snapshots.every.duration() else { return };
 
     // Export the counters as zero, because an alert needs an earlier sample to detect the first failure.
     for outcome in ["ok", "failed"] {
         metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(0);
     }
 
-    // Resume from the newest backup on disk.
-    let mut warned = Vec::new();
-    let mut covered = LogIndex::new(0);
-    if let Some(found) = list_past_backups(&config.folder, core.clock.wall(), &mut warned).pop() {
-        let older = find_invalidation(core).filter(|change| change.time.plus(NAME_TIME_TOLERANCE) < found.saved);
-        covered = older.map_or(covered, |change| change.index);
-        core.backups.remember(LastBackupRecord { index: covered, saved: found.saved });
-    }
-
-    let core = core.clone();
     let newest = Arc::<Mutex<_>>::default();
-    let retry = RETRY_DELAY_MAX.min(every);
-    let job = Job {
-        delay: POLL_INTERVAL,
-        backoff: Backoff::new(retry / 8, retry),
-        hung_after: Duration::from_secs(600),
-        writes_files: true,
-        ..Job::new("backup", POLL_INTERVAL)
-    };
-    let schedule = Schedule {
+    let schedule = Arc::new(Mutex::new(Schedule {
         core: core.clone(),
-        config,
+        directory: Directory::new(config.snapshots.folder.clone(), core.cluster, core.node),
+        reserve: Reserve::new(config),
         every,
-        covered,
+        keep: config.snapshots.keep,
         cooldown_until: Duration::ZERO,
-        warned,
+        audit_due_at: Duration::ZERO,
+        audit_covers: LogIndex::default(),
         newest: newest.clone(),
-    };
-    core.leader_jobs().start(job, schedule, |schedule| step(schedule.save_if_due()));
+    }));
 
-    // Export the backup's age from a separate job, so that it keeps growing even if the directory disappears or hangs.
+    // Separate jobs, so that the failure of one delays no other. They use blocking threads, because a network mount
+    // can hang indefinitely.
+    let retry = RETRY_DELAY_MAX.min(every);
+    let start = |name, interval, work: fn(&mut Schedule) -> JobResult| {
+        let job = Job {
+            delay: interval,
+            backoff: Backoff::new(retry / 8, retry),
+            hung_after: Duration::from_secs(600),
+            writes_files: true,
+            ..Job::new(name, interval)
+        };
+        core.jobs.start(job, schedule.clone(), move |schedule| {
+            let schedule = schedule.clone();
+            step(async move { run_blocking(move || work(&mut schedule.lock())).await? })
+        });
+    };
+    start("backup", POLL_INTERVAL, Schedule::save_if_due);
+    start("backup_audit", POLL_INTERVAL, Schedule::copy_audit_if_due);
+    start("backup_space", SPACE_INTERVAL, Schedule::free_reserve);
+
+    // The age must keep growing even if the directory disappears or hangs.
+    let core = core.clone();
     core.jobs.clone().watch(Job::new("backup_age", POLL_INTERVAL), move || {
         if let Some(saved) = *newest.lock() {
-            let age = if core.is_leader() { core.clock.wall().since(saved).as_secs_f64() } else { f64::NAN };
+            let age = if is_voter(&core) { core.clock.wall().since(saved).as_secs_f64() } else { f64::NAN };
             metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(age);
         }
     });
 }
 
+fn is_voter(core: &Core) -> bool {
+    core.consensus.is_intact() && core.consensus.membership().votes(core.node) && !core.is_removed()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Due {
+    Nothing,
+    Scheduled,
+    Extra,
+}
+
 struct Schedule {
     core: Arc<Core>,
-    config: SnapshotsConfig,
+    directory: Directory,
+    reserve: Reserve,
     every: Duration,
-    /// The newest backup in the directory holds the log up to this index, or further.
-    covered: LogIndex,
+    keep: u32,
     cooldown_until: Duration,
-    warned: Vec<BackupFile>,
+    audit_due_at: Duration,
+    /// The audit files hold the log up to this index.
+    audit_covers: LogIndex,
     newest: Arc<Mutex<Option<UnixMillis>>>,
 }
 
 impl Schedule {
-    async fn save_if_due(&mut self) -> JobResult {
-        let core = &self.core;
-        let now = core.clock.wall();
-        let began = core.clock.monotonic();
+    /// Leaves out the files of a restore that has replaced this node.
+    fn list_backups(&mut self) -> Vec<BackupFile> {
+        let generation = self.core.consensus.local_state().generation();
+        let mut files = self.directory.list_backups(self.core.clock.wall());
+        files.retain(|file| file.name.position.generation <= generation);
+        files
+    }
 
-        // List the directory on a blocking thread, because a network mount can hang indefinitely.
-        let dir = self.config.folder.clone();
-        let mut warned = self.warned.clone();
-        let (files, warned) = run_blocking(move || (list_past_backups(&dir, now, &mut warned), warned)).await?;
-        self.warned = warned;
-        if let Some(file) = files.last() {
-            *self.newest.lock() = Some(file.saved);
+    fn save_if_due(&mut self) -> JobResult {
+        let core = self.core.clone();
+        let files = self.list_backups();
+        let local = core.consensus.local_state();
+        if let Some(file) = find_newest(&files, &local) {
+            *self.newest.lock() = Some(file.name.saved);
+            core.backups.remember(LastBackupRecord { index: file.applied, saved: file.name.saved });
         }
-
-        let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= self.every);
-        let is_extra_due = !is_due
-            && began >= self.cooldown_until
-            && find_invalidation(core).is_some_and(|change| change.index > self.covered);
-        if !is_due && !is_extra_due {
+        if !is_voter(&core)
+            || self.find_due(&files, &local) == Due::Nothing
+            || self.directory.sweep_partial_files(core.clock.wall())
+        {
             return Ok(Outcome::Done);
         }
 
-        // This node is the leader, so its local state is the newest, apart from changes in flight.
-        let saving = core.clone();
-        let config = self.config.clone();
-        let state = core.consensus.local_state();
-        let index = state.applied_index();
-        let saved = run_blocking(move || save_file(&saving, &config, state, is_extra_due)).await?;
+        // A node without a quorum saves what it has, but only once: copies of a stale state would evict the history.
+        let state = match tokio::runtime::Handle::current().block_on(core.newest_state()) {
+            Ok(state) => state,
+            Err(_) if files.iter().all(|file| file.progress() < (local.position(), local.applied_index())) => local,
+            Err(_) => return Ok(Outcome::Done),
+        };
+        let files = self.list_backups();
+        let due = self.find_due(&files, &state);
+        let name = BackupName { saved: core.clock.wall(), position: state.position(), is_extra: due == Due::Extra };
+        if due == Due::Nothing || self.directory.locate(name).exists() {
+            return Ok(Outcome::Done);
+        }
 
-        metrics::counter!(
-            "cinnabar_control_snapshots_saved_total",
-            "outcome" => if saved.is_ok() { "ok" } else { "failed" }
-        )
-        .increment(1);
+        // The audit entries go first, so that a copy of the directory has them if it has the backup. Their own job
+        // reports a failure.
+        if self.copy_audit(&state, due == Due::Scheduled).is_err() {
+            self.audit_due_at = Duration::ZERO;
+        }
+        self.save_backup(&state, name, &files)?;
+        self.remove_expired(&state)
+    }
+
+    fn find_due(&self, files: &[BackupFile], state: &State) -> Due {
+        let clock = &self.core.clock;
+        let scheduled = files.iter().rfind(|file| !file.name.is_extra && is_in_past(file, state));
+        if scheduled.is_none_or(|file| clock.wall().since(file.name.saved) >= self.every) {
+            return Due::Scheduled;
+        }
+
+        let last_node = state.highest_node().and_then(|node| state.node(node)).ok().flatten();
+        let joined = last_node.map(|node| node.created).filter(|joined| *joined < state.last_time());
+        let is_outdated = |file: &BackupFile| is_outdated_after(state, file.applied) || joined >= Some(file.time);
+        if clock.monotonic() >= self.cooldown_until && find_newest(files, state).is_some_and(is_outdated) {
+            return Due::Extra;
+        }
+        Due::Nothing
+    }
+
+    fn save_backup(&mut self, state: &State, name: BackupName, files: &[BackupFile]) -> Result<(), BackupError> {
+        let core = &self.core;
+        let began = core.clock.monotonic();
+        let path = self.directory.locate(name);
+        let verify = |file| backup::open(file, &core.enrolment.envelope_key(), Origin::Unproven).map(drop);
+        let saved = draft_backup(core, state.clone()).and_then(|draft| {
+            self.reserve.make_room(&self.directory, files, draft.estimate_length())?;
+            self.directory.write_file(&path, draft, verify)
+        });
+
+        let outcome = if saved.is_ok() { "ok" } else { "failed" };
+        metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(1);
         // Do not reword this log message: released alert rules tell operators to search for it.
-        let (path, position) = saved.inspect_err(|error| {
+        saved.inspect_err(|error| {
             tracing::error!(
+                path = %path.display(),
                 error = types::with_causes(error),
                 "scheduled backup failed: no snapshot was saved; retrying"
             );
         })?;
-        tracing::info!(path = %path.display(), %position, "saved and verified a scheduled backup");
+        tracing::info!(path = %path.display(), position = %name.position, "saved and verified a scheduled backup");
 
-        self.covered = index;
         self.cooldown_until = began + core.clock.monotonic().saturating_sub(began) * COOLDOWN_FACTOR;
-        note_saved(core, index);
+        note_saved(core, state.applied_index());
+        Ok(())
+    }
+
+    fn remove_expired(&mut self, state: &State) -> JobResult {
+        let files = self.list_backups();
+        if let Some(newest) = find_newest(&files, state) {
+            // Two voters that saved at the same moment must not delete each other's file.
+            let furthest = files.iter().max_by_key(|file| file.progress());
+            for file in select_expired(&files, newest, self.every, self.keep) {
+                if Some(&file) != furthest {
+                    remove_file(&self.directory.locate(file.name));
+                }
+            }
+        }
+        self.free_reserve()
+    }
+
+    fn free_reserve(&mut self) -> JobResult {
+        let files = self.list_backups();
+        self.reserve.make_room(&self.directory, &files, 0)?;
         Ok(Outcome::Done)
     }
-}
 
-/// Returns the last change that made earlier backups outdated. A read error is logged and ignored, so that regular
-/// backups continue.
-fn find_invalidation(core: &Core) -> Option<BackupInvalidationRecord> {
-    core.consensus.local_state().last_backup_invalidation().into_api().ok().flatten()
-}
-
-/// Lists backups, oldest first. Skips files dated in the future, and warns once about each.
-fn list_past_backups(dir: &Path, now: UnixMillis, warned: &mut Vec<BackupFile>) -> Vec<BackupFile> {
-    let (future, past): (Vec<_>, Vec<_>) =
-        list_backups(dir).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
-    for file in future.iter().filter(|file| !warned.contains(file)) {
-        let path = dir.join(file_name(*file));
-        tracing::warn!(
-            path = %path.display(),
-            "ignoring a backup dated in the future: check the clocks, and move the file elsewhere"
-        );
-    }
-
-    *warned = future;
-    past
-}
-
-/// Lists the backups in a directory by the time in their names, oldest first.
-fn list_backups(dir: &Path) -> io::Result<Vec<BackupFile>> {
-    let mut found: Vec<_> = RealDisk.list(dir)?.iter().filter_map(|name| parse(name)).collect();
-    found.sort_unstable();
-    Ok(found)
-}
-
-/// Returns the newest scheduled backup in `dir`, if it is newer than the given `position` and `saved` time. Reads only
-/// the file names, which contain both.
-pub fn find_newer_backup(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
-    let newest = list_backups(dir).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
-    ((newest.position, newest.saved) > (position, saved)).then(|| dir.join(file_name(newest)))
-}
-
-/// Selects the backups to delete now that `new` exists: earlier unscheduled backups of the same history, and the oldest
-/// scheduled backups beyond `keep`.
-fn select_obsolete(all: Vec<BackupFile>, new: BackupFile, keep: u32) -> Vec<BackupFile> {
-    let (mut old, regular): (Vec<_>, Vec<_>) =
-        all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
-    let is_superseded =
-        |file: &BackupFile| file.position.generation == new.position.generation && file.position <= new.position;
-    old.retain(|file| is_superseded(file) && file_name(*file) != file_name(new));
-    old.extend(regular.iter().take(regular.len().saturating_sub(keep as usize)));
-    old
-}
-
-/// Writes a backup, verifies it, and removes the oldest ones.
-fn save_file(
-    core: &Core,
-    config: &SnapshotsConfig,
-    state: State,
-    is_extra: bool,
-) -> Result<(PathBuf, Position), ScheduleError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let failed = |operation, path: &Path| {
-        let path = path.to_owned();
-        move |source| ScheduleError::Io { operation, path, source }
-    };
-    let draft = draft_backup(core, state)?;
-    let position = draft.header().position;
-
-    // Remove partial files left by a crash.
-    disk.create_dir_all(&config.folder).map_err(failed("create", &config.folder))?;
-    for left in
-        disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name))
-    {
-        remove_old(&*disk, &config.folder.join(left));
-    }
-
-    let new = BackupFile { saved: draft.header().created, position, is_extra };
-    let path = config.folder.join(file_name(new));
-    let mut file = PendingFile::create(disk.clone(), &path).map_err(failed("create", &path))?;
-    draft.write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
-    file.finish().map_err(failed("finish", &path))?;
-
-    // Read the backup back to verify it.
-    let written = disk.open(&path, seams::OpenMode::Read).map_err(failed("read back", &path))?;
-    let opened =
-        backup::open(SequentialReader { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
-            .map_err(ScheduleError::from);
-    let checked = opened.and_then(|opened| match opened.checked.header.position {
-        read if read == position => Ok(()),
-        read => Err(ScheduleError::Other { written: position, read }),
-    });
-    if let Err(error) = checked {
-        // A file that fails verification must not be mistaken for a backup, or evict a good one.
-        let _ = disk.remove_file(&path);
-        return Err(error);
-    }
-
-    let all = list_backups(&config.folder).map_err(failed("list", &config.folder))?;
-    for old in select_obsolete(all, new, config.keep) {
-        remove_old(&*disk, &config.folder.join(file_name(old)));
-    }
-    Ok((path, position))
-}
-
-/// Removes an obsolete file. A failure is only logged, because the new backup is still valid.
-fn remove_old(disk: &dyn Disk, path: &Path) {
-    if let Err(error) = disk.remove_file(path) {
-        tracing::warn!(path = %path.display(), %error, "cannot remove an old backup; retrying after the next backup");
-    }
-}
-
-struct SequentialReader<'a> {
-    file: &'a dyn seams::DiskFile,
-    offset: u64,
-}
-
-impl io::Read for SequentialReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.file.len()?.saturating_sub(self.offset);
-        let bytes = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        self.file.read_exact_at(&mut buffer[..bytes], self.offset)?;
-        self.offset += bytes as u64;
-        Ok(bytes)
-    }
-}
-
-const PREFIX: &str = "cinnabar-";
-const EXTRA: &str = "-extra";
-const SUFFIX: &str = ".cbsnap";
-
-/// Builds a backup's file name from its UTC time and position, such as `cinnabar-20261122T154500Z-1.42.cbsnap`.
-fn file_name(BackupFile { saved, position, is_extra }: BackupFile) -> String {
-    let time = runtime::date(saved.get()).replace(['-', ':'], "");
-    format!("{PREFIX}{time}-{position}{}{SUFFIX}", if is_extra { EXTRA } else { "" })
-}
-
-/// Whether `name` is a partly written backup that a crash left behind. Such files must be deleted explicitly, because
-/// each backup attempt uses a new name.
-fn is_left_over(name: &str) -> bool {
-    name.strip_prefix('.').and_then(|name| name.strip_suffix(".part")).is_some_and(|name| parse(name).is_some())
-}
-
-fn parse(name: &str) -> Option<BackupFile> {
-    let (time, position) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
-    let (position, is_extra) = position.strip_suffix(EXTRA).map_or((position, false), |position| (position, true));
-    let file = BackupFile { saved: runtime::parse_time(time).ok()?, position: position.parse().ok()?, is_extra };
-    // Accept only the exact name that this node would generate, so that pruning never deletes an unrelated file.
-    (file_name(file) == name).then_some(file)
-}
-
-#[cfg(test)]
-mod tests {
-    use types::{Generation, Revision};
-
-    use super::*;
-
-    #[test]
-    fn backup_file_name_round_trips() {
-        let saved = UnixMillis::new(1_763_826_300_999);
-        let position = Position::new(Generation::new(2), Revision::new(42));
-        let text = file_name(BackupFile { saved, position, is_extra: false });
-        assert_eq!(text, "cinnabar-20251122T154500Z-2.42.cbsnap");
-        assert_eq!(
-            parse(&text),
-            Some(BackupFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false })
-        );
-
-        assert!(is_left_over(".cinnabar-20251122T154500Z-2.42.cbsnap.part"));
-        assert!(!is_left_over(&text) && !is_left_over(".notes.part"));
-
-        for other in [
-            "cinnabar-20251122T154500Z-2.42.cbsnap.part",
-            "notes.cbsnap",
-            "cinnabar--2.42.cbsnap",
-            "cinnabar-20251322T154500Z-2.42.cbsnap",
-        ] {
-            assert_eq!(parse(other), None, "{other}");
+    fn copy_audit_if_due(&mut self) -> JobResult {
+        let state = self.core.consensus.local_state();
+        let is_due = self.core.clock.monotonic() >= self.audit_due_at || is_outdated_after(&state, self.audit_covers);
+        if is_due && is_voter(&self.core) {
+            self.copy_audit(&state, false)?;
         }
+        Ok(Outcome::Done)
     }
 
-    #[test]
-    fn unscheduled_backup_never_evicts_scheduled_backups() {
-        let file = |second: u64, is_extra| BackupFile {
-            saved: UnixMillis::new(second * 1000),
-            position: Position::default(),
-            is_extra,
-        };
-        assert_eq!(parse(&file_name(file(1, true))), Some(file(1, true)));
+    fn copy_audit(&mut self, state: &State, fills_gaps: bool) -> Result<(), BackupError> {
+        let files = self.list_backups();
+        let make_room = |bytes| self.reserve.make_room(&self.directory, &files, bytes);
+        let copy = AuditCopy { core: &self.core, state, directory: &self.directory, make_room: &make_room };
+        copy.copy_new_entries()?;
+        if fills_gaps {
+            copy.fill_gaps()?;
+        }
 
-        let all = [file(1, false), file(2, false), file(3, true)];
-        let old_after = |new| select_obsolete([&all[..], &[new]].concat(), new, 2);
-        assert_eq!(old_after(file(4, true)), [file(3, true)]);
-        assert_eq!(old_after(file(4, false)), [file(3, true), file(1, false)]);
-
-        let restored = BackupFile { position: Position::new(Generation::new(2), Revision::new(9)), ..file(4, true) };
-        assert!(old_after(restored).is_empty(), "the last backup of the lost history stays");
-        assert!(
-            select_obsolete(vec![file(1, false), file(2, false), file(60, false)], file(2, false), 2).is_empty(),
-            "a future one does not count"
-        );
+        self.audit_covers = state.applied_index();
+        self.audit_due_at = self.core.clock.monotonic() + AUDIT_INTERVAL;
+        Ok(())
     }
+}
+
+/// False for a backup from before a restore, and for one with changes that a rollback has lost.
+fn is_in_past(file: &BackupFile, state: &State) -> bool {
+    let position = file.name.position;
+    position.generation == state.generation() && position <= state.position() && file.applied <= state.applied_index()
+}
+
+fn find_newest<'a>(files: &'a [BackupFile], state: &State) -> Option<&'a BackupFile> {
+    files.iter().filter(|file| is_in_past(file, state)).max_by_key(|file| file.progress())
+}
+
+/// A read error is ignored, so that regular backups continue.
+fn is_outdated_after(state: &State, index: LogIndex) -> bool {
+    state.last_backup_invalidation().ok().flatten().is_some_and(|change| change.index > index)
 }

@@ -1,0 +1,145 @@
+//! Copies the audit log into the backup directory, as `audit/CLUSTER-FIRST-LAST-HASH.cbaudit`. `HASH` begins the hash
+//! of entry `LAST`, so a node can tell its own history's files by their names.
+//!
+//! Each entry is stored once. The last file is replaced by a longer one until it is full, and a file is deleted once
+//! the node's own log has dropped its entries.
+
+use std::{ops::Range, path::PathBuf};
+
+use backup::{BackupError, Draft, Identity};
+use bytes::Bytes;
+use consensus::AuditSink;
+use state::{AuditEntry, State};
+use types::Hash;
+
+use super::{
+    directory::{Directory, list_names, remove_file},
+    retention::SizedFile,
+};
+use crate::{audit::peers::fetch_entries, core::Core};
+
+const FILE_BYTES: usize = 1 << 20;
+/// The last file is not extended beyond this time span, so that retention can delete it.
+const FILE_SPAN_MS: u64 = 86_400_000;
+
+struct AuditName {
+    sequences: Range<u64>,
+    hash: String,
+    path: PathBuf,
+}
+
+fn shorten_hash(hash: Hash) -> String {
+    types::to_hex(&hash.as_bytes()[..8])
+}
+
+impl Directory {
+    /// Lists this cluster's audit files by their first entry.
+    fn list_audit_names(&self) -> Vec<AuditName> {
+        let dir = self.path.join("audit");
+        let prefix = format!("{}-", self.cluster);
+        let parse = |name: &String| {
+            let (first, rest) = name.strip_prefix(&prefix)?.strip_suffix(".cbaudit")?.split_once('-')?;
+            let (last, hash) = rest.split_once('-')?;
+            let sequences = first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?;
+            Some(AuditName { sequences, hash: hash.to_owned(), path: dir.join(name) })
+        };
+        list_names(&dir).iter().filter_map(parse).collect()
+    }
+
+    pub(super) fn measure_audit_files(&self) -> Vec<SizedFile> {
+        let measure = |name: AuditName| Some(SizedFile { bytes: name.path.metadata().ok()?.len(), path: name.path });
+        self.list_audit_names().into_iter().filter_map(measure).collect()
+    }
+}
+
+/// One update of the audit files. All of it blocks.
+pub(super) struct AuditCopy<'a> {
+    pub(super) core: &'a Core,
+    pub(super) state: &'a State,
+    pub(super) directory: &'a Directory,
+    /// Called with the size of each file before it is written.
+    pub(super) make_room: &'a dyn Fn(u64) -> Result<(), BackupError>,
+}
+
+impl AuditCopy<'_> {
+    /// Copies the entries up to the state's that the directory lacks at its end.
+    pub(super) fn copy_new_entries(&self) -> Result<(), BackupError> {
+        let log = &self.core.audit.log;
+        log.flush_pending().map_err(BackupError::io("read the audit log for"))?;
+        let retained_from = log.cut().map_or(1, |cut| cut.sequence + 1);
+        let end = self.state.audit_head()?.sequence + 1;
+
+        let mut names = self.directory.list_audit_names();
+        names.extract_if(.., |name| name.sequences.end <= retained_from).for_each(|name| remove_file(&name.path));
+        names.sort_by_key(|name| name.sequences.end);
+
+        let last = names.iter().rfind(|name| name.sequences.end <= end && self.is_own(name) != Some(false));
+        let start = match last {
+            None => retained_from,
+            Some(last) if last.sequences.end < end && self.can_extend(last) => last.sequences.start,
+            Some(last) => last.sequences.end,
+        };
+        self.copy_range(start..end, &names)
+    }
+
+    /// Copies the entries that are missing between two files, if any control node has them by now.
+    pub(super) fn fill_gaps(&self) -> Result<(), BackupError> {
+        let names = self.directory.list_audit_names();
+        let mut end = names.first().map_or(0, |name| name.sequences.start);
+        for name in &names {
+            self.copy_range(end..name.sequences.start, &[])?;
+            end = end.max(name.sequences.end);
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if this node lacks the file's last entry.
+    fn is_own(&self, name: &AuditName) -> Option<bool> {
+        Some(shorten_hash(self.core.audit.log.find_hash(name.sequences.end - 1).ok()??) == name.hash)
+    }
+
+    fn can_extend(&self, name: &AuditName) -> bool {
+        let entries = self.core.audit.log.read(name.sequences.clone(), FILE_BYTES / 2).unwrap_or_default();
+        let first = entries.first().and_then(|(_, stored)| AuditEntry::decode(stored).ok());
+        entries.len() as u64 == name.sequences.end.saturating_sub(name.sequences.start)
+            && first.is_some_and(|first| self.state.last_time().get().abs_diff(first.time.get()) < FILE_SPAN_MS)
+    }
+
+    fn copy_range(&self, mut range: Range<u64>, existing: &[AuditName]) -> Result<(), BackupError> {
+        while !range.is_empty() && !self.core.is_stopping.load(std::sync::atomic::Ordering::Relaxed) {
+            let entries = self.read_run(range.clone())?;
+            let (Some((first, _)), Some((last, stored))) = (entries.first(), entries.last()) else { break };
+            let hash = shorten_hash(AuditEntry::hash_of(stored));
+            let name = format!("audit/{}-{first:012}-{last:012}-{hash}.cbaudit", self.directory.cluster);
+            let path = self.directory.path.join(name);
+
+            let Self { core, state, .. } = *self;
+            let identity = Identity { node: core.node, now: core.clock.wall() };
+            let sign = |statement| core.publisher.sign(statement, state);
+            let draft = Draft::prepare_audit(state, &entries, identity, &*core.entropy, &sign)?;
+            (self.make_room)(draft.estimate_length())?;
+            self.directory.write_file(&path, draft, |file| backup::check(file).map(drop))?;
+
+            range.start = last + 1;
+            for old in existing.iter().filter(|old| old.sequences.start >= *first && old.sequences.end <= range.start) {
+                if old.path != path && self.is_own(old) == Some(true) {
+                    remove_file(&old.path);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first consecutive entries in `range` that any control node has.
+    fn read_run(&self, range: Range<u64>) -> Result<Vec<(u64, Bytes)>, BackupError> {
+        let own = self.core.audit.log.read(range.clone(), FILE_BYTES);
+        let own = own.map_err(std::io::Error::other).map_err(BackupError::io("read the audit log for"))?;
+        let gap = range.start..own.first().map_or(range.end, |(sequence, _)| *sequence);
+        let fetched = if gap.is_empty() { Vec::new() } else { fetch_entries(self.core, gap) };
+
+        let mut entries = if fetched.is_empty() { own } else { fetched };
+        let run = entries.chunk_by(|(one, _), (next, _)| one + 1 == *next).next().map_or(0, <[_]>::len);
+        entries.truncate(run);
+        Ok(entries)
+    }
+}
