@@ -207,7 +207,7 @@ pub struct GenerationPlan {
     pub threshold: u32,
     /// Additional records to write, such as envelopes and a first operator token. They can be records that edges
     /// replicate, or records for control nodes only. The head, the settings, nodes, signers and generations cannot be
-    /// written here.
+    /// written here. With an audit head among them, the audit log continues from that one.
     pub writes: Vec<Write>,
 }
 
@@ -298,7 +298,7 @@ pub fn begin_generation(
     state.time = time;
 
     // Append the restore to the audit chain.
-    let head = restored.audit_head()?;
+    let head = state.audit_head()?;
     let audit = AuditEntry {
         sequence: head.sequence + 1,
         previous: head.hash,

@@ -113,6 +113,10 @@ pub(crate) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) ->
     registry.members = registry.members.saturating_sub(1);
     registry.controls.remove(&node);
     view.put(key::Registry, &registry);
-    view.delete(key::NodeName { name: record.name.clone() });
+    // A restore registers a rejoined edge before it revokes the former one of the same name.
+    let name = key::NodeName { name: record.name.clone() };
+    if view.read(name.clone())? == Some(node) {
+        view.delete(name);
+    }
     Ok(())
 }
