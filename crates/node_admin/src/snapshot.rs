@@ -1,6 +1,7 @@
 //! Runs `backup verify`, `backup restore` and `backup save --from-data`, which work on a backup without a
 //! cluster.
 
+mod directory;
 mod from_data;
 mod later;
 mod recovery_token;

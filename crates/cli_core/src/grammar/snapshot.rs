@@ -21,8 +21,8 @@ pub enum SnapshotCommand {
     /// Runs offline and creates the data directory for one new control node. Stop all remaining old control nodes
     /// first.
     ///
-    /// The restored cluster trusts every edge and token in the backup, including those revoked after it was taken. List
-    /// them with --dry-run, and revoke them with --audit, --revoke and --revoke-token.
+    /// From a directory, it takes the nodes, revocations and audit log from the newest data. A single backup knows no
+    /// later revocations. List what the restored cluster would trust with --dry-run.
     Restore(SnapshotRestore),
 }
 
@@ -78,9 +78,15 @@ pub struct SnapshotVerify {
 
 #[derive(Debug, Args)]
 pub struct SnapshotRestore {
-    /// The backup file; `-` is stdin
+    /// A backup directory, or a single backup; `-` is stdin
     #[arg(required_unless_present = "from_data")]
     pub file: Option<PathBuf>,
+    /// Take the secrets from the last backup up to this time or age, such as 2027-01-15T09:00Z or 1d
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
+    /// If the directory's files contradict each other, follow the history of this backup
+    #[arg(long, value_name = "FILE")]
+    pub history: Option<PathBuf>,
     /// Restore a stopped control node's data directory instead, which is not modified. If the node has lost history,
     /// repeat the revocations that its edges have proved
     #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "signers", "trust_archive"])]

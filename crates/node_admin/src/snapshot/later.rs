@@ -9,9 +9,11 @@
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
 use cli_core::{Failure, SnapshotRestore, failed};
+use seal::RecoveryKey;
 use state::{AuditEntry, AuditOutcome, State, record::AuditHeadRecord};
 use types::{ClusterId, Hash, NodeId, UnixMillis, to_hex};
 
+use super::directory::AuditChain;
 use crate::audit::{Checked, Checker, check_file, parse_signer};
 
 /// The history after a backup, as far as the exports cover it.
@@ -28,6 +30,28 @@ pub(super) struct LaterHistory {
 }
 
 impl LaterHistory {
+    /// Adds the entries of a backup directory that `state` lacks. After an earlier restore from a single file, their
+    /// sequence numbers can be lower than the state's.
+    pub(super) fn add_chain(
+        &mut self,
+        state: &State,
+        chain: &AuditChain,
+        recovery: &RecoveryKey,
+    ) -> anyhow::Result<()> {
+        let head = state.audit_head()?;
+        let mut hashes = self.done.keys().copied().collect();
+        for entries in chain.read(recovery) {
+            for entry in entries? {
+                if let AuditOutcome::Done { position } = entry.outcome
+                    && (entry.sequence > head.sequence || position > state.position())
+                {
+                    self.add_entry(entry, &mut hashes);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Adds one audit entry to the history. `hashes` holds the first hash seen for each sequence number, to detect
     /// exports that disagree.
     fn add_entry(&mut self, entry: AuditEntry, hashes: &mut BTreeMap<u64, Hash>) {

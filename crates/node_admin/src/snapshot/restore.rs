@@ -13,9 +13,9 @@
 //! [Revoked](super::withdrawals) edges get none of the new epochs. Their revocations and the other withdrawals of
 //! access are applied last, as the first commands of the new generation.
 //!
-//! If the cluster has been restored before, edges follow a generation and trust a CA that an older backup does not
-//! contain. `--supersede` names a second backup, taken after that earlier restore. It supplies the CA, the revoked
-//! nodes and the ids and numbers already used, but no secrets or tokens.
+//! Edges may follow a generation and trust a CA that an older backup does not contain. So the newest backup of a
+//! [directory](super::directory), or the one that `--supersede` names, supplies the CA, the nodes and the ids and
+//! numbers already used, but no secrets or tokens.
 //!
 //! `--new-cluster` creates a separate copy of a cluster that may still be running. The copy has a new CA and none of
 //! the former nodes. It keeps the cluster id, because all wrapped data keys and commitments are bound to it. The former
@@ -26,6 +26,7 @@
 //! not start. After an interruption, remove the data directory and run the command again.
 
 mod epochs;
+mod since;
 mod source;
 
 use std::{
@@ -55,11 +56,9 @@ use state::{
 };
 use types::{ClusterId, NodeId, Revision, UnixMillis};
 
-use self::source::Source;
+use self::{since::Since, source::Source};
 use super::{
-    check_stdin_is_used_once, choose_origin, explain_rejection,
-    later::read_exports,
-    open_backup, read_recovery_key,
+    check_stdin_is_used_once, choose_origin, explain_rejection, open_backup, read_recovery_key,
     recovery_token::{self, RecoveryToken},
     review::Review,
     withdrawals::Withdrawals,
@@ -114,14 +113,12 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 
     let cluster = opened.cluster;
     let now = RealClock::new().wall();
-    let superseded =
-        arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, &recovery, &opened)).transpose()?;
-    let followed = superseded.as_ref().unwrap_or(&opened.state);
+    let Since { followed, mut withdrawals, known_until } = since::gather(&opened, arguments, &recovery)?;
 
     // Build the new node in memory.
     let plan = Plan {
         config: &config,
-        followed,
+        followed: &followed,
         recovery: &recovery,
         new_cluster: arguments.new_cluster,
         stops_former_nodes: arguments.stop_former_nodes,
@@ -129,13 +126,11 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         cluster,
         now,
     };
-    let (mut withdrawals, known_until) = gather_withdrawals(&opened, arguments)?;
-    withdrawals.add_later_state(&opened.state, followed).map_err(failed)?;
     let new_node = build_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
 
     // List who regains access, and what the operator must check by hand.
     let to_check = list_manual_checks(&config, &opened, withdrawals);
-    let review = Review::new(&opened.state, &new_node.generation.state, to_check, now).map_err(failed)?;
+    let review = Review::new(&opened.state, &new_node.generation.state, to_check, known_until, now).map_err(failed)?;
 
     if arguments.dry_run {
         review.print(out)?;
@@ -145,7 +140,8 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 
     // Write the data directory.
     let store = store.with_new_keys(new_node.keys.encode_for_control()).with_recovery_slot(recovery.public().opening);
-    write_node(&config, &layout, &store, &new_node).map_err(|error| {
+    let mut earlier_entries = opened.directory.iter().flat_map(|directory| directory.audit.read(&recovery));
+    write_node(&config, &layout, &store, &new_node, &mut earlier_entries).map_err(|error| {
         Failure::failed(format!(
             "{error:#}. The data in {} is incomplete: remove it and restore again",
             config.node.data_dir.display()
@@ -174,7 +170,10 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 
 fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: Withdrawals) -> Vec<String> {
     let mut to_check = Vec::new();
-    to_check.extend(describe_newer_backup(config, opened));
+    match &opened.directory {
+        Some(directory) => to_check.extend_from_slice(&directory.to_check),
+        None => to_check.extend(describe_newer_backup(config, opened)),
+    }
     to_check.extend(withdrawals.to_check);
     to_check.extend(withdrawals.secrets_to_check);
 
@@ -231,6 +230,13 @@ fn print_warnings(out: Output, arguments: &SnapshotRestore, opened: &Source, kno
             "this directory holds no edge's copy. If it was rolled back, everything that was revoked in the lost \
              changes is valid again, unless you add --audit, --revoke or --revoke-token",
         );
+    } else if opened.directory.is_some() {
+        out.warn(&format!(
+            "the secrets are from {}, and revocations are known up to {}. Repeat any later ones with --revoke or \
+             --revoke-token before you start the node",
+            runtime::date(opened.state.last_time().get()),
+            runtime::date(known_until.get())
+        ));
     } else {
         out.warn(&format!(
             "this restore has no record of changes after {}. Edges, node keys, tokens, roles, bindings and scopes \
@@ -243,7 +249,7 @@ fn print_warnings(out: Output, arguments: &SnapshotRestore, opened: &Source, kno
     if arguments.stop_former_nodes {
         out.warn("once it starts, the restored node permanently stops every former control node that it reaches");
     }
-    if !arguments.new_cluster {
+    if !arguments.new_cluster && opened.directory.is_none() {
         out.warn(
             "once edges have followed a restore, any later restore needs --supersede BACKUP. Create that \
              backup before you discard a restored node's data: `cinnabar backup save BACKUP --from-data DIR \
@@ -305,58 +311,16 @@ fn print_next_steps(
     Ok(())
 }
 
-fn open_superseded(
-    file: &Path,
-    arguments: &SnapshotRestore,
-    recovery: &RecoveryKey,
-    restored: &Source,
-) -> Result<State, Failure> {
-    let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
-    let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
-        .map_err(|error| explain_rejection(file, &error))?;
-
-    if opened.checked.header.cluster != restored.cluster || opened.state.position() <= restored.state.position() {
-        return Err(Failure::usage(format!(
-            "--supersede: {} is not a later backup of the same cluster",
-            file.display()
-        )));
-    }
-    Ok(opened.state)
-}
-
 /// Describes a scheduled backup of this node that is newer than the chosen one, if there is any.
 fn describe_newer_backup(config: &ControlConfig, opened: &Source) -> Option<String> {
     let newer = control::find_newer_backup(&config.snapshots.folder, opened.state.position(), opened.created)?;
     Some(format!("{} is newer than this backup", newer.display()))
 }
 
-/// Collects the revocations and other withdrawals of access that the restore must apply again. Also returns the time up
-/// to which the backup and the audit exports cover the cluster's history.
-fn gather_withdrawals(opened: &Source, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
-    let state = &opened.state;
-    let mut withdrawals = Withdrawals::default();
-    let later = read_exports(state, opened.cluster, arguments)?;
-    withdrawals.add_history(state, &later).map_err(failed)?;
-    if let Some(replica) = &opened.lost {
-        withdrawals.add_lost_history(state, replica).map_err(failed)?;
-    }
-    withdrawals.add_nodes(state, &arguments.revoke).map_err(misused)?;
-    withdrawals.add_tokens(state, &arguments.revoke_token).map_err(misused)?;
-
-    if arguments.new_cluster {
-        // A new cluster has none of the former nodes, so there are none to revoke.
-        withdrawals.nodes.clear();
-        withdrawals.joined.clear();
-    }
-
-    Ok((withdrawals, later.until.unwrap_or(state.last_time())))
-}
-
 /// The inputs of a restore.
 struct Plan<'a> {
     config: &'a ControlConfig,
-    /// The state from the `--supersede` backup, or else from the backup being restored. It is the newest known state of
-    /// the cluster that the edges currently follow.
+    /// See [`Since::followed`].
     followed: &'a State,
     recovery: &'a RecoveryKey,
     new_cluster: bool,
@@ -479,7 +443,12 @@ fn build_node(plan: &Plan<'_>, opened: &Source, withdrawals: &mut Withdrawals) -
     for token in state::read_all_pages(|after| state.join_tokens(after, state::limits::PAGE_MAX)) {
         writes.push(Write { key: AccessItem::JoinToken(token?.token_id).ownership_key(), value: None });
     }
+    writes.append(&mut withdrawals.joined_records);
     writes.extend(withdrawals.forget_machines());
+    if let Some(directory) = &opened.directory {
+        // The audit log keeps the changes that the restore undoes.
+        writes.push(Write { key: TypedKey::AuditHead.encode(), value: Some(directory.audit.head.encode()) });
+    }
 
     let recovery_token =
         RecoveryToken::generate(&OsEntropy, plan.now, state).context("cannot create an operator token")?;
@@ -624,7 +593,13 @@ fn seal_authority(plan: &Plan<'_>, node: NodeId, public_key: &NodePublicKey, aut
 
 /// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an
 /// incomplete directory.
-fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, new_node: &RestoredNode) -> Result<()> {
+fn write_node(
+    config: &ControlConfig,
+    layout: &Layout,
+    store: &KeyStore,
+    new_node: &RestoredNode,
+    earlier: &mut AuditBatches<'_>,
+) -> Result<()> {
     let data = &config.node.data_dir;
     RealDisk.create_dir_all(data).context("cannot write to the data directory")?;
     let _lock = runtime::DataLock::acquire(data)?;
@@ -640,7 +615,7 @@ fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, new_nod
     )?;
     Peers::default().write(&layout.peers)?;
 
-    begin_audit_log(config, new_node).context("cannot write the audit log")?;
+    begin_audit_log(config, new_node, earlier).context("cannot write the audit log")?;
     consensus::seed(
         Arc::new(RealDisk),
         &data.join("raft"),
@@ -653,20 +628,23 @@ fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, new_nod
     Ok(write_checked_file(&layout.tls.cert, new_node.certificate.as_bytes())?)
 }
 
-/// Starts the restored node's audit log. The first entry records the new generation, and the rest record the access
-/// that the restore withdrew. These entries must be durable before the state that refers to them. Entries from before
-/// the restore exist only in other nodes' logs and in exports.
-fn begin_audit_log(config: &ControlConfig, new_node: &RestoredNode) -> Result<()> {
-    let options = AuditOptions {
-        dir: config.node.data_dir.join("audit"),
-        bytes_max: config.audit.bytes_max.bytes(),
-        age_max: config.audit.age_max.duration(),
-    };
+type AuditBatches<'a> = dyn Iterator<Item = Result<Vec<AuditEntry>>> + 'a;
+
+/// Writes the restored node's audit log: the `earlier` entries, one for the new generation, and those for the access
+/// that the restore withdrew. They must be durable before the state that refers to them.
+fn begin_audit_log(config: &ControlConfig, new_node: &RestoredNode, earlier: &mut AuditBatches<'_>) -> Result<()> {
+    let mut earlier = earlier.peekable();
+    let bytes_max = if earlier.peek().is_some() { u64::MAX } else { config.audit.bytes_max.bytes() };
+    // Retention is left to the running node, which signs for what it removes.
+    let options =
+        AuditOptions { dir: config.node.data_dir.join("audit"), bytes_max, age_max: config.audit.age_max.duration() };
+    let no_time = UnixMillis::default();
 
     let log = AuditLog::open(Arc::new(RealDisk), options)?;
-    log.emit(
-        [std::slice::from_ref(&new_node.generation.audit), &new_node.withdrawal_entries].concat(),
-        new_node.generation.audit.time,
-    )?;
+    for entries in earlier {
+        log.emit(entries?, no_time)?;
+        log.sync()?;
+    }
+    log.emit([std::slice::from_ref(&new_node.generation.audit), &new_node.withdrawal_entries].concat(), no_time)?;
     Ok(log.close()?)
 }

@@ -36,10 +36,17 @@ pub(super) struct Review {
     withdrawn: Vec<Access>,
     /// Changes after the backup that the operator has to repeat or check.
     to_check: Vec<String>,
+    revocations_known_until: String,
 }
 
 impl Review {
-    pub(super) fn new(saved: &State, restored: &State, to_check: Vec<String>, now: UnixMillis) -> Result<Self> {
+    pub(super) fn new(
+        saved: &State,
+        restored: &State,
+        to_check: Vec<String>,
+        known_until: UnixMillis,
+        now: UnixMillis,
+    ) -> Result<Self> {
         let identify = |access: &Access| (access.kind, access.id.clone(), access.id.is_none().then(|| access.clone()));
         let before = list_access(saved, now)?;
         let mut trusted = list_access(restored, now)?;
@@ -47,9 +54,9 @@ impl Review {
         let has: BTreeSet<_> = trusted.iter().map(identify).collect();
 
         // Omit the token that the restore itself created.
-        trusted.retain(|access| had.contains(&identify(access)));
+        trusted.retain(|access| access.kind == EDGE || had.contains(&identify(access)));
         let withdrawn = before.into_iter().filter(|access| !has.contains(&identify(access))).collect();
-        Ok(Self { trusted, withdrawn, to_check })
+        Ok(Self { trusted, withdrawn, to_check, revocations_known_until: runtime::date(known_until.get()) })
     }
 
     /// Prints everything, for `--dry-run`.

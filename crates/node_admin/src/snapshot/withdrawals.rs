@@ -8,20 +8,24 @@
 //! An audit entry has no values, and describes scopes only as text. Changes to either are
 //! listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
 
+mod later_backups;
 mod lost_history;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AppEdit, AuditEntry, AuditField, AuditIdentity, AuditValue, Command, CommandBody, CommandKind, Feature,
-    NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
+    AppEdit, AuditEntry, AuditField, AuditIdentity, AuditOutcome, AuditValue, Command, CommandBody, CommandKind,
+    Feature, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
     properties::{Replay, Report, Restore},
     record::{BoundTo, NodeRole, RolloutEvent},
 };
-use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
+use types::{ConsumerRef, LogIndex, NodeId, Position, TokenId, UnixMillis};
 
 use super::{later::LaterHistory, review, review::Names, undeleted_apps};
+
+const CA_ROTATED: &str =
+    "the CA was rotated after the backup: clients need the restored one, and edges that run 0.3.0 must rejoin";
 
 #[derive(Default)]
 pub(super) struct Withdrawals {
@@ -33,6 +37,9 @@ pub(super) struct Withdrawals {
     pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
     /// The edges and relays whose join the control plane has lost. They must follow it to receive revocations.
     pub(super) joined: Vec<lost_history::JoinedEdge>,
+    /// What only control nodes record about those, and the banned machines.
+    pub(super) joined_records: Vec<Write>,
+    ca_rotated_at: Position,
     /// The commands that withdraw access, such as token revocations, in order. Node revocations are kept in `nodes`
     /// instead.
     commands: Vec<CommandBody>,
@@ -53,12 +60,12 @@ pub(super) struct Withdrawals {
 impl Withdrawals {
     /// Adds the nodes given with `--revoke`. It is not an error to name a node that the restore would revoke anyway.
     pub(super) fn add_nodes(&mut self, state: &State, names: &[String]) -> Result<()> {
-        let registry: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
+        let saved = state.each_node().map(|found| found.map(|(node, record)| (node, record.name)));
+        let mut registry: Vec<_> = saved.collect::<Result<_, _>>()?;
+        registry.extend(self.joined.iter().map(|edge| (edge.node.id, edge.node.name.clone())));
         for name in names {
-            let mut matching = registry
-                .iter()
-                .filter(|(node, record)| record.name.as_str() == name || node.to_string() == *name)
-                .peekable();
+            let mut matching =
+                registry.iter().filter(|(node, own)| own.as_str() == name || node.to_string() == *name).peekable();
             if matching.peek().is_none() {
                 bail!(
                     "--revoke: the backup has no node {name}. Nodes that joined after the backup are rejected \
@@ -85,7 +92,9 @@ impl Withdrawals {
             }
 
             let is_revoked = later.node_even_former(node)?.is_some_and(|later| later.revoked.is_some());
-            if is_revoked && record.revoked.is_none() && !self.nodes.contains(&node) {
+            if later.has_left(node)? {
+                self.add_node(state, node)?;
+            } else if is_revoked && record.revoked.is_none() && !self.nodes.contains(&node) {
                 self.add_revoked_node(state, node)?;
             }
         }
@@ -93,10 +102,16 @@ impl Withdrawals {
     }
 
     fn add_node(&mut self, state: &State, node: NodeId) -> Result<()> {
-        if state.node(node)?.is_some_and(|record| record.role != NodeRole::Control && record.revoked.is_none()) {
+        let is_saved =
+            state.node(node)?.is_some_and(|record| record.role != NodeRole::Control && record.revoked.is_none());
+        if is_saved || self.has_joined(node) {
             self.nodes.insert(node);
         }
         Ok(())
+    }
+
+    fn has_joined(&self, node: NodeId) -> bool {
+        self.joined.iter().any(|edge| edge.node.id == node)
     }
 
     fn add_revoked_node(&mut self, state: &State, node: NodeId) -> Result<()> {
@@ -389,11 +404,10 @@ impl Withdrawals {
                 return Ok(());
             }
             Report::Authority => {
-                self.to_check.insert(
-                    "the CA was rotated after the backup: clients need the restored one, and edges that run 0.3.0 \
-                     must rejoin"
-                        .to_owned(),
-                );
+                if let AuditOutcome::Done { position } = entry.outcome {
+                    self.ca_rotated_at = self.ca_rotated_at.max(position);
+                }
+                self.to_check.insert(CA_ROTATED.to_owned());
                 return Ok(());
             }
         };

@@ -1,9 +1,9 @@
-//! Reads the state to restore, from a backup or from a stopped node's data directory.
+//! Reads the state to restore, from a backup, a directory of backups or a stopped node's data directory.
 
 use std::path::Path;
 
 use backup::Origin;
-use cli_core::{Failure, Output, SnapshotRestore, failed};
+use cli_core::{Failure, Output, SnapshotRestore, arguments::parse_past_time, failed};
 use control::LostHistory;
 use feed::SignedReplica;
 use state::{Keyspace, State};
@@ -11,7 +11,10 @@ use types::{ClusterId, Hash, UnixMillis};
 
 use super::{RecoveryKey, check_recovery_key, choose_origin, explain_rejection, open_backup};
 use crate::{
-    snapshot::review::list_keys,
+    snapshot::{
+        directory::{self, Request, Selection},
+        review::list_keys,
+    },
     stopped::{lock_data_dir, replay_log},
 };
 
@@ -24,23 +27,48 @@ pub(super) struct Source {
     pub(super) unproven_signers: Option<Hash>,
     /// An edge's replica with changes that `state` has lost.
     pub(super) lost: Option<SignedReplica>,
+    pub(super) directory: Option<Selection>,
 }
 
 impl Source {
     pub(super) fn open(out: Output, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Self, Failure> {
         let source = match (&arguments.file, &arguments.from_data) {
+            (Some(dir), _) if dir.is_dir() => {
+                out.say("decrypting and verifying the backups");
+                let source = Self::read_directory(dir, arguments, recovery)?;
+                source.directory.iter().for_each(|found| out.say(&format!("using {}", found.chosen.display())));
+                source
+            }
+            _ if arguments.at.is_some() || arguments.history.is_some() => {
+                return Err(Failure::usage("--at and --history choose among the backups in a directory: name one"));
+            }
             (Some(file), _) => {
                 out.say("decrypting and verifying the backup");
                 Self::read_backup(file, arguments, recovery)?
             }
             (None, Some(dir)) => Self::read_data(dir)?,
-            (None, None) => return Err(Failure::usage("name a backup file, or use --from-data")),
+            (None, None) => return Err(Failure::usage("name a backup directory or file, or use --from-data")),
         };
         check_recovery_key(&source.state, recovery).map_err(failed)?;
         Ok(source)
     }
 
-    fn read_backup(file: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Self, Failure> {
+    fn read_directory(dir: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Self, Failure> {
+        let at = arguments.at.as_deref().map(|text| parse_past_time("--at", text)).transpose()?.map(UnixMillis::new);
+        let origin =
+            choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+        let request = Request { dir, recovery, origin, at, history: arguments.history.as_deref() };
+        let selection = directory::select(&request).map_err(failed)?;
+
+        let source = Self::read_backup(&selection.chosen, arguments, recovery)?;
+        Ok(Self { directory: Some(selection), ..source })
+    }
+
+    pub(super) fn read_backup(
+        file: &Path,
+        arguments: &SnapshotRestore,
+        recovery: &RecoveryKey,
+    ) -> Result<Self, Failure> {
         let origin =
             choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
         let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
@@ -53,6 +81,7 @@ impl Source {
             secrets: opened.contents.secrets,
             unproven_signers: (opened.origin == Origin::Unproven).then_some(opened.anchor.first_signer_set),
             lost: None,
+            directory: None,
         })
     }
 
@@ -69,6 +98,7 @@ impl Source {
             secrets: list_keys(&state, Keyspace::SecretName).count() as u64,
             unproven_signers: None,
             lost: read_lost_replica(dir, cluster, &state)?,
+            directory: None,
             state,
         })
     }

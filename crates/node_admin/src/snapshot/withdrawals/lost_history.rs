@@ -1,4 +1,5 @@
 //! Finds the withdrawals of access in changes that only an edge still holds, by comparing its replica with the state.
+//! A later backup is compared in the same way.
 //!
 //! Whatever the replica lacks was either withdrawn in the lost changes, or created after the rollback. The time in the
 //! replica's signed checkpoint tells the two apart. Without one, everything that it lacks counts as withdrawn.
@@ -18,7 +19,16 @@ pub(in crate::snapshot) struct JoinedEdge {
     pub(in crate::snapshot) domains: Option<Write>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// The later changes were lost by accident.
+    Repair,
+    /// The operator wants the older secrets back.
+    Undo,
+}
+
 struct Comparison<'a> {
+    purpose: Purpose,
     state: &'a State,
     replica: &'a Propagated,
     /// The replica knows everything that was created up to this time.
@@ -29,7 +39,8 @@ struct Comparison<'a> {
 impl Withdrawals {
     pub(in crate::snapshot) fn add_lost_history(&mut self, state: &State, replica: &SignedReplica) -> Result<()> {
         let known_until = replica.checkpoint.map_or(UnixMillis::new(u64::MAX), |signed| signed.statement.time);
-        let mut comparison = Comparison { state, replica: &replica.state, known_until, found: self };
+        let mut comparison =
+            Comparison { purpose: Purpose::Repair, state, replica: &replica.state, known_until, found: self };
 
         for (key, _) in state.propagated().records() {
             comparison.compare_record(key.decode()?)?;
@@ -45,9 +56,47 @@ impl Withdrawals {
         }
         self.note_deleted_apps(state)
     }
+
+    /// Compares the records for edges with those in a later backup of the same generation.
+    pub(super) fn add_later_records(&mut self, state: &State, later: &State) -> Result<()> {
+        let mut comparison = Comparison::for_undo(state, later, self);
+        for (key, _) in state.propagated().records() {
+            match key.decode()? {
+                TypedKey::Node { .. } => {}
+                // The restored version of a Worker needs its bindings.
+                TypedKey::Consumer { consumer } | TypedKey::Binding { consumer, .. }
+                    if consumer.split_worker_version().is_some() => {}
+                key => comparison.compare_record(key)?,
+            }
+        }
+        comparison.find_lost_records(Keyspace::ConsumerToken)?;
+        self.note_deleted_apps(state)
+    }
+
+    /// Registers the edges and relays that only a later backup has.
+    pub(super) fn add_later_edges(&mut self, state: &State, later: &State) -> Result<()> {
+        let mut comparison = Comparison::for_undo(state, later, self);
+        comparison.find_lost_records(Keyspace::Node)?;
+        comparison.find_lost_records(Keyspace::KekEpoch)
+    }
 }
 
-impl Comparison<'_> {
+impl<'a> Comparison<'a> {
+    fn for_undo(state: &'a State, later: &'a State, found: &'a mut Withdrawals) -> Self {
+        Self {
+            purpose: Purpose::Undo,
+            state,
+            replica: later.propagated(),
+            known_until: UnixMillis::new(u64::MAX),
+            found,
+        }
+    }
+
+    fn find_lost_records(&mut self, keyspace: Keyspace) -> Result<()> {
+        let mut records = self.replica.records().filter(|(key, _)| key.keyspace() == Some(keyspace));
+        records.try_for_each(|(key, _)| self.find_lost_record(key.decode()?))
+    }
+
     fn compare_record(&mut self, key: TypedKey) -> Result<()> {
         match key {
             TypedKey::Node { node } => self.compare_node(node),
@@ -133,6 +182,10 @@ impl Comparison<'_> {
             });
         }
 
+        if later.is_none() && self.purpose == Purpose::Undo {
+            return Ok(());
+        }
+
         // A restore destroys no data. So a deleted secret stays, but no service may read it.
         let scopes = self.state.scopes_of(&own)?;
         let allowed = later.as_ref().map(|later| self.replica.scopes_of(later)).transpose()?.unwrap_or_default();
@@ -160,7 +213,10 @@ impl Comparison<'_> {
 
         let change = match later {
             None => "was deleted, and is restored without scopes: delete it again",
-            Some(later) if later.current != own.current || later.versions != own.versions => {
+            Some(later)
+                if self.purpose == Purpose::Repair
+                    && (later.current != own.current || later.versions != own.versions) =>
+            {
                 "had other versions on the edges: write its value again, and destroy any that leaked"
             }
             Some(_) if !withdrawn.is_empty() && !follows_store => "keeps only the scopes that the edges allow",
@@ -262,7 +318,12 @@ impl Comparison<'_> {
         }
 
         let NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, .. } = record;
-        self.found.to_check.insert(format!("{name} joined in the lost changes, and is registered again"));
+        if self.found.joined.iter().any(|edge| edge.node.id == id) {
+            return Ok(());
+        }
+        if self.purpose == Purpose::Repair {
+            self.found.to_check.insert(format!("{name} joined in the lost changes, and is registered again"));
+        }
         let key = TypedKey::NodeDomains { node: id }.encode();
         let value = self.replica.read_bytes(&key)?;
         self.found.joined.push(JoinedEdge {

@@ -1,0 +1,245 @@
+//! Joins a directory's audit files into one log.
+//!
+//! A backup holds the hash of its last audit entry, which proves all entries before that, whoever saved them. A later
+//! entry needs the signature of a node that may sign according to the newest backup.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs::File,
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, ensure};
+use backup::BackupError;
+use seal::RecoveryKey;
+use state::{
+    AuditEntry, AuditOutcome, Signed, Statement as _,
+    properties::{Replay, Restore},
+    record::AuditHeadRecord,
+    statement::BackupStatement,
+};
+use types::{Hash, NodeId, Position, TokenId, UnixMillis};
+
+use super::{Revoked, Saved, describe_skipped, has_extension, is_revoked};
+
+/// A file whose entries link to each other.
+struct AuditFile {
+    path: PathBuf,
+    signed: Signed<BackupStatement>,
+    /// The entry before its first one.
+    previous: AuditHeadRecord,
+    hashes: Vec<Hash>,
+    last_time: UnixMillis,
+    revoked_nodes: Vec<(NodeId, Position)>,
+    revoked_tokens: Vec<TokenId>,
+}
+
+impl AuditFile {
+    fn read(path: &Path, recovery: &RecoveryKey) -> Result<(Self, Vec<AuditEntry>)> {
+        let opened = backup::open_audit(File::open(path)?, recovery.opening())?;
+        let entries: Vec<_> =
+            opened.entries.iter().map(|stored| AuditEntry::decode(stored)).collect::<Result<_, _>>()?;
+        let first =
+            entries.first().filter(|first| (1..1 << 63).contains(&first.sequence)).context("it has no entries")?;
+
+        let mut file = Self {
+            path: path.to_owned(),
+            signed: opened.signed,
+            previous: AuditHeadRecord { sequence: first.sequence - 1, hash: first.previous },
+            hashes: Vec::new(),
+            last_time: first.time,
+            revoked_nodes: Vec::new(),
+            revoked_tokens: Vec::new(),
+        };
+        for (entry, stored) in entries.iter().zip(&opened.entries) {
+            let last = file.last();
+            ensure!((entry.sequence, entry.previous) == (last.sequence + 1, last.hash), "its hash chain is broken");
+            file.hashes.push(AuditEntry::hash_of(stored));
+            file.last_time = entry.time;
+            file.note_revocation(entry);
+        }
+        Ok((file, entries))
+    }
+
+    fn note_revocation(&mut self, entry: &AuditEntry) {
+        let AuditOutcome::Done { position } = entry.outcome else { return };
+        match entry.action.properties().restore {
+            Restore::Replay(Replay::NodeRevocation) => self.revoked_nodes.extend(entry.target.node.zip(Some(position))),
+            Restore::Replay(Replay::TokenRevocation | Replay::ConsumerTokenRevocation) => {
+                self.revoked_tokens.extend(entry.target.token);
+            }
+            Restore::Replay(Replay::TokenRoll | Replay::ConsumerTokenRoll) => {
+                self.revoked_tokens.extend(entry.detail.as_ref().and_then(|detail| detail.replaced));
+            }
+            _ => {}
+        }
+    }
+
+    fn last(&self) -> AuditHeadRecord {
+        let sequence = self.previous.sequence + self.hashes.len() as u64;
+        AuditHeadRecord { sequence, hash: self.hashes.last().copied().unwrap_or(self.previous.hash) }
+    }
+
+    fn find_hash(&self, sequence: u64) -> Option<Hash> {
+        match sequence.checked_sub(self.previous.sequence)? {
+            0 => Some(self.previous.hash),
+            offset => self.hashes.get(offset as usize - 1).copied(),
+        }
+    }
+
+    /// Whether its signer is in the signer set of `saved` that has this version.
+    fn is_signed_in(&self, saved: &Saved, version: u32) -> bool {
+        let Signed { statement, signer, signature, .. } = &self.signed;
+        let Ok(Some(set)) = saved.state.signer_set_by_version(version) else { return false };
+        statement.cluster == saved.header.cluster
+            && set
+                .key_of(*signer)
+                .is_some_and(|key| feed::is_valid_signature(key, &statement.signing_bytes(), signature))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct AuditFiles {
+    files: Vec<AuditFile>,
+    /// A file that holds the entry with each hash.
+    holders: HashMap<Hash, usize>,
+}
+
+/// The proven entries that lead up to `head` without a gap.
+pub(in crate::snapshot) struct AuditChain {
+    pub(in crate::snapshot) head: AuditHeadRecord,
+    /// The time of `head`, if it is beyond the newest backup.
+    pub(super) extended_until: Option<UnixMillis>,
+    /// Oldest first.
+    pieces: Vec<Piece>,
+}
+
+struct Piece {
+    path: PathBuf,
+    sequences: RangeInclusive<u64>,
+    last_hash: Hash,
+}
+
+impl AuditFiles {
+    pub(super) fn read(paths: &[PathBuf], recovery: &RecoveryKey, to_check: &mut Vec<String>) -> Self {
+        let mut all = Self::default();
+        for path in paths.iter().filter(|path| has_extension(path, "cbaudit")) {
+            match AuditFile::read(path, recovery) {
+                Ok((file, _)) => {
+                    all.holders.extend(file.hashes.iter().map(|hash| (*hash, all.files.len())));
+                    all.files.push(file);
+                }
+                Err(error) if matches!(error.downcast_ref(), Some(BackupError::NotForThisKey { .. })) => {}
+                Err(error) => to_check.push(describe_skipped(path, &*error)),
+            }
+        }
+        all
+    }
+
+    /// Yields the files that lead up to `head`, newest first, each with the last of its entries that belongs to them.
+    fn walk_back(&self, head: AuditHeadRecord) -> impl Iterator<Item = (&AuditFile, AuditHeadRecord)> {
+        let find = |head: AuditHeadRecord| Some((&self.files[*self.holders.get(&head.hash)?], head));
+        std::iter::successors(find(head), move |(file, _)| find(file.previous))
+    }
+
+    /// Whether the log that ends at `head` is known to have another entry in the place of `earlier`.
+    pub(super) fn denies(&self, head: AuditHeadRecord, earlier: AuditHeadRecord) -> bool {
+        if head.sequence <= earlier.sequence {
+            return head.sequence == earlier.sequence && head != earlier;
+        }
+        self.walk_back(head)
+            .find_map(|(file, _)| file.find_hash(earlier.sequence))
+            .is_some_and(|hash| hash != earlier.hash)
+    }
+
+    /// Follows the log beyond the newest backup. Also describes a file that contradicts the result, if there is one.
+    pub(super) fn follow(&self, newest: &Saved) -> (AuditChain, Option<String>) {
+        let in_force = newest.state.signer_set().ok().flatten().map_or(0, |set| set.version);
+        let mut signed: Vec<_> = self.files.iter().collect();
+        signed.retain(|file| {
+            file.signed.statement.position.generation == newest.state.generation()
+                && file.is_signed_in(newest, file.signed.signer_set.min(in_force))
+        });
+
+        let revocations: BTreeMap<_, _> = signed.iter().flat_map(|file| file.revoked_nodes.clone()).collect();
+        let was_revoked = |node, at| revocations.get(&node).is_some_and(|revoked| *revoked <= at);
+        let may_extend = |file: &AuditFile| {
+            let Signed { signer, statement, .. } = file.signed;
+            file.is_signed_in(newest, in_force)
+                && !is_revoked(newest, signer)
+                && !was_revoked(signer, statement.position)
+        };
+
+        let mut head = newest.audit;
+        let mut extended_until = None;
+        loop {
+            let continues = |file: &&&AuditFile| {
+                file.last().sequence > head.sequence
+                    && file.find_hash(head.sequence) == Some(head.hash)
+                    && may_extend(file)
+            };
+            let Some(longest) = signed.iter().filter(continues).max_by_key(|file| file.last().sequence) else { break };
+            head = longest.last();
+            extended_until = Some(longest.last_time);
+        }
+
+        let mut conflict = None;
+        for file in signed {
+            if file.last().sequence > head.sequence && !may_extend(file) {
+                conflict = Some(format!("{} is signed by a revoked node or key", file.path.display()));
+            } else if self.denies(head, file.last()) || self.denies(file.last(), head) {
+                conflict = Some(format!("the history has forked: {} has other entries", file.path.display()));
+            }
+        }
+        if was_revoked(newest.header.saved_by, newest.header.position) {
+            conflict = Some(format!("{} is signed by a revoked node", newest.path.display()));
+        }
+
+        let pieces = self.walk_back(head).map(|(file, last)| Piece {
+            path: file.path.clone(),
+            sequences: file.previous.sequence + 1..=last.sequence,
+            last_hash: last.hash,
+        });
+        let mut pieces: Vec<_> = pieces.collect();
+        pieces.reverse();
+        (AuditChain { head, extended_until, pieces }, conflict)
+    }
+
+    /// Adds the revocations in all signed files, including those beyond a gap or on another history.
+    pub(super) fn add_revoked(&self, all: &[Saved], newest: &Saved, revoked: &mut Revoked, to_check: &mut Vec<String>) {
+        for file in &self.files {
+            let Signed { signer, signer_set, statement, .. } = file.signed;
+            if statement.position.generation == newest.state.generation() && is_revoked(newest, signer) {
+                continue;
+            }
+
+            if all.iter().rev().any(|saved| file.is_signed_in(saved, signer_set)) {
+                revoked.tokens.extend(&file.revoked_tokens);
+                revoked.nodes.extend(file.revoked_nodes.iter().map(|(node, _)| node));
+            } else if statement.position > newest.header.position {
+                to_check.push(format!(
+                    "{} names signers that no backup has: a newer backup may exist",
+                    file.path.display()
+                ));
+            }
+        }
+    }
+}
+
+impl AuditChain {
+    pub(in crate::snapshot) fn first_sequence(&self) -> u64 {
+        self.pieces.first().map_or(self.head.sequence + 1, |piece| *piece.sequences.start())
+    }
+
+    /// Reads the entries again, a file at a time.
+    pub(in crate::snapshot) fn read(&self, recovery: &RecoveryKey) -> impl Iterator<Item = Result<Vec<AuditEntry>>> {
+        self.pieces.iter().map(move |Piece { path, sequences, last_hash }| {
+            let changed = || format!("{} has changed meanwhile: restore from a copy of the directory", path.display());
+            let (file, mut entries) = AuditFile::read(path, recovery).with_context(changed)?;
+            ensure!(file.find_hash(*sequences.end()) == Some(*last_hash), changed());
+            entries.retain(|entry| sequences.contains(&entry.sequence));
+            Ok(entries)
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! Gathers what is known about the time since the restored state, from every source that the operator has named.
+
+use std::path::Path;
+
+use cli_core::{Failure, SnapshotRestore, failed, misused};
+use seal::RecoveryKey;
+use state::State;
+use types::UnixMillis;
+
+use super::source::Source;
+use crate::snapshot::{
+    choose_origin, directory::Selection, explain_rejection, later::read_exports, open_backup, withdrawals::Withdrawals,
+};
+
+pub(super) struct Since {
+    /// The newest known state of the cluster that the edges follow. It may be the restored one.
+    pub(super) followed: State,
+    pub(super) withdrawals: Withdrawals,
+    /// Revocations are known up to this time.
+    pub(super) known_until: UnixMillis,
+}
+
+pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Since, Failure> {
+    let state = &opened.state;
+    let open = |path: &Path| Source::read_backup(path, arguments, recovery).map(|source| source.state);
+    let newest = match &opened.directory {
+        Some(directory) if directory.newest != directory.chosen => open(&directory.newest)?,
+        _ => state.clone(),
+    };
+    let superseded = arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, recovery, opened));
+    let followed =
+        superseded.transpose()?.filter(|later| later.position() >= newest.position()).unwrap_or(newest.clone());
+
+    let mut withdrawals = Withdrawals::default();
+    withdrawals.add_joined_edges(state, &followed).map_err(failed)?;
+
+    let mut later = read_exports(state, opened.cluster, arguments)?;
+    if let Some(directory) = &opened.directory {
+        later.add_chain(state, &directory.audit, recovery).map_err(failed)?;
+    }
+    withdrawals.add_history(state, &later).map_err(failed)?;
+    withdrawals.drop_covered_notes(&followed).map_err(failed)?;
+
+    if let Some(directory) = &opened.directory {
+        let last = if directory.last_of_generation == directory.newest {
+            newest
+        } else {
+            open(&directory.last_of_generation)?
+        };
+        add_directory(&mut withdrawals, state, &last, directory).map_err(failed)?;
+    }
+    if let Some(replica) = &opened.lost {
+        withdrawals.add_lost_history(state, replica).map_err(failed)?;
+    }
+    withdrawals.add_nodes(state, &arguments.revoke).map_err(misused)?;
+    withdrawals.add_tokens(state, &arguments.revoke_token).map_err(misused)?;
+    withdrawals.add_later_state(state, &followed).map_err(failed)?;
+
+    if arguments.new_cluster {
+        // A new cluster has none of the former nodes, so there are none to revoke.
+        withdrawals.nodes.clear();
+        withdrawals.joined.clear();
+        withdrawals.joined_records.clear();
+    }
+
+    let known_until = later.until.max(opened.directory.as_ref().map(|directory| directory.known_until));
+    Ok(Since { followed, withdrawals, known_until: known_until.unwrap_or(state.last_time()) })
+}
+
+/// `last` is the last backup of the restored generation.
+fn add_directory(
+    withdrawals: &mut Withdrawals,
+    state: &State,
+    last: &State,
+    directory: &Selection,
+) -> anyhow::Result<()> {
+    if directory.last_of_generation != directory.chosen {
+        withdrawals.add_later_backup(state, last)?;
+    }
+    withdrawals.add_revoked(state, &directory.revoked)?;
+
+    let first = directory.audit.first_sequence();
+    if directory.last_of_generation != directory.newest && first > last.audit_head()?.sequence + 1 {
+        withdrawals.to_check.insert(format!(
+            "the directory lacks the audit entries before {first}: roles, bindings and rules that were removed since an \
+             earlier restore may be back"
+        ));
+    } else if first > state.audit_head()?.sequence {
+        withdrawals.to_check.insert(format!(
+            "the directory lacks the audit entries before {first}: the restored log begins there, and this list may \
+             lack changes to values and settings"
+        ));
+    }
+    Ok(())
+}
+
+fn open_superseded(
+    file: &Path,
+    arguments: &SnapshotRestore,
+    recovery: &RecoveryKey,
+    restored: &Source,
+) -> Result<State, Failure> {
+    let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
+    let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
+        .map_err(|error| explain_rejection(file, &error))?;
+
+    if opened.checked.header.cluster != restored.cluster || opened.state.position() <= restored.state.position() {
+        return Err(Failure::usage(format!(
+            "--supersede: {} is not a later backup of the same cluster",
+            file.display()
+        )));
+    }
+    Ok(opened.state)
+}
