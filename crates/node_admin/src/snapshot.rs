@@ -107,6 +107,7 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     };
 
     let out = Output::new(global);
+    let path = &if path.is_dir() { verify_directory(out, arguments, key.as_ref())? } else { path.clone() };
     let Some(key) = key else {
         let checked = backup::check(open_backup(path)?).map_err(|error| explain_rejection(path, &error))?;
         return print(out, &report(path, checked, None, Origin::Unproven));
@@ -142,6 +143,26 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+/// Checks all files as a restore would, and returns the newest backup.
+fn verify_directory(out: Output, arguments: &SnapshotVerify, key: Option<&DecryptionKey>) -> Result<PathBuf, Failure> {
+    let Some(DecryptionKey::Recovery(recovery)) = key else {
+        return Err(Failure::usage("to verify a directory, add --recovery-key-file"));
+    };
+    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+    let request = directory::Request { dir: &arguments.file, recovery, origin, at: None, history: None };
+    let found = directory::select(&request).map_err(failed)?;
+    if !found.to_check.is_empty() {
+        return Err(Failure::failed(found.to_check.join("\n  ")));
+    }
+
+    out.say(&format!(
+        "the directory holds {} audit entries, and revocations are known up to {}",
+        found.audit.head.sequence + 1 - found.audit.first_sequence(),
+        runtime::date(found.known_until.get())
+    ));
+    Ok(found.newest)
 }
 
 fn report(path: &Path, checked: CheckedBackup, contents: Option<ContentsReport>, origin: Origin) -> Report {

@@ -57,7 +57,7 @@ pub struct FromData {
 
 #[derive(Debug, Args)]
 pub struct SnapshotVerify {
-    /// The backup file; `-` is stdin
+    /// A backup, or with the recovery key a backup directory; `-` is stdin
     pub file: PathBuf,
     /// Decrypt the backup with the recovery key in this file; `-` is stdin
     #[arg(long, value_name = "FILE")]
