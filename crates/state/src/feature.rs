@@ -194,6 +194,8 @@ features! {
     TokenCopies: level 11;
     /// Deleted secrets are limited only in bytes by default, and each store is sure of its share.
     FairUndelete: level 11;
+    /// Secrets can be recovered from a backup while the cluster runs.
+    BackupRecovery: level 11;
 }
 
 impl Feature {

@@ -58,7 +58,7 @@ impl AuditField {
     pub(crate) const ROLE: Self = Self { object: ObjectKind::Member, name: "role" };
     pub(crate) const VERSION: Self = Self { object: ObjectKind::Secret, name: "version" };
     pub(crate) const CANDIDATE: Self = Self { object: ObjectKind::Secret, name: "candidate" };
-    pub(crate) const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
+    pub const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
     pub(crate) const COMMENT: Self = Self { object: ObjectKind::Secret, name: "comment" };
 
     /// Every credential has this property for as long as it exists.

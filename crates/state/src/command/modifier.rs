@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::{FeatureLevel, PrincipalName, SecretId, SecretName, Version};
+use types::{FeatureLevel, Position, PrincipalName, SecretId, SecretName, Version};
 
 use super::access::{IssuerEdit, RuleMatch};
-use crate::{Etag, Feature, StorageEdit};
+use crate::{Etag, Feature, StorageEdit, record::OriginRecord};
 
 /// An option or precondition attached to a command. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,8 @@ pub enum Modifier {
     ExpectCandidate(Version),
     /// The token that the command creates, encrypted with the caller's own token. It is kept for a retry.
     KeepTokenCopy(Vec<u8>),
+    /// The values of an atomic write come from the backup at this position. Each has been in these key domains.
+    RecoveredFrom(Position, BTreeMap<SecretId, OriginRecord>),
 }
 
 impl Modifier {
@@ -69,6 +71,7 @@ impl Modifier {
             Self::VersionsFrom(_) => Feature::VaultImports.level(),
             Self::ExpectEtags(_) | Self::ExpectCandidate(_) => Feature::Etags.level(),
             Self::KeepTokenCopy(_) => Feature::TokenCopies.level(),
+            Self::RecoveredFrom(..) => Feature::BackupRecovery.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

@@ -4,12 +4,13 @@ use types::{SecretId, Version};
 
 use super::{SecretRef, cascade, check_count, find_secret, set_values};
 use crate::{
-    Halt, List, Reason, ReplyBody, StoreWrite, WrittenSecret,
+    AuditChange, AuditValue, GrantScope, Halt, List, Modifier, Reason, ReplyBody, StoreWrite, WrittenSecret,
     apply::{
         backups, rollouts,
         verdict::{Verdict, reject},
         view::View,
     },
+    audit::fields::ObjectKind,
     key,
 };
 
@@ -51,7 +52,34 @@ pub(crate) fn write(view: &mut View<'_>, write: &StoreWrite) -> Verdict<ReplyBod
             }
             _ => return Err(Halt::Broken { what: "a batch of values has another command's reply" }.into()),
         };
+    record_recovery(view, write)?;
     Ok(ReplyBody::SecretsWritten { secrets: describe_secrets(view, write, &values, &created)?, rollout, modified })
+}
+
+/// A node that could decrypt a value in the backup knows its new version too.
+fn record_recovery(view: &mut View<'_>, write: &StoreWrite) -> Verdict<()> {
+    for modifier in view.modifiers {
+        let Modifier::RecoveredFrom(position, origins) = modifier else { continue };
+
+        let updated = write.values.iter().map(|new| (new.secret, &new.value));
+        for (secret, value) in updated.chain(write.create.iter().map(|new| (new.id, &new.value))) {
+            if let Some(mut origin) = origins.get(&secret).cloned() {
+                origin.add_domain(&value.domain, view.time);
+                view.put(key::Origin { secret, value: value.value_id }, &origin);
+            }
+        }
+
+        let name = view.store(write.account, write.store)?.name;
+        view.other_effects.push(AuditChange {
+            scope: GrantScope::Store(write.account, write.store),
+            secret: None,
+            object: ObjectKind::Store.name_object(name),
+            field: "recovered_from".to_owned(),
+            before: None,
+            after: Some(AuditValue::Text(format!("backup at {position}"))),
+        });
+    }
+    Ok(())
 }
 
 /// Edges outside a rollout's stages would see the deletions without the new values. An unchanged value counts too, or
