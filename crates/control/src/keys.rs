@@ -311,11 +311,11 @@ pub(crate) fn open_value(
 ) -> Result<seal::Plaintext, ApiError> {
     let gone = || ApiError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
     let value = state.value(secret, value_id)?.ok_or_else(gone)?;
-    open_sealed(core, state, record, value_id, &value)
+    open_sealed(&core.ring, state, record, value_id, &value)
 }
 
-fn open_sealed(
-    core: &Core,
+pub(crate) fn open_sealed(
+    ring: &seal::KeyRing,
     state: &State,
     record: &state::record::SecretRecord,
     value_id: ValueId,
@@ -334,7 +334,7 @@ fn open_sealed(
         dek: value.dek,
         domain: &value.domain,
     };
-    core.ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).into_api()
+    ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).into_api()
 }
 
 /// A new key epoch: the plaintext KEK, and its envelopes for the root key, the nodes and the recovery key.

@@ -119,8 +119,15 @@ mod tests {
                 let secret = message.field.iter().any(|field| {
                     // These messages have public bytes: a saved snapshot is sealed, a certificate is public, an audit
                     // entry has only ids and names, a module is code, and a resume token is a cursor.
-                    let is_public = ["SaveSnapshotReply", "Authority", "AuditEntry", "WorkerModule"]
-                        .contains(&message.name())
+                    let is_public = [
+                        "SaveSnapshotReply",
+                        "LockedBackupKeys",
+                        "WrappedBackupKey",
+                        "Authority",
+                        "AuditEntry",
+                        "WorkerModule",
+                    ]
+                    .contains(&message.name())
                         || field.name() == "resume_token";
                     let public_bytes = field.r#type() == Type::Bytes && file.package() == "cinnabar.v1" && !is_public;
                     let signs_in = file.name().ends_with("sessions.proto") && field.r#type() == Type::String;

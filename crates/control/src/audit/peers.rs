@@ -59,3 +59,15 @@ pub(crate) fn fetch_entries(core: &Core, range: Range<u64>) -> Vec<(u64, Bytes)>
         (earliest.start..range.end).zip(earliest.entries).collect()
     })
 }
+
+/// Returns the first consecutive entries in `range` that this node or another one has. Blocks.
+pub(crate) fn read_run(core: &Core, range: Range<u64>, bytes_max: usize) -> std::io::Result<Vec<(u64, Bytes)>> {
+    let own = core.audit.log.read(range.clone(), bytes_max).map_err(std::io::Error::other)?;
+    let gap = range.start..own.first().map_or(range.end, |(sequence, _)| *sequence);
+    let fetched = if gap.is_empty() { Vec::new() } else { fetch_entries(core, gap) };
+
+    let mut entries = if fetched.is_empty() { own } else { fetched };
+    let run = entries.chunk_by(|(one, _), (next, _)| one + 1 == *next).next().map_or(0, <[_]>::len);
+    entries.truncate(run);
+    Ok(entries)
+}

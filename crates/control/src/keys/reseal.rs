@@ -129,7 +129,7 @@ impl Plan<'_> {
         id: ValueId,
         value: &ValueRecord,
     ) -> Result<Option<ResealedValue>, ApiError> {
-        let plaintext = match keys::open_sealed(self.core, self.state, &secret.record, id, value) {
+        let plaintext = match keys::open_sealed(&self.core.ring, self.state, &secret.record, id, value) {
             Ok(plaintext) => plaintext,
             Err(error) if error.kind == ErrorKind::Locked => return Err(error),
             Err(error) => {

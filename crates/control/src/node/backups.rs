@@ -1,19 +1,21 @@
 //! Tracks this node's own backups. The state records the cluster's newest backup, but only from feature level 8.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use parking_lot::Mutex;
+use runtime::config::SnapshotsConfig;
 use state::record::LastBackupRecord;
 
 pub(crate) struct Backups {
     /// The interval of the schedule, if there is one.
     pub(crate) every: Option<Duration>,
+    pub(crate) folder: PathBuf,
     own: Mutex<Option<LastBackupRecord>>,
 }
 
 impl Backups {
-    pub(crate) fn new(every: Option<Duration>) -> Self {
-        Self { every, own: Mutex::default() }
+    pub(crate) fn new(config: &SnapshotsConfig) -> Self {
+        Self { every: config.every.duration(), folder: config.folder.clone(), own: Mutex::default() }
     }
 
     /// Returns the newest backup that this node has saved, or found in its directory.

@@ -246,7 +246,7 @@ impl Control {
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
-            backups: Backups::new(config.snapshots.every.duration()),
+            backups: Backups::new(&config.snapshots),
             level_max,
             request_timeout: config.connections.request_timeout,
         });

@@ -8,6 +8,7 @@ mod declarations;
 pub(crate) mod deleted;
 pub(crate) mod edits;
 mod fields;
+pub(super) mod recovery;
 mod store_write;
 mod together;
 pub(super) mod value_ids;

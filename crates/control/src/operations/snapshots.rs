@@ -10,6 +10,7 @@ use tonic::Status;
 use types::LogIndex;
 use wire::{ErrorKind, v1, v1::save_snapshot_reply::Part};
 
+pub(crate) use super::secrets::recovery::RECOVER;
 use super::send_part;
 use crate::{
     api::{

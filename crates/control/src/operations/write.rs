@@ -260,16 +260,8 @@ pub(super) async fn dry_run(
     principal: Principal,
     planned: PlannedCommand,
 ) -> Result<Reply, ApiError> {
-    let PlannedCommand { body, modifiers } = planned;
-    core.history.check_write(body.kind())?;
-
-    let modifiers = [call.modifiers.clone(), modifiers].concat();
-    let level = state.feature_level()?;
-    let command =
-        Command { level, principal, stamp: core.now(), request: None, origin: call.origin.clone(), modifiers, body };
-    let index = state.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
     let mut after = state.clone();
-    let reply = convert_check_result(after.apply(index, &command).map(|applied| applied.result))?;
+    let (command, reply) = apply_to_copy(core, call, &mut after, principal, planned)?;
 
     if let Some(change) = VariableChange::expect(state, &command.body) {
         change.report(core, call, after).await;
@@ -278,6 +270,25 @@ pub(super) async fn dry_run(
         deletion.report(core, call).await;
     }
     Ok(reply)
+}
+
+pub(super) fn apply_to_copy(
+    core: &Core,
+    call: &Call,
+    copy: &mut State,
+    principal: Principal,
+    planned: PlannedCommand,
+) -> Result<(Command, Reply), ApiError> {
+    let PlannedCommand { body, modifiers } = planned;
+    core.history.check_write(body.kind())?;
+
+    let modifiers = [call.modifiers.clone(), modifiers].concat();
+    let level = copy.feature_level()?;
+    let command =
+        Command { level, principal, stamp: core.now(), request: None, origin: call.origin.clone(), modifiers, body };
+    let index = copy.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
+    let reply = convert_check_result(copy.apply(index, &command).map(|applied| applied.result))?;
+    Ok((command, reply))
 }
 
 /// Rejects `what` unless `feature` is enabled. This keeps a command out of the log while some nodes cannot decode it.

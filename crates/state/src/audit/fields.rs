@@ -60,6 +60,8 @@ impl AuditField {
     pub(crate) const CANDIDATE: Self = Self { object: ObjectKind::Secret, name: "candidate" };
     pub const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
     pub(crate) const COMMENT: Self = Self { object: ObjectKind::Secret, name: "comment" };
+    pub const STORE_SCOPES: Self = Self { object: ObjectKind::Store, name: "scopes" };
+    pub const STORE_VERSIONS: Self = Self { object: ObjectKind::Store, name: "versions" };
 
     /// Every credential has this property for as long as it exists.
     pub(crate) const fn expiry(object: ObjectKind) -> Self {

@@ -7,7 +7,6 @@
 use std::{ops::Range, path::PathBuf};
 
 use backup::{BackupError, Draft, Identity};
-use bytes::Bytes;
 use consensus::AuditSink;
 use state::{AuditEntry, State};
 use types::Hash;
@@ -16,7 +15,7 @@ use super::{
     directory::{Directory, list_names, remove_file},
     retention::SizedFile,
 };
-use crate::{audit::peers::fetch_entries, core::Core};
+use crate::{audit::peers::read_run, core::Core};
 
 const FILE_BYTES: usize = 1 << 20;
 /// The last file is not extended beyond this time span, so that retention can delete it.
@@ -107,7 +106,8 @@ impl AuditCopy<'_> {
 
     fn copy_range(&self, mut range: Range<u64>, existing: &[AuditName]) -> Result<(), BackupError> {
         while !range.is_empty() && !self.core.is_stopping.load(std::sync::atomic::Ordering::Relaxed) {
-            let entries = self.read_run(range.clone())?;
+            let entries =
+                read_run(self.core, range.clone(), FILE_BYTES).map_err(BackupError::io("read the audit log for"))?;
             let (Some((first, _)), Some((last, stored))) = (entries.first(), entries.last()) else { break };
             let hash = shorten_hash(AuditEntry::hash_of(stored));
             let name = format!("audit/{}-{first:012}-{last:012}-{hash}.cbaudit", self.directory.cluster);
@@ -128,18 +128,5 @@ impl AuditCopy<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Returns the first consecutive entries in `range` that any control node has.
-    fn read_run(&self, range: Range<u64>) -> Result<Vec<(u64, Bytes)>, BackupError> {
-        let own = self.core.audit.log.read(range.clone(), FILE_BYTES);
-        let own = own.map_err(std::io::Error::other).map_err(BackupError::io("read the audit log for"))?;
-        let gap = range.start..own.first().map_or(range.end, |(sequence, _)| *sequence);
-        let fetched = if gap.is_empty() { Vec::new() } else { fetch_entries(self.core, gap) };
-
-        let mut entries = if fetched.is_empty() { own } else { fetched };
-        let run = entries.chunk_by(|(one, _), (next, _)| one + 1 == *next).next().map_or(0, <[_]>::len);
-        entries.truncate(run);
-        Ok(entries)
     }
 }

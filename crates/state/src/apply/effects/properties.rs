@@ -116,7 +116,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
         TypedKey::Store { store } => describe_store_options(view, store),
         TypedKey::StoreScopes { store } => {
             let scopes = view.read(key::StoreScopes { store })?.unwrap_or(ScopeSet::WORKERS);
-            describe_store(view, store, "scopes", join_scopes(scopes))
+            describe_store(view, store, AuditField::STORE_SCOPES.name, join_scopes(scopes))
         }
         TypedKey::StoreDomain { store } => {
             let domain = view.read(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global);
@@ -124,7 +124,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
         }
         TypedKey::VersionLimit { store } => {
             let versions = view.read(key::VersionLimit { store })?.unwrap_or(VERSIONS_MAX as u64);
-            describe_store(view, store, "versions", versions.to_string())
+            describe_store(view, store, AuditField::STORE_VERSIONS.name, versions.to_string())
         }
         TypedKey::Binding { consumer, name } => describe_binding(view, consumer, name),
         TypedKey::App { consumer } => describe_app(view, consumer),

@@ -1,0 +1,123 @@
+//! Brings secrets back from a backup in this node's directory, as new versions.
+//!
+//! **Invariants**
+//! 1. No value leaves the node, and a secret's value never goes into a plain variable.
+//! 2. Only values come back. A missing store or secret gets a new id, so no old role or binding reaches it.
+//! 3. All writes are rehearsed before the first one, and none replaces a value that has changed since then.
+//! 4. Equal values are left alone, so repeating an interrupted request continues it.
+
+mod history;
+mod plan;
+mod source;
+
+use std::{sync::Arc, time::Duration};
+
+use state::{Feature, Principal, Reply, ReplyBody, Right, State};
+use wire::{ErrorKind, v1};
+
+use self::{
+    plan::{Plan, Step},
+    source::{Opening, Source},
+};
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        limits::acquire_permit,
+        operation::{Need, Operation, run_detached},
+    },
+    core::Core,
+    error::ApiError,
+    keys::run_blocking,
+    operations::write,
+};
+
+/// Only a Super Administrator has this right. A recovery can move values between key domains.
+pub(crate) static RECOVER: Operation<v1::RecoverSecretsRequest, v1::RecoverSecretsReply> =
+    Operation::repeatable_change("snapshots.recover", Need::Everywhere(Right::ManageDomains), &recover);
+
+async fn recover(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RecoverSecretsRequest,
+) -> Result<v1::RecoverSecretsReply, ApiError> {
+    let (caller, state) = core.require_everywhere(&call).await?;
+    write::require_feature(&state, Feature::BackupRecovery, "recovering secrets from a backup")?;
+    call.count_change(&core)?;
+    let busy = "this node has reached its limit of concurrent backups: try again later";
+    let permit = acquire_permit(&core.saves, busy, Duration::from_secs(1))?;
+
+    let is_dry_run = message.dry_run;
+    let principal = caller.principal();
+    let shared = (core.clone(), call.clone());
+    let prepared = run_blocking(move || {
+        let _permit = permit;
+        prepare(&shared.0, &shared.1, &caller, state, &message)
+    });
+    let (mut reply, plan) = prepared.await??;
+
+    if let Some(plan) = plan
+        && !is_dry_run
+    {
+        let writing = Box::pin(commit(core.clone(), Call { deadline: None, ..call }, principal, plan));
+        reply.receipt = run_detached(&core, "snapshots.recover", writing).await?;
+    }
+    Ok(reply)
+}
+
+/// Returns no plan if the caller must unwrap keys first. Blocks.
+fn prepare(
+    core: &Core,
+    call: &Call,
+    caller: &Caller,
+    mut state: State,
+    message: &v1::RecoverSecretsRequest,
+) -> Result<(v1::RecoverSecretsReply, Option<Plan>), ApiError> {
+    let mut reply = v1::RecoverSecretsReply { file: source::choose_file(core, message)?, ..Default::default() };
+    let source = match Source::open(core, caller, &state, &reply.file, message)? {
+        Opening::Open(source) => source,
+        Opening::Locked(keys) => return Ok((v1::RecoverSecretsReply { locked_keys: Some(keys), ..reply }, None)),
+    };
+    reply.time_ms = source.state.last_time().get();
+
+    let plan = Plan::new(core, &state, *source, message.confirmed, &mut reply)?;
+    for step in &plan.steps {
+        let planned = plan.build_command(core, &state, step)?;
+        let (_, rehearsed) = write::apply_to_copy(core, call, &mut state, caller.principal(), planned)?;
+        warn_about_rollout(call, &rehearsed);
+    }
+    Ok((reply, Some(plan)))
+}
+
+fn warn_about_rollout(call: &Call, reply: &Reply) {
+    let warnings = &mut call.lock_trace().warnings;
+    if matches!(reply.body, ReplyBody::SecretsWritten { rollout: Some(_), .. }) && warnings.is_empty() {
+        warnings
+            .push("the store's default plan rolls the values out in stages: see `cinnabar rollout list`".to_owned());
+    }
+}
+
+async fn commit(
+    core: Arc<Core>,
+    call: Call,
+    principal: Principal,
+    plan: Plan,
+) -> Result<Option<v1::Receipt>, ApiError> {
+    let mut receipt = None;
+    for step in &plan.steps {
+        let result = match propose(&core, &call, principal, &plan, step).await {
+            // Another write has replaced the data key.
+            Err(error) if error.kind == ErrorKind::Reseal => propose(&core, &call, principal, &plan, step).await,
+            result => result,
+        };
+        receipt = Some(result?.position.into());
+        // The warnings of many batches would not fit into the response's header.
+        call.lock_trace().warnings.truncate(5);
+    }
+    Ok(receipt)
+}
+
+async fn propose(core: &Core, call: &Call, principal: Principal, plan: &Plan, step: &Step) -> Result<Reply, ApiError> {
+    let planned = plan.build_command(core, &core.newest_state().await?, step)?;
+    core.propose(call, principal, planned).await
+}
