@@ -55,6 +55,11 @@ async fn dispatch_command(global: &Global, command: Command, passed: PassedSocke
         }
         Command::Snapshot(SnapshotCommand::Verify(arguments)) => snapshot::run_verify(global, arguments).await,
         Command::Snapshot(SnapshotCommand::Restore(arguments)) => snapshot::run_restore(global, arguments).await,
+        Command::Snapshot(SnapshotCommand::Recover(arguments)) => {
+            let key = snapshot::read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
+            let unlock = |locked| snapshot::rewrap_keys(&key, locked).map_err(cli_core::failed);
+            cli::recover(&cli_core::Session::new(global), &arguments, Some(&unlock)).await
+        }
         _ => Err(Failure::failed("this is not a server command")),
     }
 }

@@ -28,6 +28,9 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
             ConfigCommand::Check { role, .. } | ConfigCommand::Show { role, .. },
         )) if role != "render" && role != "rotator" => Some("the Linux server that uses this file"),
 
+        Command::Snapshot(SnapshotCommand::Recover(recover)) if recover.recovery_key_file.is_some() => {
+            Some("any Linux machine")
+        }
         Command::Dev(_)
         | Command::Server(ServerCommand::Bench(_) | ServerCommand::Gateway(_))
         | Command::Token(TokenCommand::Recover { .. })

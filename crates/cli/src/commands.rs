@@ -27,6 +27,7 @@ mod ownership;
 mod progress;
 mod quotas;
 mod readers;
+pub(crate) mod recovery;
 mod roles;
 mod rollouts;
 mod rotators;
@@ -78,6 +79,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Snapshot(SnapshotCommand::Save(arguments)) => {
             snapshots::save(session, &arguments.file, arguments.force).await
         }
+        Command::Snapshot(SnapshotCommand::Recover(arguments)) => recovery::recover(session, &arguments, None).await,
         Command::Worker(command) => workers::run(session, command).await,
         Command::SecretsStore(command) => secrets_store::run(session, command).await,
         Command::Cluster(command) => cluster::run(session, command).await,

@@ -11,4 +11,5 @@
 mod commands;
 mod import;
 
+pub use commands::recovery::recover;
 pub use commands::run;

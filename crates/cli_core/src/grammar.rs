@@ -62,7 +62,7 @@ pub use secrets_store::{
 };
 pub use server::{ConfigCommand, ControlArgs, GatewayArgs, ServerArgs, ServerCommand};
 pub use setup::{InitArgs, JoinArgs, MachineArgs};
-pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
+pub use snapshot::{FromData, SnapshotCommand, SnapshotRecover, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
 
 /// A self-hosted secret store with a replicated control plane and an encrypted replica on every edge

@@ -44,9 +44,9 @@ pub use grammar::{
     LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, MovedCommand, NameArgs, NodeCommand, NodeKind,
     OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs, RoleCommand,
     RolloutCommand, RotateCommand, RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate,
-    SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand, SnapshotCommand, SnapshotRestore,
-    SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, TreeArgs, UnbindArgs,
-    UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand, SnapshotCommand, SnapshotRecover,
+    SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand,
+    TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use new_token::deliver_new_token;

@@ -8,8 +8,10 @@ mod recovery_token;
 mod restore;
 mod review;
 mod undeleted_apps;
+mod unlock;
 mod withdrawals;
 
+pub use self::unlock::rewrap_keys;
 pub use crate::key_files::read_recovery_key;
 
 use std::{

@@ -24,6 +24,33 @@ pub enum SnapshotCommand {
     /// From a directory, it takes the nodes, revocations and audit log from the newest data. A single backup knows no
     /// later revocations. List what the restored cluster would trust with --dry-run.
     Restore(SnapshotRestore),
+    /// Bring back a store or a secret from a backup, while the cluster runs.
+    ///
+    /// The values in the backup become new versions. Newer secrets stay, and no access is restored. Values that were
+    /// destroyed on purpose or belong to a rotator are skipped. Needs the cluster's Super Administrator.
+    Recover(SnapshotRecover),
+}
+
+#[derive(Debug, Args)]
+pub struct SnapshotRecover {
+    /// The store or secret, by its name in the backup
+    #[arg(value_name = "STORE[/NAME]")]
+    pub target: String,
+    /// A backup, by its path within the control node's backup directory
+    #[arg(required_unless_present = "at", conflicts_with = "at")]
+    pub file: Option<String>,
+    /// Use the last backup up to this time or age, such as 2027-01-15T09:00Z or 2h
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
+    /// Unwrap the backup's keys with the recovery key in this file, if the node cannot. The key is not sent
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
+    /// List what would change, without writing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Also write the values that need confirmation, without asking
+    #[arg(long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,0 +1,110 @@
+//! Runs `backup recover`.
+
+use cli_core::{Failure, Session, SnapshotRecover, arguments::parse_past_time};
+use client::Client;
+use serde::Serialize;
+use wire::{
+    ErrorKind,
+    v1::{self, RecoveryAction},
+};
+
+/// Wraps keys for the node that lacks them. It needs the recovery key, and is not part of the client-only build.
+type UnlockKeys<'a> = dyn Fn(v1::LockedBackupKeys) -> Result<Vec<v1::WrappedBackupKey>, Failure> + Sync + 'a;
+
+#[derive(Serialize)]
+struct RecoveryRow<'a> {
+    name: &'a str,
+    action: String,
+    reason: &'a str,
+}
+
+pub async fn recover(
+    session: &Session,
+    arguments: &SnapshotRecover,
+    unlock: Option<&UnlockKeys<'_>>,
+) -> Result<(), Failure> {
+    let client = session.control()?;
+    let out = session.out;
+    let mut request = build_request(session, arguments)?;
+    let preview = send(&client, &mut request, unlock).await?;
+    out.say(&format!("using {}, with the secrets of {}", preview.file, display::format_time(preview.time_ms)));
+    if arguments.dry_run {
+        return print_reply(session, &preview);
+    }
+
+    let doubtful = preview.secrets.iter().filter(|secret| secret.action() == RecoveryAction::Unconfirmed);
+    let doubts: Vec<_> = doubtful.map(|secret| format!("{} ({})", secret.name, secret.reason)).collect();
+    if !doubts.is_empty() {
+        session.prompt_to_continue(&format!("this also brings back {}", types::join_first(&doubts, 10)), false)?;
+        request.confirmed = true;
+    }
+
+    request.dry_run = false;
+    let reply = send(&client, &mut request, unlock).await?;
+    print_reply(session, &reply)?;
+
+    let is_left_out =
+        |secret: &&v1::RecoveredSecret| matches!(secret.action(), RecoveryAction::Skip | RecoveryAction::Unconfirmed);
+    let left_out: Vec<_> = reply.secrets.iter().filter(is_left_out).map(|secret| secret.name.clone()).collect();
+    if left_out.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!("not recovered: {}", types::join_first(&left_out, 10))))
+    }
+}
+
+fn build_request(session: &Session, arguments: &SnapshotRecover) -> Result<v1::RecoverSecretsRequest, Failure> {
+    let (store, secret) = if arguments.target.contains('/') {
+        let v1::SecretRef { account, store, secret } = session.secret(&arguments.target)?;
+        (v1::StoreRef { account, store }, secret)
+    } else {
+        (session.store(&arguments.target)?, String::new())
+    };
+
+    Ok(v1::RecoverSecretsRequest {
+        store: Some(store),
+        secret,
+        at_ms: arguments.at.as_deref().map_or(Ok(0), |text| parse_past_time("--at", text))?,
+        file: arguments.file.clone().unwrap_or_default(),
+        dry_run: true,
+        confirmed: arguments.yes,
+        keys: Vec::new(),
+    })
+}
+
+/// Sends the request with the keys that the node asks for: first the file's, and then the KEKs in it.
+async fn send(
+    client: &Client,
+    request: &mut v1::RecoverSecretsRequest,
+    unlock: Option<&UnlockKeys<'_>>,
+) -> Result<v1::RecoverSecretsReply, Failure> {
+    for _ in 0..3 {
+        let mut reply = client.recover_secrets(request.clone()).await?;
+        request.file.clone_from(&reply.file);
+        let Some(locked) = reply.locked_keys.take() else { return Ok(reply) };
+        let Some(unlock) = unlock else {
+            let message = format!("the control node has no key for {}: add --recovery-key-file", reply.file);
+            return Err(Failure::with_kind(ErrorKind::Precondition, message));
+        };
+        request.keys.splice(..0, unlock(locked)?);
+    }
+    Err(Failure::failed("the control node cannot use the unwrapped keys: try again"))
+}
+
+fn print_reply(session: &Session, reply: &v1::RecoverSecretsReply) -> Result<(), Failure> {
+    let rows = reply.secrets.iter().map(|secret| RecoveryRow {
+        name: &secret.name,
+        action: secret.action().as_str_name().trim_start_matches("RECOVERY_ACTION_").to_ascii_lowercase(),
+        reason: &secret.reason,
+    });
+    session.out.rows(&["name", "action", "reason"], &rows.collect::<Vec<_>>(), |row| {
+        vec![row.name.to_owned(), row.action.clone(), row.reason.to_owned()]
+    })?;
+
+    if reply.creates_store {
+        session.out.say("the store is created again with a new id, so its former roles and bindings do not reach it");
+    } else if reply.secrets.iter().any(|secret| secret.action() == RecoveryAction::Create) {
+        session.out.say("created secrets have new ids, so only bindings to the whole store reach them");
+    }
+    Ok(())
+}
