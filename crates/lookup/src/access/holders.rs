@@ -14,7 +14,7 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use seams::Clock;
 use serde::{Deserialize, Serialize};
-use state::{Basis, Propagated, limits::VERSIONS_MAX};
+use state::{Basis, Propagated, RecordError, limits::VERSIONS_MAX};
 use types::{ConsumerRef, Position, SecretId, StoreId, UnixMillis, Version};
 use wire::{ReaderKind, v1};
 
@@ -146,9 +146,16 @@ pub(crate) struct Holding {
     pub(crate) reread_at: Option<Duration>,
     #[serde(skip)]
     sequence: u64,
-    /// Set while the version is known to be current, so that an edge need not read the secret from disk again.
     #[serde(skip)]
-    current_as_of: RefCell<Option<Basis>>,
+    known: RefCell<Option<KnownStatus>>,
+}
+
+/// Saves an edge from reading a secret from disk again until it changes.
+#[derive(Clone)]
+struct KnownStatus {
+    basis: Basis,
+    /// The result of [`Holding::is_current`].
+    is_current: Option<bool>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,32 +181,36 @@ impl Holding {
             is_untried: false,
             reread_at: None,
             sequence: 0,
-            current_as_of: RefCell::default(),
+            known: RefCell::default(),
         }
     }
 
     /// Returns whether the held version is the secret's current one, or `None` if it was destroyed. The versions of a
     /// deleted secret do not count as destroyed, because the secret can be undeleted.
     fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
-        if self.current_as_of.borrow().as_ref().is_some_and(|basis| state.is_unchanged_since(basis)) {
-            return Some(true);
+        if let Some(known) = self.known.borrow().as_ref().filter(|known| state.is_unchanged_since(&known.basis)) {
+            return known.is_current;
         }
-        let (record, basis) = state.with_basis(|| state.secret(self.store, secret));
-        let Ok(record) = record else { return Some(false) };
-        let Some(record) = record else { return Some(true) };
 
+        let (Ok(is_current), basis) = state.with_basis(|| self.read_status(state, key, secret)) else {
+            return Some(false);
+        };
+        self.known.replace(basis.map(|basis| KnownStatus { basis, is_current }));
+        is_current
+    }
+
+    fn read_status(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Result<Option<bool>, RecordError> {
+        let Some(record) = state.secret(self.store, secret)? else { return Ok(Some(true)) };
         if let Some(entry) = record.version(self.version) {
-            let is_current = entry.value_id.tag() == self.tag && record.current == self.version;
-            self.current_as_of.replace(basis.filter(|_| is_current));
-            return Some(is_current);
+            return Ok(Some(entry.value_id.tag() == self.tag && record.current == self.version));
         }
 
         // A version that was lost in a restore, or evicted by newer versions, does not count as destroyed. An
         // unidentified reader collects every version that it ever read, so it keeps only as many as a store can.
         let is_lost = self.version > record.newest;
         let is_recent = self.version.get() + VERSIONS_MAX as u64 > record.newest.get();
-        let was_evicted = state.was_evicted(secret, &record, self.version).unwrap_or(true);
-        (is_lost || was_evicted && (is_recent || key.origin.is_identified())).then_some(false)
+        let was_evicted = state.was_evicted(secret, &record, self.version)?;
+        Ok((is_lost || was_evicted && (is_recent || key.origin.is_identified())).then_some(false))
     }
 }
 
@@ -228,7 +239,7 @@ impl Holder {
         let held = self.secrets.entry(secret).or_default();
         let replaced = held.extract_if(.., |old| (old.tag, old.is_pinned) == (new.tag, new.is_pinned)).last();
         if let Some(old) = replaced.as_ref().filter(|old| old.version == new.version) {
-            new.current_as_of = new.current_as_of.take().or_else(|| old.current_as_of.take()).into();
+            new.known = new.known.take().or_else(|| old.known.take()).into();
         }
         held.reserve_exact(1);
         held.push(new);
@@ -313,7 +324,7 @@ impl Holders {
             is_pinned,
             reread_at,
             sequence,
-            current_as_of: current_as_of.into(),
+            known: current_as_of.map(|basis| KnownStatus { basis, is_current: Some(true) }).into(),
             ..Holding::new(value.store, value.version, value.tag, now.wall)
         };
         self.changes += u64::from(self.find_or_add(reader).add(secret, holding));
@@ -414,6 +425,8 @@ impl Holders {
         let merged = self.find_or_add(&Reader { token: holder.token, ..into });
         for (secret, held) in holder.secrets {
             for holding in held {
+                // Whether an evicted version is listed depends on its holder.
+                holding.known.borrow_mut().take_if(|known| known.is_current != Some(true));
                 merged.add(secret, holding);
             }
         }
