@@ -75,7 +75,7 @@ async fn each_voter_repairs_its_corrupt_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_starts_after_its_corrupt_audit_log_is_moved_aside() {
+async fn peers_supply_the_audit_entries_that_a_voter_has_lost() {
     let mut fleet = start_cluster(3, 0, SHORT_LOG).await;
     let operator = fleet.operator();
     let mut version = 1;
@@ -88,12 +88,6 @@ async fn voter_starts_after_its_corrupt_audit_log_is_moved_aside() {
     let audit = fleet.data("control-1").join("audit");
     let segment = hash_files(&audit).into_keys().find(|path| path.extension() == Some("seg".as_ref())).unwrap();
     flip_bit(&segment, 10);
-    fleet.launch("control-1");
-    assert!(!fleet.server("control-1").until_exit().await.success());
-    assert!(log(&fleet, "control-1").contains("cannot open the audit log"));
-
-    fleet.kill("control-1");
-    fs::rename(&audit, audit.with_extension("corrupt")).unwrap();
     fleet.start_node("control-1").await;
     (version, _) = operator.set("DB", b"later").await;
     assert_version_everywhere(&fleet, version).await;
@@ -297,4 +291,53 @@ async fn voter_stops_when_its_log_has_diverged() {
         fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
         lost_position.to_string()
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_repairs_itself_at_a_new_address() {
+    let mut fleet = start_cluster(3, 0, "").await;
+    stop_and_corrupt_log(&mut fleet, "control-3", 50).await;
+    fleet.change_address("control-3").await;
+    fleet.start_node("control-3").await;
+    assert_version_everywhere(&fleet, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn intact_prefix_of_a_sole_voter_is_saved_on_request() {
+    let mut fleet = start_cluster(1, 0, "").await;
+    for number in 0..40 {
+        fleet.operator().set("DB", &[number]).await;
+    }
+    fleet.kill("control-1");
+    flip_bit(&list_files(&fleet, "control-1", "log")[0], 85);
+
+    let [file, data] = [fleet.dir().join("prefix.cbsnap"), fleet.data("control-1")].map(|path| text(&path));
+    let save = ["backup", "save", &file, "--from-data", &data, "--intact-prefix"];
+    assert!(fleet.cli.expect(1, &save[..5]).await.stderr.contains("is intact up to position"));
+    assert!(fleet.cli.ok(&save).await.stderr.contains("The intact part ends at position"));
+
+    tests::support::restores::restore_node(&mut fleet, "control-1", &[&file]).await;
+    assert!((2..41).contains(&read_version(&fleet, "control-1").await));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn corrupt_audit_entry_is_reported_and_stops_nothing() {
+    let mut fleet = start_cluster(1, 0, "").await;
+    for number in 0..5 {
+        fleet.operator().set("DB", &[number]).await;
+        fleet.cli.ok(&["audit", "list"]).await;
+    }
+    fleet.stop("control-1").await;
+    let data = fleet.data("control-1");
+    let segment = hash_files(&data.join("audit")).into_keys().find(|path| text(path).ends_with(".seg")).unwrap();
+    flip_bit(&data.join("audit").join(segment), 50);
+
+    let [stopped, running] = ["stopped", "running"].map(|name| text(&fleet.dir().join(name)));
+    fleet.cli.ok(&["audit", "export", &stopped, "--from-data", &text(&data)]).await;
+    fleet.start_node("control-1").await;
+    fleet.cli.ok(&["audit", "export", &running]).await;
+    for export in [stopped, running] {
+        assert!(fleet.cli.expect(1, &["audit", "verify", &export]).await.stderr.contains("lost to corruption"));
+    }
+    until_diagnosed(&fleet, &[("audit_corrupt", "control-1")]).await;
 }
