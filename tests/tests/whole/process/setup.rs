@@ -1,5 +1,8 @@
 //! `init`, `join` and `app` with `--dir`. `scripts/system/try-systemd` runs them under systemd.
 
+mod backups;
+mod recovery;
+
 use std::{collections::BTreeMap, fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 
 use tests::process::{Cli, Ports, Run, Server, http, until};

@@ -1,0 +1,269 @@
+//! Backup directories with the defaults of `init`, and restores from them.
+
+use std::{fs, process::Command};
+
+use runtime::RealClock;
+use tests::process::until;
+
+use super::Fixture;
+
+const KEY: &str = "--recovery-key-file ~/one/recovery.key";
+
+pub(super) fn format_now() -> String {
+    runtime::date_in_millis(RealClock::wall_millis())
+}
+
+impl Fixture {
+    pub(super) async fn until_runs(&self, code: i32, line: &str, text: &str) {
+        until(line, async || {
+            let run = self.try_run(line).await;
+            let is_expected = run.code == code && (run.stdout.contains(text) || run.stderr.contains(text));
+            if is_expected { Ok(()) } else { Err(format!("{run:?}")) }
+        })
+        .await;
+    }
+
+    /// Creates a token of `shop` in `~/NAME`, and returns its id.
+    async fn create_token(&self, name: &str) -> String {
+        let created = self.try_run(&format!("--format json consumer token create shop --out ~/{name}")).await.json();
+        created["token_id"].as_str().unwrap().to_owned()
+    }
+
+    async fn until_token_reads(&self, machine: &str, token: &str, value: Option<&str>) {
+        let line = format!("get shop DB --edge ~/{machine}/edge.sock --token-file ~/{token}");
+        self.until_runs(if value.is_some() { 0 } else { 4 }, &line, value.unwrap_or("revoked")).await;
+    }
+
+    pub(super) fn list_backups(&self, dir: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.at(dir)).into_iter().flatten();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.starts_with("cinnabar-")).collect()
+    }
+
+    /// Waits until the schedule has saved the present state.
+    pub(super) async fn until_saved(&self, dir: &str) {
+        let saved = self.try_run("--format json backup save ~/probe --force").await.json();
+        let position: types::Position = saved["position"].as_str().unwrap().parse().unwrap();
+        until("a backup", async || {
+            let names = self.list_backups(dir);
+            let parse = |name: &String| name.trim_end_matches(".cbsnap").split('-').nth(2)?.parse().ok();
+            if names.iter().any(|name| parse(name) >= Some(position)) { Ok(()) } else { Err(format!("{names:?}")) }
+        })
+        .await;
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        assert!(Command::new("cp").arg("-a").args([self.at(from), self.at(to)]).status().unwrap().success());
+    }
+
+    /// Restores `~/backups` on the machine `one`, with the commands of the guide's five steps.
+    async fn follow_restore_guide(&mut self, options: &str) {
+        let guide = include_str!("../../../../../docs/operations/restore.md").split("\n## ").nth(1).unwrap();
+        assert!(guide.contains("\n5. ") && !guide.contains("\n6. "));
+        self.stop("one");
+        fs::remove_dir_all(self.at("one/control")).unwrap();
+        fs::remove_file(self.at("contexts.toml")).unwrap();
+
+        for command in guide.lines().filter_map(|line| line.trim().strip_prefix("$ ")) {
+            let command = command.replace("/etc/cinnabar", "~/one").replace("/var/lib/cinnabar", "~/one");
+            if command.starts_with("systemctl enable") {
+                self.start("one");
+                self.until_readiness_contains("one", "[+] serving").await;
+            }
+            let Some(line) = command.strip_prefix("cinnabar ") else { continue };
+            let line = line.replace("control-1.example:7400", &self.addresses["one"].to_string());
+
+            if let Some((line, input)) = line.split_once(" < ~/") {
+                let line = line.replace('~', self.root.path().to_str().unwrap());
+                let run = self.cli.pipe(self.read(input).as_bytes(), &line.split(' ').collect::<Vec<_>>()).await;
+                assert_eq!(run.code, 0, "{run:?}");
+            } else if line.starts_with("backup restore") {
+                let line = line.replace(" backups", " ~/backups").replace("recovery.key", "~/one/recovery.key");
+                assert!(self.run(0, &format!("{line} {options}")).await.contains("revocations are known up to"));
+            } else {
+                self.run(0, &line).await;
+            }
+        }
+    }
+
+    async fn assert_audit_log_is_whole(&self) {
+        self.run(0, "audit export ~/audit.jsonl --force").await;
+        assert!(self.run(0, "audit verify ~/audit.jsonl").await.contains(", from 1 to"));
+        assert!(self.read("audit.jsonl").contains("revoke-consumer-token"));
+    }
+
+    async fn preview_restore(&self, code: i32, arguments: &str) -> String {
+        self.run(code, &format!("backup restore {arguments} --config ~/one/control.toml {KEY} --dry-run")).await
+    }
+}
+
+fn is_withdrawn(preview: &str, name: &str) -> bool {
+    preview.lines().any(|line| line.starts_with("withdrawn") && line.contains(name))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_followers_directory_restores_the_cluster_in_five_steps() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.create_token("kept").await;
+    let leaked = fixture.create_token("leaked").await;
+    for machine in ["two", "three"] {
+        fixture.join(machine, "control", "").await;
+        fixture.until_readiness_contains(machine, "[+] voter").await;
+    }
+    fixture.join("relay", "relay", "--listen 127.0.0.1").await;
+    fixture.join("far", "edge", &format!("--relay {}", fixture.addresses["relay"])).await;
+    fixture.join("off", "edge", "").await;
+    fixture.until_token_reads("off", "leaked", Some("one")).await;
+    fixture.stop("off");
+
+    fixture.run(0, &format!("consumer token revoke shop {leaked}")).await;
+    fixture.until_saved("three/backups").await;
+    ["three", "two", "one"].into_iter().for_each(|machine| fixture.stop(machine));
+    fixture.copy("three/backups", "backups");
+    fs::remove_dir_all(fixture.at("one/backups")).unwrap();
+    fixture.run(0, &format!("backup verify ~/backups {KEY}")).await;
+
+    fixture.follow_restore_guide("").await;
+    fixture.run(0, "secret set shop/DB").await;
+    fixture.start("off");
+    for machine in ["one", "far", "off"] {
+        fixture.until_token_reads(machine, "kept", Some("two")).await;
+        fixture.until_token_reads(machine, "leaked", None).await;
+    }
+    fixture.assert_audit_log_is_whole().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_to_an_earlier_time_keeps_revocations_and_new_edges() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.create_token("kept").await;
+    let leaked = fixture.create_token("leaked").await;
+    fixture.run(0, "role grant ann admin@default").await;
+    fixture.until_runs(0, "backup save ~/one/backups/yesterday.cbsnap", "").await;
+    let yesterday = format!("--at {}", format_now());
+
+    fixture.run(0, "secret set shop/DB").await;
+    fixture.join("new", "edge", "").await;
+    fixture.until_token_reads("new", "kept", Some("two")).await;
+    fixture.run(0, "role revoke ann admin@default").await;
+    fixture.run(0, "secret delete shop/DB --yes --force").await;
+    fixture.run(0, &format!("consumer token revoke shop {leaked}")).await;
+    fixture.until_saved("one/backups").await;
+    fixture.stop("one");
+    fixture.copy("one/backups", "backups");
+
+    // The later backups alone show the revocations, and so do the audit files.
+    fixture.copy("backups", "no-audit");
+    fs::remove_dir_all(fixture.at("no-audit/audit")).unwrap();
+    fs::create_dir(fixture.at("only-audit")).unwrap();
+    ["audit", "yesterday.cbsnap"].iter().for_each(|name| fixture.copy(&format!("backups/{name}"), "only-audit"));
+    for dir in ["no-audit", "only-audit"] {
+        let preview = fixture.preview_restore(0, &format!("~/{dir} {yesterday}")).await;
+        assert!(is_withdrawn(&preview, &leaked) && is_withdrawn(&preview, "ann"), "{dir}: {preview}");
+    }
+
+    // The second round restores from the first restore's directory.
+    for round in 1..=2 {
+        fixture.follow_restore_guide(&yesterday).await;
+        fixture.until_token_reads("new", "kept", Some("one")).await;
+        fixture.until_token_reads("new", "leaked", None).await;
+        fixture.assert_audit_log_is_whole().await;
+
+        fixture.run(0, "secret set shop/DB").await;
+        fixture.until_token_reads("new", "kept", Some("two")).await;
+        fixture.until_runs(0, &format!("backup verify ~/one/backups {KEY}"), &format!("by node {round}0000")).await;
+        fixture.stop("one");
+        fixture.copy("one/backups/.", "backups");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fork_stops_a_restore_and_both_sides_keep_their_revocations() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    let tokens = [fixture.create_token("a").await, fixture.create_token("b").await];
+    fs::create_dir(fixture.at("all")).unwrap();
+    fixture.run(0, "backup save ~/all/common.cbsnap").await;
+    fixture.stop("one");
+    fs::remove_file(fixture.at("one/edge.toml")).unwrap();
+    fixture.copy("one/control", "image");
+
+    for token in &tokens {
+        fs::remove_dir_all(fixture.at("one/control")).unwrap();
+        fixture.copy("image", "one/control");
+        fixture.start("one");
+        fixture.run(0, &format!("consumer token revoke shop {token}")).await;
+        fixture.run(0, &format!("backup save ~/all/{token}.cbsnap")).await;
+        fixture.stop("one");
+    }
+    fs::write(fixture.at("all/cinnabar-21000101T000000Z-9.9.cbsnap"), "planted").unwrap();
+
+    assert!(fixture.preview_restore(1, "~/all").await.contains("the history has forked"));
+    let preview = fixture.preview_restore(0, &format!("~/all --history ~/all/{}.cbsnap", tokens[0])).await;
+    assert!(
+        is_withdrawn(&preview, &tokens[1])
+            && !preview.contains("trusted    consumer token")
+            && preview.contains("9.9.cbsnap is not used"),
+        "{preview}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn newer_backup_from_a_revoked_node_stops_a_restore() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.stop("one");
+    fs::remove_file(fixture.at("one/edge.toml")).unwrap();
+    fixture.copy("one/control", "stolen");
+    fixture.start("one");
+    fixture.join("two", "control", "").await;
+    fixture.until_readiness_contains("two", "[+] voter").await;
+    fixture.run(0, "cluster remove one --yes").await;
+    fixture.stop("one");
+    fixture.run(0, "node revoke one --yes").await;
+    fs::create_dir(fixture.at("all")).unwrap();
+    fixture.run(0, "backup save ~/all/genuine.cbsnap").await;
+    fixture.stop("two");
+
+    fs::remove_dir_all(fixture.at("one/control")).unwrap();
+    fixture.copy("stolen", "one/control");
+    fixture.start("one");
+    fixture.run(0, "context ca default --ca ~/stolen/identity/ca.pem").await;
+    for number in 0..20 {
+        fixture.run(0, &format!("store create s{number}")).await;
+    }
+    fixture.run(0, "backup save ~/all/forged.cbsnap").await;
+
+    assert!(fixture.preview_restore(1, "~/all").await.contains("signed by a revoked node"));
+    assert!(!fixture.preview_restore(0, "~/all --history ~/all/genuine.cbsnap").await.contains("forged"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_share_a_directory_and_spare_another_clusters_files() {
+    let mut other = Fixture::with_cluster().await;
+    other.until_runs(0, &format!("backup verify ~/one/backups {KEY}"), "").await;
+    other.stop("one");
+    let foreign = other.list_backups("one/backups");
+
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.join("two", "control", "").await;
+    fixture.until_readiness_contains("two", "[+] voter").await;
+    fs::rename(other.at("one/backups"), fixture.at("shared")).unwrap();
+    for machine in ["one", "two"] {
+        let path = format!("{machine}/control.toml");
+        let config = fixture.read(&path).replace(&format!("{machine}/backups"), "shared");
+        fs::write(fixture.at(&path), config.replace("\"1h\"", "\"1s\"").replace("keep = 2160", "keep = 1")).unwrap();
+        fixture.start(machine);
+    }
+
+    for number in 0..4 {
+        fixture.run(0, &format!("store create s{number}")).await;
+        fixture.until_saved("shared").await;
+    }
+    ["one", "two"].into_iter().for_each(|machine| fixture.stop(machine));
+    let kept = fixture.list_backups("shared");
+    assert!(foreign.iter().all(|name| kept.contains(name)) && kept.len() <= foreign.len() + 3, "{kept:?}");
+    fixture.run(0, &format!("backup verify ~/shared {KEY}")).await;
+}
