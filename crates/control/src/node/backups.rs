@@ -10,12 +10,19 @@ pub(crate) struct Backups {
     /// The interval of the schedule, if there is one.
     pub(crate) every: Option<Duration>,
     pub(crate) folder: PathBuf,
+    /// The monotonic time at which a file was last deleted for space.
+    pub(crate) shortened_at: Mutex<Option<Duration>>,
     own: Mutex<Option<LastBackupRecord>>,
 }
 
 impl Backups {
     pub(crate) fn new(config: &SnapshotsConfig) -> Self {
-        Self { every: config.every.duration(), folder: config.folder.clone(), own: Mutex::default() }
+        Self {
+            every: config.every.duration(),
+            folder: config.folder.clone(),
+            shortened_at: Mutex::default(),
+            own: Mutex::default(),
+        }
     }
 
     /// Returns the newest backup that this node has saved, or found in its directory.

@@ -191,6 +191,7 @@ fn check_setup(survey: &Survey, cases: &mut Cases) {
             (FindingKind::DashboardFails, &setup.dashboard_problem),
             (FindingKind::BackupFails, &setup.backup_problem),
             (FindingKind::AuditCorrupt, &setup.audit_problem),
+            (FindingKind::DiskLow, &setup.backup_shortage),
         ] {
             if !problem.is_empty() {
                 cases.add(kind, &node.name, problem);

@@ -17,6 +17,7 @@ use super::expiry::NOTICE_MAX;
 use crate::{core::Core, keys::run_blocking};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SHORTAGE_NOTICE: Duration = Duration::from_secs(86_400);
 
 pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
     core.jobs.start(
@@ -40,6 +41,11 @@ fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
         && let Err(error) = create().and_then(|()| runtime::check_writable(directory))
     {
         report.backup_problem = format!("cannot write to {}: {error}", directory.display());
+    }
+
+    let shortened_at = *core.backups.shortened_at.lock();
+    if shortened_at.is_some_and(|at| core.clock.monotonic() < at + SHORTAGE_NOTICE) {
+        report.backup_shortage = format!("has deleted backups in {} early, for lack of space", directory.display());
     }
 
     let corrupt = core.audit.log.list_corrupt_dirs();

@@ -48,7 +48,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     let schedule = Arc::new(Mutex::new(Schedule {
         core: core.clone(),
         directory: Directory::new(config.snapshots.folder.clone(), core.cluster, core.node),
-        reserve: Reserve::new(config),
+        reserve: Reserve::new(core.clone(), config),
         every,
         keep: config.snapshots.keep,
         cooldown_until: Duration::ZERO,
