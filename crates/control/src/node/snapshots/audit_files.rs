@@ -81,12 +81,20 @@ impl AuditCopy<'_> {
         self.copy_range(start..end, &names)
     }
 
-    /// Copies the entries that are missing between two files, if any control node has them by now.
+    /// Copies the entries that are corrupt, or missing between two files, if any control node has them by now.
     pub(super) fn fill_gaps(&self) -> Result<(), BackupError> {
         let names = self.directory.list_audit_names();
         let mut end = names.first().map_or(0, |name| name.sequences.start);
         for name in &names {
             self.copy_range(end..name.sequences.start, &[])?;
+            let checked = std::fs::File::open(&name.path).map(backup::check);
+            if matches!(checked, Ok(Err(BackupError::Corrupt { .. } | BackupError::Other)))
+                && self.is_own(name) == Some(true)
+            {
+                tracing::warn!(path = %name.path.display(), "an audit file is corrupt; writing it again");
+                remove_file(&name.path);
+                self.copy_range(name.sequences.clone(), &[])?;
+            }
             end = end.max(name.sequences.end);
         }
         Ok(())

@@ -3,7 +3,8 @@
 //! **Invariants**
 //! 1. A scheduled backup goes no later than when `keep` newer ones were saved.
 //! 2. Neither an outage nor a wrong clock deletes any of the [`RECENT`] newest ones.
-//! 3. Extra backups evict no scheduled one. Each stays until its history has a newer backup.
+//! 3. Extra backups evict no scheduled one. Each stays until its history has a newer backup. If that is smaller,
+//!    data may have been deleted, so the largest recent one stays too.
 //! 4. The newest backup and the newest audit file are never deleted for space.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
@@ -42,6 +43,10 @@ pub(super) fn select_expired(all: &[BackupFile], newest: &BackupFile, every: Dur
             scheduled.push(*file);
         }
     }
+    let is_recent = |file: &BackupFile| newest.name.saved.since(file.name.saved) < every * keep.min(RECENT as u32);
+    let larger = expired.iter().filter(|file| file.name.is_extra && file.bytes > newest.bytes && is_recent(file));
+    let largest = larger.max_by_key(|file| file.bytes).copied();
+    expired.retain(|file| Some(*file) != largest);
     expired.extend(scheduled.drain(scheduled.len().min(keep as usize)..));
 
     if let Some([last_recent, older @ ..]) = scheduled.get(RECENT - 1..) {
@@ -105,13 +110,13 @@ mod tests {
     /// The figures are those of docs/reference/backups.md.
     #[test]
     fn hourly_backups_stay_within_the_documented_size_for_over_a_year() {
-        for (keep, files_max, days_min) in [(14, 15, 0), (168, 32, 5), (2160, 40, 61), (8760, 50, 336)] {
+        for (keep, files_max, days_min) in [(14, 16, 0), (168, 33, 5), (2160, 41, 61), (8760, 51, 336)] {
             let mut files = Vec::new();
             for hour in 0..400 * 24 {
                 // The schedule drifts, a second voter shares the directory, and something is revoked.
                 let now = hour * (HOUR + 1000);
                 for (delay, is_extra) in [(0, false), (500, false), (9000, true), (19_000, true)] {
-                    save(&mut files, backup(now + delay, 1, is_extra), keep);
+                    save(&mut files, BackupFile { bytes: 20_000 - delay, ..backup(now + delay, 1, is_extra) }, keep);
                 }
 
                 let age = (now + 500 - files[0].time.get()) / (HOUR + 1000);
@@ -119,6 +124,17 @@ mod tests {
                 assert!(age <= keep.into() && age >= hour.min(days_min * 24), "keep {keep}: {age} hours after {hour}");
             }
         }
+    }
+
+    #[test]
+    fn extra_backup_from_before_a_deletion_stays_for_a_day() {
+        let full = BackupFile { bytes: 2, ..backup(0, 1, true) };
+        let mut files = vec![full];
+        for hour in 0..=24 {
+            assert!(files.contains(&full));
+            save(&mut files, backup(hour * HOUR + 1000, 1, true), 168);
+        }
+        assert_eq!(files.len(), 1);
     }
 
     #[test]
