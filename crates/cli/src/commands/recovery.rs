@@ -23,9 +23,9 @@ pub async fn recover(
     arguments: &SnapshotRecover,
     unlock: Option<&UnlockKeys<'_>>,
 ) -> Result<(), Failure> {
+    let mut request = build_request(session, arguments)?;
     let client = session.control()?;
     let out = session.out;
-    let mut request = build_request(session, arguments)?;
     let preview = send(&client, &mut request, unlock).await?;
     out.say(&format!("using {}, with the secrets of {}", preview.file, display::format_time(preview.time_ms)));
     if arguments.dry_run {
@@ -41,19 +41,13 @@ pub async fn recover(
 
     request.dry_run = false;
     let reply = send(&client, &mut request, unlock).await?;
-    print_reply(session, &reply)?;
-
-    let is_left_out =
-        |secret: &&v1::RecoveredSecret| matches!(secret.action(), RecoveryAction::Skip | RecoveryAction::Unconfirmed);
-    let left_out: Vec<_> = reply.secrets.iter().filter(is_left_out).map(|secret| secret.name.clone()).collect();
-    if left_out.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::failed(format!("not recovered: {}", types::join_first(&left_out, 10))))
-    }
+    print_reply(session, &reply)
 }
 
 fn build_request(session: &Session, arguments: &SnapshotRecover) -> Result<v1::RecoverSecretsRequest, Failure> {
+    if arguments.at.is_none() && arguments.file.is_none() {
+        return Err(Failure::usage("choose a backup with --at TIME, or name its file"));
+    }
     let (store, secret) = if arguments.target.contains('/') {
         let v1::SecretRef { account, store, secret } = session.secret(&arguments.target)?;
         (v1::StoreRef { account, store }, secret)
@@ -91,6 +85,7 @@ async fn send(
     Err(Failure::failed("the control node cannot use the unwrapped keys: try again"))
 }
 
+/// Fails if any secret is left out.
 fn print_reply(session: &Session, reply: &v1::RecoverSecretsReply) -> Result<(), Failure> {
     let rows = reply.secrets.iter().map(|secret| RecoveryRow {
         name: &secret.name,
@@ -106,5 +101,13 @@ fn print_reply(session: &Session, reply: &v1::RecoverSecretsReply) -> Result<(),
     } else if reply.secrets.iter().any(|secret| secret.action() == RecoveryAction::Create) {
         session.out.say("created secrets have new ids, so only bindings to the whole store reach them");
     }
-    Ok(())
+
+    let is_left_out =
+        |secret: &&v1::RecoveredSecret| matches!(secret.action(), RecoveryAction::Skip | RecoveryAction::Unconfirmed);
+    let left_out: Vec<_> = reply.secrets.iter().filter(is_left_out).map(|secret| secret.name.clone()).collect();
+    if left_out.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!("left out: {}", types::join_first(&left_out, 10))))
+    }
 }

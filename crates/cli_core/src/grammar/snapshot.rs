@@ -37,9 +37,9 @@ pub struct SnapshotRecover {
     #[arg(value_name = "STORE[/NAME]")]
     pub target: String,
     /// A backup, by its path within the control node's backup directory
-    #[arg(required_unless_present = "at", conflicts_with = "at")]
+    #[arg(conflicts_with = "at")]
     pub file: Option<String>,
-    /// Use the last backup up to this time or age, such as 2027-01-15T09:00Z or 2h
+    /// Use the last scheduled backup up to this time or age, such as 2027-01-15T09:00Z or 2h
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// Unwrap the backup's keys with the recovery key in this file, if the node cannot. The key is not sent

@@ -71,12 +71,17 @@ async fn store_returns_from_a_backup_while_others_take_writes() {
     }
     fixture.until_reads("one", "two").await;
 
-    let (rows, _) = tokio::join!(fixture.recover(1, "shop a.cbsnap"), fixture.run(0, "secret set other/DB"));
+    let (rows, _) = tokio::join!(fixture.recover(1, "shop a.cbsnap --yes"), fixture.run(0, "secret set other/DB"));
     assert_eq!(rows, ["DB update", "GONE create", "LEAKED skip", "OLD skip", "PLAIN skip", "SAME unchanged"]);
     fixture.until_reads("one", "one").await;
     assert_eq!(fixture.recover(0, "other/DB a.cbsnap --dry-run").await, ["DB update"]);
     assert_eq!(fixture.recover(0, "shop/GONE a.cbsnap").await, ["GONE unchanged"]);
     fixture.run(2, "backup recover shop ../a.cbsnap").await;
+
+    // A destroyed copy counts too, although its original is still there.
+    fixture.run(0, "secret set shop/DB").await;
+    fixture.run(0, "secret destroy shop/DB --exact 3 --yes").await;
+    assert_eq!(fixture.recover(1, "shop/DB a.cbsnap --dry-run").await, ["DB unconfirmed"]);
 
     // Whoever has taken the store's name must not get its values unasked.
     fixture.run(0, "app delete other --yes").await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use state::{
-    AuditEntry, AuditField, AuditOutcome, GrantScope, State,
+    AuditEntry, AuditField, AuditOutcome, State,
     properties::{Report, Restore},
     record::AuditHeadRecord,
 };
@@ -23,7 +23,7 @@ pub(super) struct History {
     /// The names under which anything was destroyed. That may have been a copy from an earlier recovery.
     pub(super) destroyed_names: BTreeSet<String>,
     pub(super) rotated: BTreeSet<SecretId>,
-    pub(super) rescoped: BTreeSet<SecretId>,
+    pub(super) rescoped_names: BTreeSet<String>,
     pub(super) has_new_version_limit: bool,
     /// Whether the store's scopes or key domain have changed.
     pub(super) has_new_reach: bool,
@@ -76,13 +76,12 @@ impl History {
             _ => {}
         }
 
-        let scope = GrantScope::Store(source.record.account, source.store);
         let edits = entry.changes().iter().filter(|change| change.before.is_some() && change.after.is_some());
-        for change in edits.filter(|change| change.scope == scope) {
+        for change in edits {
             self.has_new_version_limit |= change.is_of(AuditField::STORE_VERSIONS);
             self.has_new_reach |= change.is_of(AuditField::STORE_SCOPES);
             if change.is_of(AuditField::SCOPES) {
-                self.rescoped.extend(&target.secrets);
+                self.rescoped_names.extend(change.object.split_once('/').map(|(_, name)| name.to_owned()));
             }
         }
     }

@@ -245,7 +245,12 @@ impl Judge<'_> {
     fn find_doubt(&self, saved: &SavedSecret, existing: Existing<'_>) -> Result<Option<&'static str>, ApiError> {
         let Self { live, source, history, .. } = self;
         let value = saved.current.value_id;
-        let is_gone = live.value(saved.id, value)?.is_none() && live.deleted_value(saved.id, value)?.is_none();
+        let is_deleted = live.deleted_value(saved.id, value)?.is_some();
+        let is_gone = live.value(saved.id, value)?.is_none() && !is_deleted;
+        let limits = live.limits(source.record.account)?;
+        let deletion_destroys =
+            limits.undelete_window_ms == 0 || limits.undelete_secrets == 0 || limits.undelete_bytes == 0;
+        let is_same_secret = existing.is_some_and(|(id, _)| *id == saved.id);
         let is_new = existing.is_none();
         let has_more_scopes = match existing {
             Some((id, record)) if *id != saved.id => {
@@ -256,10 +261,7 @@ impl Judge<'_> {
 
         let doubts = [
             (is_gone && !history.is_complete, "it may have been destroyed: the audit log has a gap"),
-            (
-                is_gone && history.destroyed_names.contains(saved.record.name.as_str()),
-                "a value of this name was destroyed",
-            ),
+            (history.destroyed_names.contains(saved.record.name.as_str()), "a value of this name was destroyed"),
             (is_gone && history.has_new_version_limit, "a lower version limit may have removed it on purpose"),
             (
                 self.target.is_some_and(|store| store != source.store),
@@ -267,14 +269,16 @@ impl Judge<'_> {
             ),
             (self.target.is_none() && history.has_new_reach, "its store's scopes or key domain were changed later"),
             (
-                is_new && (history.rescoped.contains(&saved.id) || !history.is_complete),
+                is_new && (history.rescoped_names.contains(saved.record.name.as_str()) || !history.is_complete),
                 "it may have lost a scope later",
             ),
+            (is_gone && !is_same_secret && deletion_destroys, "it was deleted, which is permanent in this account"),
             (has_more_scopes, "a secret with more scopes has its name now"),
             (
                 !live.node(source.saved_by)?.is_some_and(|node| node.is_active_control()),
                 "a former control node signed the backup",
             ),
+            (is_new && is_deleted, "an undelete would also restore its versions and bindings"),
         ];
         Ok(doubts.into_iter().find(|(applies, _)| *applies).map(|(_, doubt)| doubt))
     }
