@@ -155,8 +155,9 @@ fn verify_directory(out: Output, arguments: &SnapshotVerify, key: Option<&Decryp
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
     let request = directory::Request { dir: &arguments.file, recovery, origin, at: None, history: None };
     let found = directory::select(&request).map_err(failed)?;
-    if !found.to_check.is_empty() {
-        return Err(Failure::failed(found.to_check.join("\n  ")));
+    found.to_check.iter().for_each(|note| out.warn(note));
+    if !found.skipped.is_empty() {
+        return Err(Failure::failed(found.skipped.join("\n  ")));
     }
 
     out.say(&format!(

@@ -111,7 +111,7 @@ pub struct SnapshotRestore {
     /// Take the secrets from the last backup up to this time or age, such as 2027-01-15T09:00Z or 1d
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// If the directory's files contradict each other, follow the history of this backup
+    /// If the directory's files contradict each other, use this backup as the newest
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
     /// Restore a stopped control node's data directory instead, which is not modified. If the node has lost history,

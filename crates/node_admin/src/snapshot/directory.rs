@@ -4,13 +4,13 @@
 //!
 //! 1. A backup counts only if its origin is proven. The one with the highest position is the *newest*.
 //! 2. If any other cannot be its [ancestor](ancestry), the operator must choose a history.
-//! 3. Revoked tokens and nodes accumulate over all histories, except those of revoked signers.
+//! 3. Withdrawals of access accumulate over all histories, except those of revoked signers.
 
 mod ancestry;
 mod audit_chain;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     path::{Path, PathBuf},
 };
@@ -18,12 +18,12 @@ use std::{
 use anyhow::{Context, Result, bail};
 use backup::{BackupError, BackupReader, Header, Origin};
 use seal::RecoveryKey;
-use state::{Keyspace, State, TypedKey, record::AuditHeadRecord};
-use types::{NodeId, TokenId, UnixMillis};
+use state::{AuditEntry, Keyspace, State, TypedKey, record::AuditHeadRecord};
+use types::{Hash, NodeId, TokenId, UnixMillis};
 
 pub(super) use self::audit_chain::AuditChain;
 use self::{
-    ancestry::{find_conflict, is_revoked},
+    ancestry::{find_conflict, find_restore_time, is_rehearsal, is_revoked},
     audit_chain::AuditFiles,
 };
 
@@ -40,11 +40,14 @@ struct Saved {
     audit: AuditHeadRecord,
 }
 
-/// Ids are never reused, so these stay revoked on every history.
+/// What any history has withdrawn.
 #[derive(Default)]
 pub(super) struct Revoked {
     pub(super) nodes: BTreeSet<NodeId>,
+    pub(super) removed_nodes: BTreeSet<NodeId>,
     pub(super) tokens: BTreeSet<TokenId>,
+    /// The changes to access that the restored audit log lacks, by sequence number and hash.
+    pub(super) entries: BTreeMap<(u64, Hash), AuditEntry>,
 }
 
 pub(super) struct Request<'a> {
@@ -52,7 +55,7 @@ pub(super) struct Request<'a> {
     pub(super) recovery: &'a RecoveryKey,
     pub(super) origin: Origin,
     pub(super) at: Option<UnixMillis>,
-    /// A backup on the history to follow.
+    /// The newest backup that the operator trusts.
     pub(super) history: Option<&'a Path>,
 }
 
@@ -65,32 +68,30 @@ pub(super) struct Selection {
     pub(super) audit: AuditChain,
     pub(super) revoked: Revoked,
     pub(super) known_until: UnixMillis,
+    /// The files that are corrupt or unproven, each with the reason.
+    pub(super) skipped: Vec<String>,
     pub(super) to_check: Vec<String>,
 }
 
 pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
     let mut paths = Vec::new();
     list_files(request.dir, DEPTH_MAX, &mut paths)?;
-    let mut to_check = Vec::new();
-    let mut all = read_backups(request, &paths, &mut to_check)?;
-    let files = AuditFiles::read(&paths, request.recovery, &mut to_check);
+    let mut skipped = Vec::new();
+    let mut all = read_backups(request, &paths, &mut skipped)?;
+    let files = AuditFiles::read(&paths, request.recovery, &mut skipped);
 
+    // Find the one history.
     let trusted = request.history.map(|path| read_backup(request, path)).transpose().context("--history")?;
+    all.retain(|other| trusted.as_ref().is_none_or(|trusted| !may_be_forged(other, trusted, &files)));
+    let mut history: Vec<_> = all.iter().collect();
     if let Some(trusted) = &trusted {
-        let is_forged = |other: &Saved| {
-            other.state.generation() == trusted.state.generation()
-                && is_revoked(trusted, other.header.saved_by)
-                && find_conflict(other, trusted, &files).is_some()
-        };
-        all.retain(|other| !is_forged(other));
+        history
+            .retain(|other| other.progress() < trusted.progress() && find_conflict(other, trusted, &files).is_none());
+        history.push(trusted);
     }
-    let is_followed =
-        |other: &&Saved| trusted.as_ref().is_none_or(|trusted| find_conflict(other, trusted, &files).is_none());
-    let history: Vec<_> = all.iter().filter(is_followed).collect();
-
-    let Some(newest) = history.last() else {
-        let skipped: String = to_check.iter().take(5).map(|problem| format!("\n  {problem}")).collect();
-        bail!("{} holds no backup that this recovery key opens and proves{skipped}", request.dir.display());
+    let Some(&newest) = history.last() else {
+        let problems: String = skipped.iter().take(5).map(|problem| format!("\n  {problem}")).collect();
+        bail!("{} holds no backup that this recovery key opens and proves{problems}", request.dir.display());
     };
     let chosen = choose_by_time(&history, request.at)?;
     let same_generation = history.partition_point(|other| other.state.generation() <= chosen.state.generation());
@@ -98,37 +99,45 @@ pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
     require_one_history(&history[..same_generation], &files)?;
 
     let (audit, conflict) = files.follow(newest);
-    if let Some(conflict) = conflict {
-        if trusted.is_none() {
-            bail!("{conflict}. {CHOICE}, such as {}", newest.path.display());
-        }
-        to_check.push(conflict);
+    let conflict = conflict.or_else(|| files.find_survivor(&history, newest));
+    if let (Some(conflict), None) = (&conflict, &trusted) {
+        bail!("{conflict}. {CHOICE}");
     }
-    if history.len() < all.len() {
-        to_check.push(
-            "other histories are left out, except for their revoked tokens and nodes: repeat their other changes"
-                .to_owned(),
-        );
-    }
-    let last_of_generation = history[same_generation - 1];
-    if is_revoked(last_of_generation, chosen.header.saved_by) {
-        to_check.push(format!(
+
+    let mut selection = Selection {
+        chosen: chosen.path.clone(),
+        last_of_generation: history[same_generation - 1].path.clone(),
+        newest: newest.path.clone(),
+        known_until: audit.extended_until.unwrap_or(newest.header.time),
+        audit,
+        revoked: Revoked::default(),
+        skipped,
+        to_check: Vec::from_iter(conflict),
+    };
+    if is_revoked(history[same_generation - 1], chosen.header.saved_by) {
+        selection.to_check.push(format!(
             "node {} saved this backup and was revoked later: use it only if no attacker could write to the directory",
             chosen.header.saved_by
         ));
     }
 
-    let mut revoked = collect_revoked(&all, &files)?;
-    files.add_revoked(&all, newest, &mut revoked, &mut to_check);
-    Ok(Selection {
-        chosen: chosen.path.clone(),
-        last_of_generation: last_of_generation.path.clone(),
-        newest: newest.path.clone(),
-        known_until: audit.extended_until.unwrap_or(newest.header.time),
-        audit,
-        revoked,
-        to_check,
-    })
+    // Add what the other histories have revoked.
+    if let Some(other) = all.iter().rfind(|other| files.is_outside(selection.audit.head, other.audit)) {
+        selection.to_check.push(format!(
+            "{} has changes that are left out. Its revoked tokens and nodes stay revoked, and so does what its audit \
+             files withdraw",
+            other.path.display()
+        ));
+    }
+    selection.revoked = collect_revoked(&all, newest, &files)?;
+    files.add_revoked(&all, newest, request.recovery, &mut selection)?;
+    Ok(selection)
+}
+
+fn may_be_forged(other: &Saved, trusted: &Saved, files: &AuditFiles) -> bool {
+    other.state.generation() == trusted.state.generation()
+        && is_revoked(trusted, other.header.saved_by)
+        && find_conflict(other, trusted, files).is_some()
 }
 
 fn list_files(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<()> {
@@ -153,7 +162,7 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 }
 
 /// Returns the backups in the order of their positions.
-fn read_backups(request: &Request<'_>, paths: &[PathBuf], to_check: &mut Vec<String>) -> Result<Vec<Saved>> {
+fn read_backups(request: &Request<'_>, paths: &[PathBuf], skipped: &mut Vec<String>) -> Result<Vec<Saved>> {
     let mut all = Vec::new();
     for path in paths.iter().filter(|path| has_extension(path, "cbsnap")) {
         match read_backup(request, path) {
@@ -165,7 +174,7 @@ fn read_backups(request: &Request<'_>, paths: &[PathBuf], to_check: &mut Vec<Str
                 | BackupError::Io { .. }
                 | BackupError::Load(state::LoadError::Level { .. })),
             ) => return Err(error).with_context(|| path.display().to_string()),
-            Err(error) => to_check.push(describe_skipped(path, &error)),
+            Err(error) => skipped.push(describe_skipped(path, &error)),
         }
     }
 
@@ -178,13 +187,13 @@ fn describe_skipped(path: &Path, error: &(dyn std::error::Error + 'static)) -> S
 }
 
 fn read_backup(request: &Request<'_>, path: &Path) -> Result<Saved, BackupError> {
-    use Keyspace::{ConsumerTokenId, FormerNode, OperatorTokenId, TimeReset};
+    use Keyspace::{ConsumerTokenId, FormerNode, OperatorTokenId, TimeReset, Trust};
 
     let reader = BackupReader::open(File::open(path).map_err(BackupError::io("open"))?)?;
     let header = reader.header().clone();
     let (_, key) = backup::unwrap_backup_key(&header, request.recovery.opening())?;
     let state = backup::open_excerpt(reader, &key, &[request.origin], &mut |key, _| {
-        matches!(key.keyspace(), Some(ConsumerTokenId | FormerNode | OperatorTokenId | TimeReset))
+        matches!(key.keyspace(), Some(ConsumerTokenId | FormerNode | OperatorTokenId | TimeReset | Trust))
     })?;
     Ok(Saved { path: path.to_owned(), header, audit: state.audit_head()?, state })
 }
@@ -208,7 +217,7 @@ fn require_one_history(history: &[&Saved], files: &AuditFiles) -> Result<()> {
 }
 
 /// A token was revoked if a backup lacks it although its predecessor has it.
-fn collect_revoked(all: &[Saved], files: &AuditFiles) -> Result<Revoked> {
+fn collect_revoked(all: &[Saved], newest: &Saved, files: &AuditFiles) -> Result<Revoked> {
     let mut revoked = Revoked::default();
     for (index, saved) in all.iter().enumerate() {
         let parent = all[..index].iter().rfind(|other| {
@@ -218,9 +227,16 @@ fn collect_revoked(all: &[Saved], files: &AuditFiles) -> Result<Revoked> {
             revoked.tokens.extend(parent.list_tokens().difference(&saved.list_tokens()));
         }
 
+        if is_rehearsal(saved, newest) {
+            continue;
+        }
+        let restored = find_restore_time(saved);
         for node in saved.list_nodes() {
-            if is_revoked(saved, node) && !saved.state.has_left(node)? {
-                revoked.nodes.insert(node);
+            // A clone begins without any of the nodes.
+            let ended = saved.state.node_even_former(node)?.and_then(|record| record.revoked);
+            if ended.is_some() && ended != restored {
+                let list = if saved.state.has_left(node)? { &mut revoked.removed_nodes } else { &mut revoked.nodes };
+                list.insert(node);
             }
         }
     }

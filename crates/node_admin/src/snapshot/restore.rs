@@ -171,7 +171,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: Withdrawals) -> Vec<String> {
     let mut to_check = Vec::new();
     match &opened.directory {
-        Some(directory) => to_check.extend_from_slice(&directory.to_check),
+        Some(directory) => to_check.extend(directory.to_check.iter().chain(&directory.skipped).cloned()),
         None => to_check.extend(describe_newer_backup(config, opened)),
     }
     to_check.extend(withdrawals.to_check);

@@ -16,6 +16,10 @@ pub(super) fn find_conflict(one: &Saved, other: &Saved, files: &AuditFiles) -> O
         return Some("it is from another cluster");
     }
     if older.state.generation() != newer.state.generation() {
+        // Every other restore records that its CA must be replaced.
+        if newer.state.trust().is_ok_and(|trust| trust.is_none()) {
+            return Some("it is from a clone");
+        }
         let has_continued = find_restore_time(newer).is_some_and(|restored| older.header.time > restored);
         return has_continued.then_some("it is from a restore, and the former cluster kept running after that");
     }
@@ -31,7 +35,13 @@ pub(super) fn find_conflict(one: &Saved, other: &Saved, files: &AuditFiles) -> O
     }
 }
 
-fn find_restore_time(saved: &Saved) -> Option<UnixMillis> {
+/// Whether `saved` comes from a restore that `newest` neither belongs to nor has replaced.
+pub(super) fn is_rehearsal(saved: &Saved, newest: &Saved) -> bool {
+    saved.state.generation() >= newest.state.generation()
+        && saved.state.first_signer_set() != newest.state.first_signer_set()
+}
+
+pub(super) fn find_restore_time(saved: &Saved) -> Option<UnixMillis> {
     let first = saved.state.first_signer_set().ok()??.keys.first()?.node;
     Some(saved.state.node_even_former(first).ok()??.created)
 }

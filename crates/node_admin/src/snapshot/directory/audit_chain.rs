@@ -6,7 +6,6 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fs::File,
-    ops::RangeInclusive,
     path::{Path, PathBuf},
 };
 
@@ -21,7 +20,7 @@ use state::{
 };
 use types::{Hash, NodeId, Position, TokenId, UnixMillis};
 
-use super::{Revoked, Saved, describe_skipped, has_extension, is_revoked};
+use super::{Saved, Selection, describe_skipped, find_restore_time, has_extension, is_rehearsal, is_revoked};
 
 /// A file whose entries link to each other.
 struct AuditFile {
@@ -117,12 +116,12 @@ pub(in crate::snapshot) struct AuditChain {
 
 struct Piece {
     path: PathBuf,
-    sequences: RangeInclusive<u64>,
-    last_hash: Hash,
+    first: u64,
+    last: AuditHeadRecord,
 }
 
 impl AuditFiles {
-    pub(super) fn read(paths: &[PathBuf], recovery: &RecoveryKey, to_check: &mut Vec<String>) -> Self {
+    pub(super) fn read(paths: &[PathBuf], recovery: &RecoveryKey, skipped: &mut Vec<String>) -> Self {
         let mut all = Self::default();
         for path in paths.iter().filter(|path| has_extension(path, "cbaudit")) {
             match AuditFile::read(path, recovery) {
@@ -131,7 +130,7 @@ impl AuditFiles {
                     all.files.push(file);
                 }
                 Err(error) if matches!(error.downcast_ref(), Some(BackupError::NotForThisKey { .. })) => {}
-                Err(error) => to_check.push(describe_skipped(path, &*error)),
+                Err(error) => skipped.push(describe_skipped(path, &*error)),
             }
         }
         all
@@ -198,48 +197,98 @@ impl AuditFiles {
 
         let pieces = self.walk_back(head).map(|(file, last)| Piece {
             path: file.path.clone(),
-            sequences: file.previous.sequence + 1..=last.sequence,
-            last_hash: last.hash,
+            first: file.previous.sequence + 1,
+            last,
         });
         let mut pieces: Vec<_> = pieces.collect();
         pieces.reverse();
         (AuditChain { head, extended_until, pieces }, conflict)
     }
 
-    /// Adds the revocations in all signed files, including those beyond a gap or on another history.
-    pub(super) fn add_revoked(&self, all: &[Saved], newest: &Saved, revoked: &mut Revoked, to_check: &mut Vec<String>) {
+    /// Describes a file which shows that the cluster kept running after the restore that `newest` comes from.
+    pub(super) fn find_survivor(&self, history: &[&Saved], newest: &Saved) -> Option<String> {
+        let restored = find_restore_time(newest)?;
+        let file = self.files.iter().find(|file| {
+            file.signed.statement.position.generation < newest.state.generation()
+                && file.last_time > restored
+                && history.iter().any(|saved| file.is_signed_in(saved, file.signed.signer_set))
+        })?;
+        Some(format!(
+            "{} is from a restore, but {} shows that the former cluster kept running",
+            newest.path.display(),
+            file.path.display()
+        ))
+    }
+
+    /// Whether the log that ends at `head` is known to lack `entry`.
+    pub(super) fn is_outside(&self, head: AuditHeadRecord, entry: AuditHeadRecord) -> bool {
+        entry.sequence > head.sequence || self.denies(head, entry)
+    }
+
+    /// Adds the withdrawals in all signed files, including those beyond a gap or on another history.
+    pub(super) fn add_revoked(
+        &self,
+        all: &[Saved],
+        newest: &Saved,
+        recovery: &RecoveryKey,
+        selection: &mut Selection,
+    ) -> Result<()> {
+        let Selection { audit, revoked, to_check, .. } = selection;
         for file in &self.files {
             let Signed { signer, signer_set, statement, .. } = file.signed;
             if statement.position.generation == newest.state.generation() && is_revoked(newest, signer) {
                 continue;
             }
+            let Some(witness) = all.iter().chain([newest]).find(|saved| file.is_signed_in(saved, signer_set)) else {
+                if statement.position > newest.header.position {
+                    to_check.push(format!(
+                        "{} names signers that no backup has: a newer backup may exist",
+                        file.path.display()
+                    ));
+                }
+                continue;
+            };
 
-            if all.iter().rev().any(|saved| file.is_signed_in(saved, signer_set)) {
-                revoked.tokens.extend(&file.revoked_tokens);
-                revoked.nodes.extend(file.revoked_nodes.iter().map(|(node, _)| node));
-            } else if statement.position > newest.header.position {
-                to_check.push(format!(
-                    "{} names signers that no backup has: a newer backup may exist",
-                    file.path.display()
-                ));
+            revoked.tokens.extend(&file.revoked_tokens);
+            if is_rehearsal(witness, newest) {
+                continue;
+            }
+            revoked.nodes.extend(file.revoked_nodes.iter().map(|(node, _)| node));
+            if !self.is_outside(audit.head, file.last()) {
+                continue;
+            }
+
+            for (entry, &hash) in read_again(&file.path, file.last(), recovery)?.into_iter().zip(&file.hashes) {
+                let sequence = entry.sequence;
+                if matches!(
+                    (&entry.outcome, entry.action.properties().restore),
+                    (AuditOutcome::Done { .. }, Restore::Replay(_))
+                ) && self.is_outside(audit.head, AuditHeadRecord { sequence, hash })
+                {
+                    revoked.entries.insert((sequence, hash), entry);
+                }
             }
         }
+        Ok(())
     }
 }
 
 impl AuditChain {
     pub(in crate::snapshot) fn first_sequence(&self) -> u64 {
-        self.pieces.first().map_or(self.head.sequence + 1, |piece| *piece.sequences.start())
+        self.pieces.first().map_or(self.head.sequence + 1, |piece| piece.first)
     }
 
     /// Reads the entries again, a file at a time.
     pub(in crate::snapshot) fn read(&self, recovery: &RecoveryKey) -> impl Iterator<Item = Result<Vec<AuditEntry>>> {
-        self.pieces.iter().map(move |Piece { path, sequences, last_hash }| {
-            let changed = || format!("{} has changed meanwhile: restore from a copy of the directory", path.display());
-            let (file, mut entries) = AuditFile::read(path, recovery).with_context(changed)?;
-            ensure!(file.find_hash(*sequences.end()) == Some(*last_hash), changed());
-            entries.retain(|entry| sequences.contains(&entry.sequence));
-            Ok(entries)
-        })
+        self.pieces.iter().map(|piece| read_again(&piece.path, piece.last, recovery))
     }
+}
+
+/// Returns a file's entries up to `last`.
+fn read_again(path: &Path, last: AuditHeadRecord, recovery: &RecoveryKey) -> Result<Vec<AuditEntry>> {
+    let changed = || format!("{} has changed meanwhile: restore from a copy of the directory", path.display());
+    let (file, mut entries) = AuditFile::read(path, recovery).with_context(changed)?;
+    ensure!(file.find_hash(last.sequence) == Some(last.hash), changed());
+    entries.retain(|entry| entry.sequence <= last.sequence);
+    Ok(entries)
 }

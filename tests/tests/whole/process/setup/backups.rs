@@ -267,3 +267,24 @@ async fn voters_share_a_directory_and_spare_another_clusters_files() {
     assert!(foreign.iter().all(|name| kept.contains(name)) && kept.len() <= foreign.len() + 3, "{kept:?}");
     fixture.run(0, &format!("backup verify ~/shared {KEY}")).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_repeats_the_withdrawals_that_the_first_one_lacked() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "role grant ann admin@default").await;
+    fixture.join("gone", "edge", "").await;
+    fixture.until_saved("one/backups").await;
+    ["gone", "one"].into_iter().for_each(|machine| fixture.stop(machine));
+    fixture.copy("one/backups", "backups");
+
+    fixture.start("one");
+    fixture.run(0, "role revoke ann admin@default").await;
+    fixture.run(0, "node revoke gone --yes").await;
+    fixture.until_saved("one/backups").await;
+    fixture.follow_restore_guide("").await;
+    fixture.until_runs(0, &format!("backup verify ~/one/backups {KEY}"), "by node 10000").await;
+    fixture.stop("one");
+
+    let preview = fixture.preview_restore(0, "~/one/backups").await;
+    assert!(is_withdrawn(&preview, "ann") && is_withdrawn(&preview, "gone"), "{preview}");
+}
