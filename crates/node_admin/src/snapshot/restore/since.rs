@@ -48,6 +48,7 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
             open(&directory.last_of_generation)?
         };
         add_directory(&mut withdrawals, state, &last, directory).map_err(failed)?;
+        withdrawals.add_removed_scopes(state, &later).map_err(failed)?;
     }
     if let Some(replica) = &opened.lost {
         withdrawals.add_lost_history(state, replica).map_err(failed)?;
@@ -61,6 +62,10 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
         withdrawals.nodes.clear();
         withdrawals.joined.clear();
         withdrawals.joined_records.clear();
+    }
+    if opened.directory.is_some() {
+        withdrawals.check_moved_stores(state, &followed).map_err(failed)?;
+        withdrawals.note_exposure(state, &followed).map_err(failed)?;
     }
 
     let known_until = later.until.max(opened.directory.as_ref().map(|directory| directory.known_until));

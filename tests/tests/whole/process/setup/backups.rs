@@ -141,6 +141,7 @@ async fn restore_to_an_earlier_time_keeps_revocations_and_new_edges() {
     fixture.create_token("kept").await;
     let leaked = fixture.create_token("leaked").await;
     fixture.run(0, "role grant ann admin@default").await;
+    fixture.run(0, "secret create shop/HIDDEN").await;
     fixture.until_runs(0, "backup save ~/one/backups/yesterday.cbsnap", "").await;
     let yesterday = format!("--at {}", format_now());
 
@@ -148,6 +149,8 @@ async fn restore_to_an_earlier_time_keeps_revocations_and_new_edges() {
     fixture.join("new", "edge", "").await;
     fixture.until_token_reads("new", "kept", Some("two")).await;
     fixture.run(0, "role revoke ann admin@default").await;
+    fixture.run(0, "secret edit shop/HIDDEN --scope none").await;
+    fixture.run(0, "secret delete shop/HIDDEN --yes --force").await;
     fixture.run(0, "secret delete shop/DB --yes --force").await;
     fixture.run(0, &format!("consumer token revoke shop {leaked}")).await;
     fixture.until_saved("one/backups").await;
@@ -169,6 +172,10 @@ async fn restore_to_an_earlier_time_keeps_revocations_and_new_edges() {
         fixture.follow_restore_guide(&yesterday).await;
         fixture.until_token_reads("new", "kept", Some("one")).await;
         fixture.until_token_reads("new", "leaked", None).await;
+        assert_eq!(
+            fixture.try_run("--format json secret show shop/HIDDEN").await.json()["scopes"],
+            serde_json::json!([])
+        );
         fixture.assert_audit_log_is_whole().await;
 
         fixture.run(0, "secret set shop/DB").await;
