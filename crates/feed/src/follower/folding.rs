@@ -5,6 +5,8 @@
 //! 1. At most one fold and one spill run. The fold replaces the lowest layers, and the spill the highest one.
 //! 2. Neither changes a record or a position. Replication waits for neither, and survives their failure.
 //! 3. A table is kept only if the records that were read back from it have the signed state root.
+//! 4. Folds and snapshot files take turns. A snapshot file that outlasted a fold would keep the replaced table, its
+//!    cache and its overlays in memory.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -47,6 +49,9 @@ pub(super) struct Folding {
     runs: usize,
     fold: Option<Fold>,
     spill: Option<Receiver<io::Result<Arc<dyn Layer>>>>,
+    /// A job that writes a snapshot file holds a clone.
+    snapshot_turn: Arc<()>,
+    had_last_turn: bool,
     /// False from a failure until the next fold succeeds, which leaves the remaining disk space to the log for as long
     /// as memory allows.
     may_spill: bool,
@@ -85,6 +90,8 @@ impl Folding {
             runs: 0,
             fold: None,
             spill: None,
+            snapshot_turn: Arc::default(),
+            had_last_turn: false,
             may_spill: true,
             backoff: Backoff::new(FOLD_DELAY_MIN, RETRY_DELAY_MAX),
             has_wrong_root: false,
@@ -104,6 +111,16 @@ impl Folding {
         self.has_wrong_root = true;
         self.may_spill = false;
         self.unreported = Some(VerifyError::SignedStateRoot { at });
+    }
+
+    /// No fold starts until the result is dropped.
+    pub(super) fn begin_snapshot_turn(&mut self) -> Arc<()> {
+        self.had_last_turn = false;
+        self.snapshot_turn.clone()
+    }
+
+    const fn is_running(&self) -> bool {
+        matches!(self.fold, Some(Fold { running: Some(_), .. }))
     }
 
     fn table_bytes(&self) -> u64 {
@@ -145,10 +162,12 @@ impl FollowerCore {
         if let Some(spilled) = take_result(&mut self.folding.spill) {
             self.finish_spill(spilled, offload);
         }
+        let yields_turn = self.folding.is_running() && self.snapshot_due();
         self.finish_fold(now, offload);
+        let may_fold = !yields_turn && Arc::strong_count(&self.folding.snapshot_turn) == 1;
 
         if self.folding.spill.is_none() {
-            if self.folding.is_fold_due(now, self.options.snapshot_every_bytes) {
+            if may_fold && self.folding.is_fold_due(now, self.options.snapshot_every_bytes) {
                 self.rearrange(offload, Propagated::freeze_overlay);
                 let log_bytes = std::mem::take(&mut self.folding.waiting_bytes);
                 self.folding.fold = Some(Fold {
@@ -163,10 +182,18 @@ impl FollowerCore {
                 self.start_spill_if_due(offload);
             }
         }
-        self.start_fold_if_due(now, offload);
+        if may_fold {
+            self.start_fold_if_due(now, offload);
+        }
 
         self.meters.index_bytes.set(self.measure_replica(|layer| layer.bytes()) as f64);
         self.meters.values_waiting_bytes.set(self.count_waiting_bytes() as f64);
+    }
+
+    /// Whether a snapshot file is due, and no fold comes before it. Ask right after [`Self::maintain_table`].
+    pub fn is_snapshot_next(&self) -> bool {
+        let is_fold_due = || self.folding.is_fold_due(self.parts.clock.monotonic(), self.options.snapshot_every_bytes);
+        self.snapshot_due() && !self.folding.is_running() && (self.folding.had_last_turn || !is_fold_due())
     }
 
     /// Spills on this thread, while the log is replayed.
@@ -242,6 +269,7 @@ impl FollowerCore {
         let cancel = self.folding.cancel.clone();
         let is_old_table_used = self.folding.table.is_some();
 
+        self.folding.had_last_turn = true;
         fold.running = Some(run_bulk(offload, move || {
             if !is_old_table_used && !cancel.is_cancelled() {
                 tables.discard();

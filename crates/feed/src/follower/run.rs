@@ -306,7 +306,7 @@ impl Follower {
     /// Starts to write a snapshot file in the background, if the log has grown enough.
     pub(super) fn start_snapshot_if_due(&mut self) {
         if self.snapshot.is_none()
-            && self.core.snapshot_due()
+            && self.core.is_snapshot_next()
             && let Some(job) = self.core.begin_snapshot()
         {
             self.snapshot = Some(run_bulk(&*self.parts.offload, move || job.run()));

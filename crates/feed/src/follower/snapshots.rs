@@ -143,6 +143,7 @@ impl FollowerCore {
             state: replaced.state.clone(),
             signed: signed.encode(),
             checks_root: false,
+            _turn: None,
         }
         .run()?;
         dir.keep_newest(1).map_err(failed)
@@ -224,13 +225,15 @@ impl FollowerCore {
             state: self.held.state.clone(),
             signed,
             checks_root: true,
+            _turn: None,
         })
     }
 
-    /// Like [`FollowerCore::snapshot_job`], but also resets the count of log bytes towards the next snapshot.
+    /// Like [`FollowerCore::snapshot_job`], but also resets the count of log bytes towards the next snapshot, and
+    /// holds back folds until the job ends.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotJob> {
         self.log_bytes = 0;
-        self.snapshot_job()
+        Some(SnapshotJob { _turn: Some(self.folding.begin_snapshot_turn()), ..self.snapshot_job()? })
     }
 
     /// Truncates the log after a snapshot file was written. The log still reaches back to the older of the two files,
@@ -277,6 +280,7 @@ pub struct SnapshotJob {
     signed: Bytes,
     /// Startup rejects a file with a wrong state root, so such a file must not replace the log.
     checks_root: bool,
+    _turn: Option<Arc<()>>,
 }
 
 impl SnapshotJob {

@@ -176,6 +176,7 @@ impl Follower {
             }
             self.maintain_files()?;
             self.core.check_root()?;
+            self.start_snapshot_if_due();
         }
     }
 
@@ -223,7 +224,6 @@ impl Follower {
         self.upward.record_outcome(&outcome);
         self.send_reports(link, failover.lag_timeout).await?;
         self.status.send_modify(|status| status.record_progress(&self.core, SyncState::Following));
-        self.start_snapshot_if_due();
         receive_result
     }
 

@@ -273,15 +273,21 @@ async fn failed_follower_waits_for_background_writes() {
     let (link, ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
 
-    // A snapshot file is due after this batch.
+    // A fold follows the first batch, and a snapshot file the second.
     ends.sender.send(batch(&cluster.sets, Some(&cluster.sign()))).await.unwrap();
     advance_until(&cluster, &mut running, "the batch", |status| status.published == Some(at(1))).await;
     settle().await;
-    let snapshot = offload.0.lock().unwrap().remove(0);
+    offload.0.lock().unwrap().drain(..).for_each(|work| work());
+
+    cluster.write(1);
+    ends.sender.send(batch(&cluster.sets[1..], Some(&cluster.sign()))).await.unwrap();
+    advance_until(&cluster, &mut running, "the second batch", |status| status.published == Some(at(2))).await;
+    settle().await;
+    let snapshot = offload.0.lock().unwrap().pop().unwrap();
 
     edge.disk.set_faults(DiskFaults { sync_fails: true, ..Default::default() });
     cluster.write(1);
-    ends.sender.send(batch(&cluster.sets[1..], Some(&cluster.sign()))).await.unwrap();
+    ends.sender.send(batch(&cluster.sets[2..], Some(&cluster.sign()))).await.unwrap();
     running.wait_until("the failure", |status| status.last_error.is_some()).await;
     settle().await;
     assert!(!running.task.is_finished());

@@ -125,6 +125,39 @@ fn idle_edge_folds_its_changes_within_a_minute() {
 }
 
 #[test]
+fn folds_and_snapshot_files_take_turns() {
+    let (mut cluster, mut edge, core) = fixture(1);
+    core.close().unwrap();
+    edge.snapshot_every_bytes = 1;
+    let mut core = edge.open();
+    let paused = Paused::default();
+    let mut write = |core: &mut FollowerCore| {
+        cluster.commit(vec![put(50, bytes_of(cluster.position().revision.get(), 0, 8))]);
+        core.handle(vec![batch(&cluster.sets[cluster.sets.len() - 1..], Some(&cluster.sign()))]).unwrap();
+        core.maintain_table(&paused);
+    };
+
+    for _ in 0..3 {
+        write(&mut core);
+        assert!(core.snapshot_due() && !core.is_snapshot_next(), "a fold is running");
+        paused.finish();
+        write(&mut core);
+        assert!(core.is_snapshot_next(), "the next fold is due too, but waits");
+        assert_eq!(read_shape(&edge).1, 2, "the new table and a run");
+
+        let job = core.begin_snapshot().unwrap();
+        for layers in 3..6 {
+            paused.finish();
+            write(&mut core);
+            assert_eq!(read_shape(&edge).1, layers, "changes go to runs meanwhile");
+        }
+        job.run().unwrap();
+        assert!(core.snapshot_due() && !core.is_snapshot_next(), "the fold has waited longer");
+        paused.finish();
+    }
+}
+
+#[test]
 fn replica_that_fits_needs_the_disk_only_for_large_values() {
     let (mut cluster, mut edge, mut core) = fixture(10);
     let assert_cached = |edge: &Edge| {
