@@ -432,9 +432,10 @@ async fn restore_gives_an_undeleted_app_only_the_bindings_that_came_back() {
     fixture.operate(&in_acme(before)).await;
     fixture.save_backup().await;
 
-    let after = "app delete blog --yes; secret delete prod/LOST --yes; app delete blog --undo; \
-        consumer delete shop --yes; app delete shop --undo";
-    fixture.operate(&in_acme(after)).await;
+    fixture.operate(&in_acme("app delete blog --yes; secret delete prod/LOST --yes")).await;
+    let undone = fixture.fleet.cli.expect(1, &["-a", "acme", "app", "delete", "blog", "--undo"]).await;
+    assert_has(&undone.stderr, &["blog is incomplete", "LOST"]);
+    fixture.operate(&in_acme("consumer delete shop --yes; app delete shop --undo")).await;
     assert_has(&fixture.lose_and_restore().await, &["worker/shop in acme was undeleted"]);
 
     let bindings = fixture.operate("-a acme consumer bindings").await;

@@ -190,9 +190,10 @@ async fn restore_preserves_revocations_made_after_backup() {
         let backups = json(&fleet, &["status"]).await["archives"].clone();
         let names =
             fs::read_dir(scheduled.path()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
-        let extra: Vec<_> = names.map(|name| name.ends_with("-extra.cbsnap")).collect();
-        let is_saved =
-            backups["outdated"] == false && backups["overdue"] == false && extra.len() == 2 && extra.contains(&true);
+        let extra: Vec<_> = names.filter(|name| name != "audit").map(|name| name.ends_with("-extra.cbsnap")).collect();
+        // A larger extra backup may stay beside the newest one.
+        let has_files = (2..=3).contains(&extra.len()) && extra.contains(&true);
+        let is_saved = backups["outdated"] == false && backups["overdue"] == false && has_files;
         if is_saved { Ok(()) } else { Err(format!("{backups}, {extra:?}")) }
     })
     .await;
