@@ -49,7 +49,9 @@ impl Cache {
     }
 
     pub(crate) fn set_capacity(&self, bytes: u64) {
-        self.queue.lock().bytes_max = bytes;
+        let mut queue = self.queue.lock();
+        queue.bytes_max = bytes;
+        self.evict(&mut queue);
     }
 
     pub(crate) fn capacity(&self) -> u64 {
@@ -69,14 +71,23 @@ impl Cache {
         if self.slots[number].lock().page.replace(page).is_some() {
             return;
         }
-        queue.bytes += weight;
 
+        // Making room first keeps the new page from being the one that is evicted.
+        queue.bytes += weight;
+        self.evict(&mut queue);
+        queue.pages.push_back((number, weight));
+        // The page alone may exceed the capacity.
+        self.evict(&mut queue);
+    }
+
+    fn evict(&self, queue: &mut Queue) {
         // The chances are counted, because readers could otherwise keep this loop going.
         let mut chances = queue.pages.len();
-        while queue.bytes > queue.bytes_max {
-            let (oldest, weight) = queue.pages.pop_front().unwrap_or((number, weight));
+        while queue.bytes > queue.bytes_max
+            && let Some((oldest, weight)) = queue.pages.pop_front()
+        {
             let mut slot = self.slots[oldest].lock();
-            if std::mem::take(&mut slot.is_used) && chances > 0 && oldest != number {
+            if std::mem::take(&mut slot.is_used) && chances > 0 {
                 chances -= 1;
                 queue.pages.push_back((oldest, weight));
                 continue;
@@ -84,10 +95,6 @@ impl Cache {
 
             queue.spare = slot.page.take().and_then(|page| page.0.try_into_mut().ok());
             queue.bytes -= weight;
-            if oldest == number {
-                return;
-            }
         }
-        queue.pages.push_back((number, weight));
     }
 }

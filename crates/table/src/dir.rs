@@ -30,6 +30,8 @@ const OPENING_FILE: &str = "opening";
 const FORMAT: u8 = 1;
 /// Corrupt files can make sled abort the process. After this many deaths in a row, the table counts as corrupt.
 const CRASHED_OPENS_MAX: u64 = 2;
+/// Writing a large table takes about this much memory.
+const WRITING_BYTES: u64 = 48 << 20;
 
 /// Derives the key that authenticates the index from a secret of the node.
 pub fn derive_index_key(secret: &[u8]) -> Zeroizing<[u8; 32]> {
@@ -113,7 +115,7 @@ impl TableDir {
         fill: impl FnOnce(&mut TableWriter) -> Result<T, E>,
         verify: impl FnOnce(&Table, T) -> Result<(), E>,
     ) -> Result<Arc<Table>, E> {
-        let TableOptions { dir, engine, inline_bytes_max, .. } = &self.options;
+        let TableOptions { dir, engine, inline_bytes_max, cache_bytes, .. } = &self.options;
         let mut current = self.current.lock();
         self.disk.create_dir_all(dir)?;
         let last = self.disk.list(dir)?.iter().filter_map(|name| name.parse::<u64>().ok()).max();
@@ -121,8 +123,17 @@ impl TableDir {
         self.last_number.store(number, Ordering::Relaxed);
         let path = dir.join(number.to_string());
 
+        // The old cache is about to be dropped, so its coldest pages make room for the work. A table that fits stays
+        // cached, because its lookups must not need the disk.
+        let resize_old_cache = |bytes| {
+            if let Some(old) = current.upgrade().filter(|old| old.bytes() > *cache_bytes) {
+                old.cache.set_capacity(bytes);
+            }
+        };
+
         let write = || {
             let store = engine.open(&*self.disk, &path, OpenMode::CreateNew)?;
+            resize_old_cache(cache_bytes.saturating_sub(WRITING_BYTES).max(cache_bytes / 4));
             let mut writer = TableWriter::new(store, *inline_bytes_max).durable();
             let filled = fill(&mut writer)?;
             let written = writer.finish()?;
@@ -134,7 +145,10 @@ impl TableDir {
             self.disk.replace(&dir.join(INDEX_FILE), &self.encode_index(number, &table.index))?;
             Ok::<_, E>(table)
         };
-        let table = write().inspect_err(|_| drop(engine.remove(&*self.disk, &path)))?;
+        let table = write().inspect_err(|_| {
+            resize_old_cache(*cache_bytes);
+            let _ = engine.remove(&*self.disk, &path);
+        })?;
 
         self.remove_leftovers(Some(number));
         *current = Arc::downgrade(&table);

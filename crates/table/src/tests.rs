@@ -178,16 +178,39 @@ fn table_that_fits_is_served_without_the_disk_except_for_large_values() {
     assert!(misses.eq((204..=255).step_by(4)));
 }
 
-#[test]
-fn small_cache_stays_within_its_size() {
-    let table = store(&simulate(&SimDisk::new(), 70_000), &sample()).unwrap();
+/// Reads every record, and returns the bytes that stay cached.
+fn fill_cache(table: &Table) -> usize {
     for number in 0..=255 {
         table.get(&key(number), ReadMode::Blocking).unwrap();
     }
+    count_cached_bytes(table)
+}
 
+fn count_cached_bytes(table: &Table) -> usize {
     let cached = (0..=255).filter_map(|number| table.get(&key(number), ReadMode::CachedOnly).ok()??);
-    let bytes: usize = cached.map(|value| value.len()).sum();
+    cached.map(|value| value.len()).sum()
+}
+
+#[test]
+fn small_cache_stays_within_its_size() {
+    let bytes = fill_cache(&store(&simulate(&SimDisk::new(), 70_000), &sample()).unwrap());
     assert!((40_000..=70_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn cache_shrinks_during_a_replacement_unless_the_table_fits() {
+    for (cache_bytes, fits) in [(100_000, false), (400_000, true)] {
+        let dir = simulate(&SimDisk::new(), cache_bytes);
+        let table = store(&dir, &sample()).unwrap();
+        let before = fill_cache(&table);
+
+        let check_and_fail = |_: &Table, during| {
+            assert!(if fits { during == before } else { (1..=25_000).contains(&during) }, "{during} of {before}");
+            Err(io::Error::other("rejected"))
+        };
+        assert!(dir.replace(Bytes::new(), |_| Ok(count_cached_bytes(&table)), check_and_fail).is_err());
+        assert!(fill_cache(&table) > 70_000);
+    }
 }
 
 /// Returns whether the table was found to be corrupt.
