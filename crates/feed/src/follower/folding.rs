@@ -159,6 +159,7 @@ impl FollowerCore {
         }
 
         let now = self.parts.clock.monotonic();
+        let was_spilling = self.folding.spill.is_some();
         if let Some(spilled) = take_result(&mut self.folding.spill) {
             self.finish_spill(spilled, offload);
         }
@@ -167,19 +168,13 @@ impl FollowerCore {
         let may_fold = !yields_turn && Arc::strong_count(&self.folding.snapshot_turn) == 1;
 
         if self.folding.spill.is_none() {
-            if may_fold && self.folding.is_fold_due(now, self.options.snapshot_every_bytes) {
-                self.rearrange(offload, Propagated::freeze_overlay);
-                let log_bytes = std::mem::take(&mut self.folding.waiting_bytes);
-                self.folding.fold = Some(Fold {
-                    frozen: self.held.clone(),
-                    log_bytes,
-                    running: None,
-                    start_at: now,
-                    has_failed: false,
-                });
-                self.folding.runs = 0;
-            } else {
+            if !may_fold || !self.folding.is_fold_due(now, self.options.snapshot_every_bytes) {
                 self.start_spill_if_due(offload);
+            } else if !was_spilling && self.folding.may_spill && self.held.state.overlay_bytes() > OVERLAY_BYTES_MIN {
+                // The fold would keep this overlay in memory until it ends.
+                self.start_spill(offload);
+            } else {
+                self.freeze_for_fold(now, offload);
             }
         }
         if may_fold {
@@ -240,12 +235,16 @@ impl FollowerCore {
         let is_due = self.held.state.overlay_bytes() > bytes_max.min(self.options.snapshot_every_bytes / 8);
         let is_urgent = || self.held.state.overlay_bytes() > self.parts.tables.scratch().memory_bytes_max;
         if is_due && (self.folding.may_spill || is_urgent()) && self.folding.runs < RUNS_MAX {
-            self.rearrange(offload, Propagated::freeze_overlay);
-            let scratch = self.parts.tables.scratch();
-            let layers = self.held.state.layers().to_vec();
-            self.folding.spill = Some(run_blocking(offload, move || scratch.spill(&layers)));
-            self.folding.runs += 1;
+            self.start_spill(offload);
         }
+    }
+
+    fn start_spill(&mut self, offload: &dyn Offload) {
+        self.rearrange(offload, Propagated::freeze_overlay);
+        let scratch = self.parts.tables.scratch();
+        let layers = self.held.state.layers().to_vec();
+        self.folding.spill = Some(run_blocking(offload, move || scratch.spill(&layers)));
+        self.folding.runs += 1;
     }
 
     fn finish_spill(&mut self, spilled: io::Result<Arc<dyn Layer>>, offload: &dyn Offload) {
@@ -257,6 +256,14 @@ impl FollowerCore {
                 self.folding.may_spill = false;
             }
         }
+    }
+
+    fn freeze_for_fold(&mut self, now: Duration, offload: &dyn Offload) {
+        self.rearrange(offload, Propagated::freeze_overlay);
+        let log_bytes = std::mem::take(&mut self.folding.waiting_bytes);
+        self.folding.fold =
+            Some(Fold { frozen: self.held.clone(), log_bytes, running: None, start_at: now, has_failed: false });
+        self.folding.runs = 0;
     }
 
     fn start_fold_if_due(&mut self, now: Duration, offload: &dyn Offload) {
