@@ -133,12 +133,9 @@ pub(crate) struct Holding {
     /// True if the client requested this version by number. It is then assumed to keep using the version even after it
     /// reads another one.
     pub(crate) is_pinned: bool,
-    /// Since when the client has reported that the value works.
+    /// Boxed, because most holdings are known only from lookups.
     #[serde(skip)]
-    pub(crate) working_since: Option<Duration>,
-    /// Since when the client has reported that it has the value.
-    #[serde(skip)]
-    reported_since: Option<Duration>,
+    reported: Option<Box<ReportedUse>>,
     /// The value was only written to a file.
     #[serde(skip)]
     pub(crate) is_untried: bool,
@@ -148,6 +145,13 @@ pub(crate) struct Holding {
     sequence: u64,
     #[serde(skip)]
     known: RefCell<Option<KnownStatus>>,
+}
+
+#[derive(Clone)]
+struct ReportedUse {
+    /// Since when the client has reported that it has the value.
+    since: Duration,
+    working_since: Option<Duration>,
 }
 
 /// Saves an edge from reading a secret from disk again until it changes.
@@ -176,13 +180,17 @@ impl Holding {
             tag,
             last_seen,
             is_pinned: false,
-            working_since: None,
-            reported_since: None,
+            reported: None,
             is_untried: false,
             reread_at: None,
             sequence: 0,
             known: RefCell::default(),
         }
+    }
+
+    /// Since when the client has reported that the value works.
+    pub(crate) fn working_since(&self) -> Option<Duration> {
+        self.reported.as_ref()?.working_since
     }
 
     /// Returns whether the held version is the secret's current one, or `None` if it was destroyed. The versions of a
@@ -228,7 +236,7 @@ impl Holder {
         let holdings = secrets.flat_map(|(secret, held)| held.iter().map(move |holding| (*secret, holding)));
         holdings.filter_map(move |(secret, holding)| {
             let consumer = key.consumer.clone()?;
-            let started = holding.reported_since?;
+            let started = holding.reported.as_ref()?.since;
             Some(Run { consumer, program: self.program, secret, tag: holding.tag, started, until, state })
         })
     }
@@ -348,9 +356,10 @@ impl Holders {
             let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));
             let is_working = report.tags[&new.tag];
             let working_since =
-                if is_working { Some(old.and_then(|old| old.working_since).unwrap_or(now.monotonic)) } else { None };
-            let reported_since = old.and_then(|old| old.reported_since).or(Some(now.monotonic));
-            has_changed |= holder.add(secret, Holding { working_since, reported_since, ..new });
+                if is_working { Some(old.and_then(Holding::working_since).unwrap_or(now.monotonic)) } else { None };
+            let since = old.and_then(|old| old.reported.as_ref()).map_or(now.monotonic, |old| old.since);
+            let reported = Some(Box::new(ReportedUse { since, working_since }));
+            has_changed |= holder.add(secret, Holding { reported, ..new });
         }
 
         holder.has_reported = is_identified;

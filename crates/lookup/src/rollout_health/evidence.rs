@@ -83,8 +83,7 @@ impl Soak {
     fn add_instance(&self, all: &mut Instances, key: &Reader, holder: &Holder, held: &[Holding]) {
         let now = self.now.monotonic;
         let is_running = key.origin.pid.is_some();
-        let working_since =
-            held.iter().find(|holding| Some(holding.tag) == self.tag).and_then(|holding| holding.working_since);
+        let working_since = held.iter().find(|holding| Some(holding.tag) == self.tag).and_then(Holding::working_since);
         if holder.is_following(now) {
             let state = working_since.map_or(ReaderState::Following, |since| self.judge(since, holder.reported_at));
             all.slowest_follower = Some(all.slowest_follower.map_or(state, |other| other.min(state)));
@@ -93,7 +92,7 @@ impl Soak {
         for holding in held.iter().filter(|holding| !holding.is_pinned) {
             let is_exec = is_running && key.origin.kind == ReaderKind::Exec && holder.has_reported;
             // If the process started before this node did, measure its lifetime from the node's start.
-            let survival = self.judge(holding.working_since.unwrap_or_default(), now);
+            let survival = self.judge(holding.working_since().unwrap_or_default(), now);
             let is_candidate = Some(holding.tag) == self.tag;
             all.has_untried_file |= is_candidate && holding.is_untried;
             all.has_service |= is_exec && !is_candidate && survival == ReaderState::Proven;
