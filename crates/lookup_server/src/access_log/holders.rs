@@ -10,6 +10,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    thread,
     time::Duration,
 };
 
@@ -91,11 +92,20 @@ impl HolderFile {
 
     /// Saves the holders if they have changed, and always at shutdown.
     pub(super) fn save(&self, serving: &Serving, is_shutdown: bool) -> JobResult {
-        let accesses = serving.collect_accesses();
-        let changes = accesses.holders.changes;
-        if !is_shutdown && changes == self.saved_changes.load(Ordering::Relaxed) {
+        if !is_shutdown && serving.collect_accesses().holders.changes == self.saved_changes.load(Ordering::Relaxed) {
             return Ok(Outcome::Done);
         }
+
+        // The buffers take megabytes, which mimalloc would keep for each pooled thread that has done this.
+        thread::scope(|scope| {
+            let writer = thread::Builder::new().spawn_scoped(scope, || self.write_file(serving, is_shutdown))?;
+            writer.join().map_err(|_| "its thread has panicked")?
+        })
+    }
+
+    fn write_file(&self, serving: &Serving, is_shutdown: bool) -> JobResult {
+        let accesses = serving.collect_accesses();
+        let changes = accesses.holders.changes;
 
         // Encode under the lock, and write without it.
         let saved = SavedHolders {
