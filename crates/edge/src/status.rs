@@ -123,9 +123,10 @@ impl StatusSource {
 
         let has_failed_fold = matches!(&*follower, FollowerHealth::Running(status) if status.borrow().has_failed_fold);
         problems.extend(has_failed_fold.then(|| TABLE_UNWRITTEN.to_owned()));
-        let unstored = serving.unstored_state().filter(|_| !self.only_relays);
-        let is_unreadable =
-            unstored.is_some_and(|newer| newer.layers().iter().any(|layer| layer.describe_failure().is_some()));
+        let is_unreadable = !self.only_relays
+            && serving
+                .unstored_state()
+                .is_some_and(|newer| newer.layers().iter().any(|layer| layer.describe_failure().is_some()));
         problems.extend(is_unreadable.then(|| UNREADABLE.to_owned()));
 
         let clock_behind = serving.clock_behind();

@@ -76,7 +76,10 @@ pub(crate) fn prepare(
     let id = permitted.id;
     let fallback = permitted.secret.current;
     let row = register_reader(serving, query, permitted, &chosen, delivery);
-    if let Some(row) = row.as_ref().filter(|_| version == fallback && rollout.is_none()) {
+    if let Some(row) = &row
+        && version == fallback
+        && rollout.is_none()
+    {
         *row.current_as_of.lock() = basis.clone().map(Box::new);
     }
 

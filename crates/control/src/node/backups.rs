@@ -9,7 +9,7 @@ use state::record::LastBackupRecord;
 pub(crate) struct Backups {
     /// The interval of the schedule, if there is one.
     pub(crate) every: Option<Duration>,
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     /// The monotonic time at which a file was last deleted for space.
     pub(crate) shortened_at: Mutex<Option<Duration>>,
     own: Mutex<Option<LastBackupRecord>>,
@@ -19,7 +19,7 @@ impl Backups {
     pub(crate) fn new(config: &SnapshotsConfig) -> Self {
         Self {
             every: config.every.duration(),
-            folder: config.folder.clone(),
+            dir: config.folder.clone(),
             shortened_at: Mutex::default(),
             own: Mutex::default(),
         }

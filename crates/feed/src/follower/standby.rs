@@ -170,7 +170,7 @@ impl FollowerCore {
 
     pub(super) fn time_installation(&self) -> Option<TimedIo> {
         let has_readers = !self.is_standby() && (self.published.is_some() || self.relay.is_some());
-        self.handoff.as_ref().filter(|_| has_readers).map(|handoff| handoff.installation.start())
+        if has_readers { Some(self.handoff.as_ref()?.installation.start()) } else { None }
     }
 
     /// Returns the disk for work that takes many operations.

@@ -148,7 +148,8 @@ impl Propagated {
     /// Returns the stack if the records under this key or prefix are in it.
     #[inline]
     pub(super) fn stack_for(&self, key: &[u8]) -> Option<&Stack> {
-        self.stack().filter(|_| Keyspace::is_paged(key))
+        let stack = self.stack()?;
+        Keyspace::is_paged(key).then_some(stack)
     }
 
     pub fn is_layered(&self) -> bool {

@@ -37,7 +37,7 @@ pub(super) fn choose_file(core: &Core, message: &v1::RecoverSecretsRequest) -> R
         return Ok(message.file.clone());
     }
 
-    let files = Directory::new(core.backups.folder.clone(), core.cluster, core.node).list_backups(core.clock.wall());
+    let files = Directory::new(core.backups.dir.clone(), core.cluster, core.node).list_backups(core.clock.wall());
     let chosen = files.iter().filter(|file| file.time.get() <= message.at_ms).max_by_key(|file| file.progress());
     chosen.map(|file| file.name.format()).ok_or_else(|| {
         let oldest = files.iter().map(|file| file.time.get()).min().map(runtime::date_in_millis);
@@ -47,9 +47,9 @@ pub(super) fn choose_file(core: &Core, message: &v1::RecoverSecretsRequest) -> R
 }
 
 fn describe_missing(core: &Core, what: &str) -> ApiError {
-    let folder = core.backups.folder.display();
+    let dir = core.backups.dir.display();
     let advice = "Copy a backup into a subdirectory of it, and name that file";
-    ApiError::new(ErrorKind::NotFound, format!("{folder} on {} has {what}. {advice}", core.name))
+    ApiError::new(ErrorKind::NotFound, format!("{dir} on {} has {what}. {advice}", core.name))
 }
 
 fn reject_file(error: impl Into<BackupError>) -> ApiError {
@@ -93,7 +93,7 @@ impl Source {
         let secret =
             if message.secret.is_empty() { None } else { Some(parse::name("secret", message.secret.clone())?) };
 
-        let path = core.backups.folder.join(file);
+        let path = core.backups.dir.join(file);
         if !path.is_file() {
             return Err(describe_missing(core, "no such file"));
         }
