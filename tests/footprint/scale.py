@@ -244,10 +244,9 @@ def measure_reseal(plan: Plan, fleet: Fleet, edges: list[Node]) -> Iterator[Row]
 
 LARGE_SECTIONS: dict[str, Callable[[Plan, Fleet, list[Node]], Iterator[Row]]] = {
     "sync": measure_sync,
-    # The holders that the lookups leave behind would add to the cost of the writes.
-    "writes": measure_writes,
     "restart": measure_restart,
     "lookups": measure_lookups,
+    "writes": measure_writes,
     "reseal": measure_reseal,
 }
 
