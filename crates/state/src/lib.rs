@@ -86,7 +86,7 @@ pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKi
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
     BUCKETS, Basis, BucketSizes, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode, RecordError,
-    ServedState, bucket_hash, merge_entries, state_root_of_buckets,
+    ServedState, bucket_hash, find_in_layers, merge_entries, state_root_of_buckets,
 };
 pub use reads::{Read, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};

@@ -29,7 +29,7 @@ use types::{ChainId, Generation, Hash, Position, UnixMillis, debug_invariant};
 pub use accept::ChainError;
 pub use buckets::{BUCKETS, BucketSizes, bucket_hash, state_root_of_buckets};
 pub use changed::Basis;
-pub use layers::{Entries, Layer, ReadError, ReadMode};
+pub use layers::{Entries, Layer, ReadError, ReadMode, find_in_layers};
 pub use merge::merge_entries;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content};

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use crate::format::{PAGE_BYTES, Page};
@@ -78,6 +78,25 @@ impl Cache {
         queue.pages.push_back((number, weight));
         // The page alone may exceed the capacity.
         self.evict(&mut queue);
+    }
+
+    /// Evicts the pages with a lower number, and returns their buffers.
+    pub(crate) fn evict_below(&self, number: usize) -> Vec<Bytes> {
+        let Queue { pages, bytes, .. } = &mut *self.queue.lock();
+        let mut buffers = Vec::new();
+        pages.retain(|&(cached, weight)| {
+            if cached < number {
+                buffers.extend(self.slots[cached].lock().page.take().map(|page| page.0));
+                *bytes -= weight;
+            }
+            cached >= number
+        });
+        buffers
+    }
+
+    /// The next page is copied into `buffer`, unless somebody still reads it.
+    pub(crate) fn reuse(&self, buffer: Bytes) {
+        self.queue.lock().spare = buffer.try_into_mut().ok();
     }
 
     fn evict(&self, queue: &mut Queue) {

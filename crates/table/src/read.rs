@@ -1,4 +1,8 @@
 //! Finds records in a table.
+//!
+//! A new table that fits into its cache takes over from its *predecessors*, the layers that were folded into it. While
+//! it is preloaded in key order, it evicts their pages behind it, and reads from them what it has not cached yet. So
+//! every record stays in memory, but not twice.
 
 use std::{
     fmt::Display,
@@ -17,6 +21,11 @@ use crate::{
 
 /// An open sled takes about this much memory. A smaller table closes it once everything is cached.
 const CLOSED_TABLE_BYTES_MAX: u64 = 8 << 20;
+/// A preload evicts from the predecessors in about this many steps.
+const EVICTION_STEPS: usize = 128;
+
+/// Oldest first.
+type Layers = Arc<[Arc<dyn Layer>]>;
 
 pub struct Table {
     store: Mutex<Option<Arc<dyn Store>>>,
@@ -24,6 +33,7 @@ pub struct Table {
     pub(crate) cache: Cache,
     /// The weight of the pages that lookups read.
     paged_bytes: u64,
+    predecessors: Mutex<Option<Layers>>,
     failure: OnceLock<String>,
 }
 
@@ -37,6 +47,7 @@ impl Table {
             cache: Cache::new(index.pages.len()),
             index,
             paged_bytes,
+            predecessors: Mutex::default(),
             failure: OnceLock::new(),
         }
     }
@@ -59,20 +70,54 @@ impl Table {
         &self.index.meta
     }
 
+    /// Reads from `layers` until [`Self::preload`] has finished. They must amount to this table's paged records.
+    pub fn take_over_from(&self, layers: &[Arc<dyn Layer>]) {
+        if self.fits_cache() {
+            *self.predecessors.lock() = Some(layers.into());
+        }
+    }
+
     /// Fills the cache, if the whole table fits. A failure marks the table.
     pub fn preload(&self) {
-        let Index { pages, stored_bytes, .. } = &self.index;
-        let capacity = self.cache.capacity();
-        if self.paged_bytes > capacity {
+        if !self.fits_cache() {
             return;
         }
 
-        let has_large_values = *stored_bytes > pages.iter().map(|page| u64::from(page.location.len)).sum();
-        let may_close = !has_large_values && *stored_bytes <= capacity.min(CLOSED_TABLE_BYTES_MAX);
-        let mut wanted = (0..pages.len()).filter(|number| may_close || Keyspace::is_paged(&pages[*number].bound));
-        if wanted.all(|number| self.read_page(number, ReadMode::Blocking).is_ok()) && may_close {
+        let may_close = self.may_close();
+        let predecessors = self.predecessors.lock().clone().unwrap_or_default();
+        let pages_per_step = self.index.pages.len().div_ceil(EVICTION_STEPS);
+        let mut buffers = Vec::new();
+        let wanted =
+            self.index.pages.iter().enumerate().filter(|(_, page)| may_close || Keyspace::is_paged(&page.bound));
+        for (number, page) in wanted {
+            if let Some(buffer) = buffers.pop() {
+                self.cache.reuse(buffer);
+            }
+            if self.read_page(number, ReadMode::Blocking).is_err() {
+                return;
+            }
+
+            // The predecessors keep the keys of this page too, because a scan may step from it to the next.
+            if number % pages_per_step == 0 {
+                buffers = predecessors.iter().flat_map(|layer| layer.evict_below(&page.bound)).collect();
+            }
+        }
+
+        self.predecessors.lock().take();
+        if may_close {
             self.store.lock().take();
         }
+    }
+
+    fn fits_cache(&self) -> bool {
+        self.paged_bytes <= self.cache.capacity()
+    }
+
+    /// Whether a preload caches everything, and then closes the store.
+    fn may_close(&self) -> bool {
+        let Index { pages, stored_bytes, .. } = &self.index;
+        let is_small = *stored_bytes <= self.cache.capacity().min(CLOSED_TABLE_BYTES_MAX);
+        is_small && *stored_bytes == pages.iter().map(|page| u64::from(page.location.len)).sum::<u64>()
     }
 
     /// Reads all records in key order.
@@ -100,6 +145,45 @@ impl Table {
         let pages = &self.index.pages;
         let above = pages.partition_point(|page| *page.bound <= *key);
         above.checked_sub(1).filter(|number| pages[*number].bound.first() == key.first()).ok_or(above)
+    }
+
+    fn find_record(&self, key: &Key, mode: ReadMode) -> Result<Option<Option<Bytes>>, ReadError> {
+        let Ok(number) = self.find_page(key.as_bytes()) else { return Ok(None) };
+        let page = self.read_page(number, mode)?;
+        let Ok(slot) = self.require(page.search(key.as_bytes()))? else { return Ok(None) };
+
+        let (_, stored) = self.require(page.read_entry(slot))?;
+        self.read_value(&page, stored, mode).map(Some)
+    }
+
+    fn scan_pages<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, mode: ReadMode) -> Entries<'a> {
+        let after = after.filter(|after| *after >= prefix);
+        let (Ok(next_page) | Err(next_page)) = self.find_page(after.unwrap_or(prefix));
+        let mut scan = Scan { table: self, prefix, after, mode, next_page, page: Page(Bytes::new()), slots: 0..0 };
+        Box::new(std::iter::from_fn(move || scan.next_entry().transpose()))
+    }
+
+    /// Their resident records are outdated, and a bulk read would keep them alive for long.
+    fn predecessors_for(&self, key: &[u8], mode: ReadMode) -> Option<Layers> {
+        if mode == ReadMode::Bulk || !Keyspace::is_paged(key) { None } else { self.predecessors.lock().clone() }
+    }
+
+    fn find_next_entry(
+        &self,
+        predecessors: &Layers,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        mode: ReadMode,
+    ) -> Result<Option<(Key, Option<Bytes>)>, ReadError> {
+        if let Ok(cached) = self.scan_pages(prefix, after, ReadMode::CachedOnly).next().transpose() {
+            return Ok(cached);
+        }
+
+        let sources = predecessors.iter().rev().map(|layer| layer.scan(prefix, after, ReadMode::CachedOnly));
+        match state::merge_entries(sources.collect()).next().transpose() {
+            Ok(found) => Ok(found.map(|(key, value)| (key, Some(value)))),
+            Err(_) => self.scan_pages(prefix, after, mode).next().transpose(),
+        }
     }
 
     fn read_page(&self, number: usize, mode: ReadMode) -> Result<Page, ReadError> {
@@ -150,19 +234,39 @@ impl Table {
 
 impl Layer for Table {
     fn get(&self, key: &Key, mode: ReadMode) -> Result<Option<Option<Bytes>>, ReadError> {
-        let Ok(number) = self.find_page(key.as_bytes()) else { return Ok(None) };
-        let page = self.read_page(number, mode)?;
-        let Ok(slot) = self.require(page.search(key.as_bytes()))? else { return Ok(None) };
+        match self.find_record(key, ReadMode::CachedOnly) {
+            Err(ReadError::NotCached) => {}
+            cached => return cached,
+        }
 
-        let (_, stored) = self.require(page.read_entry(slot))?;
-        self.read_value(&page, stored, mode).map(Some)
+        if let Some(predecessors) = self.predecessors_for(key.as_bytes(), mode)
+            && let Ok(found) = state::find_in_layers(&predecessors, key, ReadMode::CachedOnly)
+        {
+            return Ok(found.map(Some));
+        }
+        self.find_record(key, mode)
     }
 
     fn scan<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, mode: ReadMode) -> Entries<'a> {
-        let after = after.filter(|after| *after >= prefix);
-        let (Ok(next_page) | Err(next_page)) = self.find_page(after.unwrap_or(prefix));
-        let mut scan = Scan { table: self, prefix, after, mode, next_page, page: Page(Bytes::new()), slots: 0..0 };
-        Box::new(std::iter::from_fn(move || scan.next_entry().transpose()))
+        let Some(predecessors) = self.predecessors_for(prefix, mode) else {
+            return self.scan_pages(prefix, after, mode);
+        };
+
+        // Each entry is searched again, because a preload may pass the scan at any time.
+        let mut last: Option<Key> = None;
+        Box::new(std::iter::from_fn(move || {
+            let after = last.as_ref().map(Key::as_bytes).or(after);
+            let entry = self.find_next_entry(&predecessors, prefix, after, mode).transpose()?;
+            Some(entry.inspect(|(key, _)| last = Some(key.clone())))
+        }))
+    }
+
+    fn evict_below(&self, key: &[u8]) -> Vec<Bytes> {
+        if self.may_close() {
+            return Vec::new();
+        }
+        let (Ok(number) | Err(number)) = self.find_page(key);
+        self.cache.evict_below(number)
     }
 
     fn bytes(&self) -> u64 {

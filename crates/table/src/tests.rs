@@ -1,4 +1,12 @@
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use disk::RealDisk;
@@ -8,8 +16,8 @@ use seams::{
     sim::{DiskFaults, SimDisk, SimEntropy},
 };
 use state::{
-    BucketSizes, ChainHead, Change, ChangeSet, Key, Layer, Propagated, ReadError, ReadMode, TypedKey, guard_reads,
-    merge_entries,
+    BucketSizes, ChainHead, Change, ChangeSet, Entries, Key, Keyspace, Layer, Propagated, ReadError, ReadMode,
+    TypedKey, guard_reads, merge_entries,
 };
 use types::{Generation, NodeId, Position, Revision, SecretId, StoreId, UnixMillis, ValueId};
 
@@ -70,6 +78,7 @@ enum Step {
     Freeze,
     Spill,
     Fold,
+    FoldAndPreload,
     Restart,
     Snapshot,
 }
@@ -78,7 +87,14 @@ fn any_step() -> impl Strategy<Value = Step> {
     let length = prop_oneof![8 => 1..3000_usize, 1 => 16_200..16_400_usize];
     prop_oneof![
         prop::collection::btree_map(0..96_u8, prop::option::weighted(0.7, length), 1..30).prop_map(Step::Write),
-        prop::sample::select(vec![Step::Freeze, Step::Spill, Step::Fold, Step::Restart, Step::Snapshot]),
+        prop::sample::select(vec![
+            Step::Freeze,
+            Step::Spill,
+            Step::Fold,
+            Step::FoldAndPreload,
+            Step::Restart,
+            Step::Snapshot
+        ]),
     ]
 }
 
@@ -136,7 +152,14 @@ proptest! {
                     layered.replace_layers(count - 1..count, dir.scratch().spill(layered.layers()).unwrap());
                 }
                 Step::Freeze | Step::Spill => {}
-                Step::Fold => layered.replace_layers(0..count, store(&dir, &layered).unwrap()),
+                Step::Fold | Step::FoldAndPreload => {
+                    let table = store(&dir, &layered).unwrap();
+                    table.take_over_from(layered.layers());
+                    layered.replace_layers(0..count, table.clone());
+                    if matches!(step, Step::FoldAndPreload) {
+                        table.preload();
+                    }
+                }
                 Step::Restart => {
                     store(&dir, &layered).unwrap();
                     layered = simulate(&disk, cache_bytes).open().unwrap().unwrap().load_state(map.head()).unwrap();
@@ -211,6 +234,71 @@ fn cache_shrinks_during_a_replacement_unless_the_table_fits() {
         assert!(dir.replace(Bytes::new(), |_| Ok(count_cached_bytes(&table)), check_and_fail).is_err());
         assert!(fill_cache(&table) > 70_000);
     }
+}
+
+/// Stands among a table's predecessors, and calls a function before each step of its preload.
+struct Probe<F>(F);
+
+impl<F: Fn() + Send + Sync> Layer for Probe<F> {
+    fn get(&self, _: &Key, _: ReadMode) -> Result<Option<Option<Bytes>>, ReadError> {
+        Ok(None)
+    }
+
+    fn scan<'a>(&'a self, _: &'a [u8], _: Option<&'a [u8]>, _: ReadMode) -> Entries<'a> {
+        Box::new(std::iter::empty())
+    }
+
+    fn bytes(&self) -> u64 {
+        0
+    }
+
+    fn evict_below(&self, _: &[u8]) -> Vec<Bytes> {
+        self.0();
+        Vec::new()
+    }
+}
+
+#[test]
+fn preload_keeps_every_record_cached_but_not_twice() {
+    let small = |number: u8| (key(number), Bytes::from(vec![number; 2000]));
+    let mut expected = Propagated::from_records(ChainHead::default(), (0..=255).map(small));
+    let dir = simulate(&SimDisk::new(), 450_000);
+    let old = store(&dir, &expected).unwrap();
+    old.preload();
+
+    let mut state = old.load_state(expected.head()).unwrap();
+    let changes = (0..=255).step_by(5).map(|number| (number, (number % 3 > 0).then_some(1500)));
+    let set = make_change_set(&expected, &changes.collect());
+    expected.accept(&set).unwrap();
+    state.accept(&set).unwrap();
+    state.freeze_overlay();
+    let new = store(&dir, &state).unwrap();
+
+    let mut paged = read(&expected);
+    paged.retain(|(key, _)| Keyspace::is_paged(key.as_bytes()));
+    let steps = Arc::new(AtomicUsize::new(0));
+    let check = {
+        let (old, new, steps) = (old.clone(), new.clone(), steps.clone());
+        move || {
+            let prefixes: Vec<u8> = (0..=255).filter(|number| Keyspace::is_paged(&[*number])).collect();
+            let scanned = prefixes.chunks(1).flat_map(|prefix| new.scan(prefix, None, ReadMode::CachedOnly));
+            assert!(merge_entries(vec![Box::new(scanned)]).eq(paged.iter().cloned().map(Ok)));
+            for (key, value) in &paged {
+                assert_eq!(new.get(key, ReadMode::CachedOnly), Ok(Some(Some(value.clone()))));
+            }
+            assert!(count_cached_pages(&old) + count_cached_pages(&new) <= old.index.pages.len());
+            steps.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    new.take_over_from(&[state.layers(), &[Arc::new(Probe(check))]].concat());
+    new.preload();
+
+    assert!(steps.load(Ordering::Relaxed) > 20);
+    assert_eq!(Arc::strong_count(&steps), 1, "the predecessors are released");
+}
+
+fn count_cached_pages(table: &Table) -> usize {
+    (0..table.index.pages.len()).filter(|number| table.cache.get(*number).is_some()).count()
 }
 
 /// Returns whether the table was found to be corrupt.

@@ -152,11 +152,6 @@ impl FollowerCore {
         if self.is_standby() || self.held.signed.is_none() {
             return;
         }
-        if std::mem::take(&mut self.folding.needs_preload)
-            && let Some(table) = self.folding.table.clone()
-        {
-            offload.run_bulk(Box::new(move || table.preload()));
-        }
 
         let now = self.parts.clock.monotonic();
         let was_spilling = self.folding.spill.is_some();
@@ -165,6 +160,11 @@ impl FollowerCore {
         }
         let yields_turn = self.folding.is_running() && self.snapshot_due();
         self.finish_fold(now, offload);
+        if std::mem::take(&mut self.folding.needs_preload)
+            && let Some(table) = self.folding.table.clone()
+        {
+            offload.run_bulk(Box::new(move || table.preload()));
+        }
         let may_fold = !yields_turn && Arc::strong_count(&self.folding.snapshot_turn) == 1;
 
         if self.folding.spill.is_none() {
@@ -295,6 +295,7 @@ impl FollowerCore {
                 let count = fold.frozen.state.layers().len();
                 drop(fold);
                 self.folding.table = Some(table.clone());
+                self.folding.needs_preload = true;
                 self.folding.may_spill = true;
                 self.folding.waiting_since = now;
                 self.folding.backoff.reset();
@@ -379,6 +380,6 @@ fn write_table(tables: &TableDir, frozen: &VerifiedState, cancel: &CancellationT
 
     let signed = frozen.signed.as_ref().map(state::Signed::encode);
     let table = tables.replace(head::encode(&state.head(), signed.as_deref()), fill, verify)?;
-    table.preload();
+    table.take_over_from(state.layers());
     Ok(table)
 }

@@ -56,10 +56,25 @@ pub trait Layer: Send + Sync {
         self.bytes()
     }
 
+    /// Gives up the cached pages that hold only keys below `key`, so that the layer's successor can reuse them.
+    fn evict_below(&self, _key: &[u8]) -> Vec<Bytes> {
+        Vec::new()
+    }
+
     /// Returns why a read has failed, if one has.
     fn describe_failure(&self) -> Option<&str> {
         None
     }
+}
+
+/// Returns the record that `layers` amount to. They are ordered oldest first.
+pub fn find_in_layers(layers: &[Arc<dyn Layer>], key: &Key, mode: ReadMode) -> Result<Option<Bytes>, ReadError> {
+    for layer in layers.iter().rev() {
+        if let Some(found) = layer.get(key, mode)? {
+            return Ok(found);
+        }
+    }
+    Ok(None)
 }
 
 fn read_overlaid(content: &Content) -> Option<Bytes> {
@@ -94,7 +109,9 @@ impl Stack {
         match value {
             Some(value) => self.overlay.insert(Content::unhashed(key.clone(), value)),
             // Without this, versions that come and go would fill the memory of an edge that cannot fold.
-            None if self.find_in_layers(key, ReadMode::CachedOnly) == Ok(None) => drop(self.overlay.remove(key)),
+            None if find_in_layers(&self.layers, key, ReadMode::CachedOnly) == Ok(None) => {
+                drop(self.overlay.remove(key))
+            }
             None => self.overlay.insert(Content::tombstone(key.clone())),
         }
     }
@@ -102,17 +119,8 @@ impl Stack {
     pub(super) fn get(&self, key: &Key, mode: ReadMode) -> Result<Option<Bytes>, ReadError> {
         match self.overlay.get(key) {
             Some(content) => Ok(read_overlaid(content)),
-            None => self.find_in_layers(key, mode),
+            None => find_in_layers(&self.layers, key, mode),
         }
-    }
-
-    fn find_in_layers(&self, key: &Key, mode: ReadMode) -> Result<Option<Bytes>, ReadError> {
-        for layer in self.layers.iter().rev() {
-            if let Some(found) = layer.get(key, mode)? {
-                return Ok(found);
-            }
-        }
-        Ok(None)
     }
 
     pub(super) fn scan<'a>(
