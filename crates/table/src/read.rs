@@ -24,7 +24,7 @@ const CLOSED_TABLE_BYTES_MAX: u64 = 8 << 20;
 /// A preload evicts from the predecessors in about this many steps.
 const EVICTION_STEPS: usize = 128;
 
-/// Oldest first.
+/// The oldest layer comes first, as in a state.
 type Layers = Arc<[Arc<dyn Layer>]>;
 
 pub struct Table {

@@ -278,7 +278,9 @@ fn preload_keeps_every_record_cached_but_not_twice() {
     paged.retain(|(key, _)| Keyspace::is_paged(key.as_bytes()));
     let steps = Arc::new(AtomicUsize::new(0));
     let check = {
-        let (old, new, steps) = (old.clone(), new.clone(), steps.clone());
+        let old = old.clone();
+        let new = new.clone();
+        let steps = steps.clone();
         move || {
             let prefixes: Vec<u8> = (0..=255).filter(|number| Keyspace::is_paged(&[*number])).collect();
             let scanned = prefixes.chunks(1).flat_map(|prefix| new.scan(prefix, None, ReadMode::CachedOnly));

@@ -116,7 +116,7 @@ async fn values_corrupted_at_runtime_are_never_served() {
     let mut config = cluster.config(Vec::new());
     config.limits.log_segment_bytes = ByteSize::from_mib(1);
     config.limits.log_bytes_max = ByteSize::from_mib(1);
-    let edge = Edge::start(options(config.clone())).await.unwrap();
+    let edge = Edge::start(options(config)).await.unwrap();
 
     let name = |number: u8| format!("V{number}");
     let mut position = None;
@@ -142,7 +142,8 @@ async fn values_corrupted_at_runtime_are_never_served() {
     tokio::time::timeout(TIMEOUT, written).await.unwrap();
     edge.shutdown(TIMEOUT).await.unwrap();
 
-    let edge = Edge::start(options(config)).await.unwrap();
+    // With the small log, the edge would begin a new table at once, and the corruption could hit that one.
+    let edge = cluster.edge().await;
     corrupt(&find_sled(&cluster.data()).join("db"));
 
     let mut failures = 0;
