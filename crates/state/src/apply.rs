@@ -45,6 +45,7 @@ use std::sync::Arc;
 
 use types::{FeatureLevel, LogIndex, UnixMillis, debug_invariant, mutation, mutation::Mutation};
 
+pub(crate) use access::rule_claims::is_groups_claim;
 use access::{
     consumers, issuer_options, issuers, logins, logouts, members, operators, ownership, read_grants, sessions,
 };
@@ -291,6 +292,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
 
     let reply = dispatch(view, identity, body)?;
     apps::guard::check_allowed_values(view, identity)?;
+    apps::store_orders::update(view)?;
     if let Some(needed) = view.level_of_fields {
         gate::check_level(view, body, needed)?;
     }

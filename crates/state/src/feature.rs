@@ -196,6 +196,8 @@ features! {
     FairUndelete: level 11;
     /// Secrets can be recovered from a backup while the cluster runs.
     BackupRecovery: level 11;
+    /// If another shared store gets one of an app's names, the app keeps the store that had it first.
+    OriginalStores: level 11;
 }
 
 impl Feature {

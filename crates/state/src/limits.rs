@@ -51,6 +51,8 @@ pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
 pub const TOKENS_PER_CONSUMER_MAX: u32 = 16;
 /// Maximum number of risky variable names that one app allows, chosen to fit one record.
 pub const ALLOWED_NAMES_MAX: usize = 200;
+/// Maximum number of names for which one app remembers the order of its shared stores.
+pub const CONTESTED_NAMES_MAX: usize = 1000;
 /// Maximum number of deleted apps that an account can undelete.
 pub const DELETED_APPS_MAX: usize = 100;
 pub const READ_GRANTS_PER_CONSUMER_MAX: usize = 64;

@@ -26,7 +26,7 @@ mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
-pub use apps::{AppRecord, DeletedAppRecord, DeletedAppStore};
+pub use apps::{AppExtras, AppRecord, DeletedAppRecord, DeletedAppStore};
 pub use control::{
     AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
     OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,

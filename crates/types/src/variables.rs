@@ -14,7 +14,8 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. Sources of the same origin have no order. Otherwise one store's writer could replace another store's value.
+//! 1. Sources of the same origin have no fixed order. Otherwise one store's writer could replace another store's value.
+//!    An app [prefers](Variable::prefer) the shared store that had the name first.
 //! 2. A hidden source never takes over from a withheld or conflicting one.
 //! 3. Only a secret in an app's own store can use a name that the app has allowed.
 
@@ -70,7 +71,7 @@ pub struct Variable<T> {
     pub source: Source<T>,
     /// The other secrets with the same origin as `source`.
     pub rivals: Vec<Source<T>>,
-    /// The secrets with a later origin.
+    /// The secrets with a later origin, and those of the shared stores that are not preferred.
     pub hidden: Vec<Source<T>>,
 }
 
@@ -83,6 +84,34 @@ impl<T> Variable<T> {
     /// Returns `source` and its rivals.
     pub fn contenders(&self) -> impl Iterator<Item = &Source<T>> {
         std::iter::once(&self.source).chain(&self.rivals)
+    }
+
+    /// Settles a conflict among shared stores for the sources with the lowest rank. Nothing changes if none has a rank.
+    pub fn prefer(&mut self, rank: impl Fn(&Source<T>) -> Option<usize>) {
+        if self.status != Status::Conflict || self.source.origin != Origin::SharedStore {
+            return;
+        }
+        let Some(best) = self.contenders().filter_map(&rank).min() else { return };
+        let is_best = |source: &Source<T>| rank(source) == Some(best);
+
+        if !is_best(&self.source)
+            && let Some(preferred) = self.rivals.iter_mut().find(|rival| is_best(rival))
+        {
+            std::mem::swap(&mut self.source, preferred);
+        }
+        self.hidden.extend(self.rivals.extract_if(.., |rival| !is_best(rival)));
+        if self.rivals.is_empty() {
+            self.status = Status::Passed;
+        }
+    }
+
+    /// Whether several secrets of the first origin have the name, even if one of them is preferred.
+    pub fn is_contested(&self) -> bool {
+        match self.status {
+            Status::Passed => self.hidden.iter().any(|other| other.origin == self.source.origin),
+            Status::Conflict => true,
+            Status::Withheld(_) => false,
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(super) mod deletion;
 pub(super) mod guard;
+pub(super) mod store_orders;
 
 use types::{
     BindingName, ConsumerRef, Scope, ScopeSet, StoreId, StoreName,

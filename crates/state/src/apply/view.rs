@@ -1,11 +1,15 @@
 //! The state as a handler sees it: the state before the command, overlaid with the handler's own writes.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use types::{
-    AccountId, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId, TokenId,
-    UnixMillis,
+    AccountId, ConsumerRef, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId,
+    TokenId, UnixMillis,
     mutation::{self, Mutation},
 };
 
@@ -18,8 +22,8 @@ use crate::{
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
     record::{
-        AccountRecord, AuthorityRecord, ChangeStamp, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord,
-        StoreRecord, TotalsRecord, UsageRecord,
+        AccountRecord, AuthorityRecord, BindingTarget, ChangeStamp, NodeRecord, RolloutEvent, SecretRecord,
+        SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
     },
 };
 
@@ -157,7 +161,9 @@ impl<'a> View<'a> {
 
     /// The records of one keyspace that this command has written so far. `None` is a deletion.
     pub(crate) fn list_writes(&self, keyspace: Keyspace) -> impl Iterator<Item = (&Key, Option<&[u8]>)> {
-        let written = self.overlay.iter().filter(move |(key, _)| key.as_bytes().first() == Some(&keyspace.number()));
+        let start = (Bound::Included(&[keyspace.number()][..]), Bound::Unbounded);
+        let is_inside = move |(key, _): &(&Key, _)| key.as_bytes().first() == Some(&keyspace.number());
+        let written = self.overlay.range::<[u8], _>(start).take_while(is_inside);
         written.map(|(key, value)| (key, value.as_deref()))
     }
 
@@ -200,6 +206,23 @@ impl<'a> View<'a> {
     pub(crate) fn live_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, Halt> {
         let has_store = self.read(key::Store { store })?.is_some_and(|record| !record.deleting);
         Ok(self.read(key::Secret { store, secret })?.filter(|record| has_store && !record.deleting))
+    }
+
+    /// The targets of a consumer's bindings, including this command's changes to them.
+    pub(crate) fn list_binding_targets(&self, consumer: &ConsumerRef) -> Result<Vec<BindingTarget>, Halt> {
+        let prefix = Prefix::bindings(consumer);
+        let written = self.list_writes(Keyspace::Binding).filter_map(|(key, _)| match key.decode() {
+            Ok(TypedKey::Binding { consumer: owner, name }) if owner == *consumer => Some(name),
+            _ => None,
+        });
+        let names: BTreeSet<_> =
+            self.state.keys_of::<key::Binding>(&prefix).map(|key| key.name).chain(written).collect();
+
+        let mut targets = Vec::new();
+        for name in names {
+            targets.extend(self.read(key::Binding { consumer: consumer.clone(), name })?.map(|binding| binding.target));
+        }
+        Ok(targets)
     }
 
     /// Finds a node, even if it was revoked.

@@ -1,6 +1,6 @@
 //! Apps, since feature level 10.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{
@@ -9,7 +9,7 @@ use types::{
 };
 
 use super::BindingTarget;
-use crate::format::stored;
+use crate::{format::stored, optional::optional_fields};
 
 /// An app, stored under its consumer. Propagated. It exists only while the consumer is bound to the whole `store`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,13 +22,24 @@ pub struct AppRecord {
     /// Whether `exec` fails on a conflict, or without the app's store. False for a migrated app, which has to keep
     /// starting as it did before.
     pub is_strict: bool,
+    #[serde(skip)]
+    pub extras: AppExtras,
 }
-stored!(AppRecord, "an app record");
+stored!(AppRecord, "an app record", optional extras);
+
+optional_fields! {
+    AppExtras {
+        /// The variables that several shared stores have had, each with those stores in the order in which they got
+        /// it. The first that has the name supplies it.
+        1 => store_orders: BTreeMap<String, Vec<StoreId>>, level 11;
+    }
+}
 
 impl AppRecord {
     /// The record that is implied when a consumer is bound to the whole store of its own name.
     pub const fn migrated(store: StoreId) -> Self {
-        Self { store, project: None, environment: None, allowed: BTreeSet::new(), is_strict: false }
+        let extras = AppExtras { store_orders: None };
+        Self { store, project: None, environment: None, allowed: BTreeSet::new(), is_strict: false, extras }
     }
 }
 
@@ -46,7 +57,7 @@ pub struct DeletedAppRecord {
     /// `None` if the store was kept.
     pub store: Option<DeletedAppStore>,
 }
-stored!(DeletedAppRecord, "a deleted app record");
+stored!(DeletedAppRecord, "a deleted app record", optional app.extras);
 
 /// The store that was deleted with an app. An empty store cannot be undeleted, so it is created again from this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -279,6 +279,8 @@ reasons! {
     330 NoDeletedApp { consumer: ConsumerRef }: NotFound, "there is no deleted app {consumer} that can be undeleted";
     331 AppStoreGone { consumer: ConsumerRef }: Precondition,
         "the store of {consumer} was deleted separately, or its secrets have been destroyed";
+    332 TooManyContestedNames { max: usize }: Precondition,
+        "an app would have to remember the original store of more than {max} names; unbind a store that it shares";
 
     // Operator tokens and members.
     400 NoToken { token: TokenId }: NotFound, "no token {token}";

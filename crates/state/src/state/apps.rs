@@ -109,7 +109,16 @@ impl Propagated {
                 }
             }
         }
-        Ok(variables::resolve(sources, &app.map(|app| app.allowed).unwrap_or_default()))
+
+        let Some(app) = app else { return Ok(variables::resolve(sources, &BTreeSet::new())) };
+        let mut variables = variables::resolve(sources, &app.allowed);
+        let orders = app.extras.store_orders.unwrap_or_default();
+        for variable in &mut variables {
+            if let Some(order) = orders.get(&variable.name) {
+                variable.prefer(|source| order.iter().position(|store| *store == source.secret.record.store));
+            }
+        }
+        Ok(variables)
     }
 
     /// Lists the secrets behind a binding: all of them, or those that supply the variable `only`.

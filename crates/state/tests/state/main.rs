@@ -10,6 +10,7 @@ mod generations;
 mod issuers;
 mod mutations;
 mod node_keys;
+mod original_stores;
 mod properties;
 mod rejected;
 mod rollouts;

@@ -63,6 +63,14 @@ impl Property {
         self.field == old.field && self.scope == old.scope && self.secret == old.secret
     }
 
+    pub(super) fn in_scope(self, scope: GrantScope) -> Self {
+        Self { scope, ..self }
+    }
+
+    pub(super) fn given_by_rule(self, made: LogIndex) -> Self {
+        Self { unlogged: Some(Unlogged::RuleEdition(made)), ..self }
+    }
+
     pub(super) fn into_addition(self) -> AuditChange {
         let Self { scope, secret, object, field, value, .. } = self;
         AuditChange { scope, secret, object, field: field.to_owned(), before: None, after: Some(value) }
@@ -267,6 +275,12 @@ fn describe_app(view: &View<'_>, consumer: ConsumerRef) -> Properties {
     let mut properties = Vec::from_iter(app.project.map(|project| object.text("project", project)));
     properties.extend(app.environment.map(|environment| object.text("environment", environment)));
     properties.extend(app.allowed.iter().map(|name| object.text(AuditField::ALLOWED_VARIABLE.name, name)));
+    for (name, order) in app.extras.store_orders.unwrap_or_default() {
+        let Some(original) = order.first() else { continue };
+        // The auditor of the app's store may not know the shared stores.
+        let property = object.text("original_store", format!("{name} from {}", find_store_name(view, *original)?));
+        properties.push(property.in_scope(GrantScope::whole(object.scope.account())));
+    }
     Ok(properties)
 }
 
