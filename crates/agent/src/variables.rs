@@ -142,7 +142,12 @@ fn resolve(listed: &v1::ListBoundReply) -> BTreeMap<String, Resolved<'_>> {
         Source { name: name.clone(), origin, tag: entry.tag, secret: entry }
     });
 
-    let resolved = variables::resolve(sources, &app.allowed.iter().cloned().collect());
+    let mut resolved = variables::resolve(sources, &app.allowed.iter().cloned().collect());
+    for variable in &mut resolved {
+        if let Some(original) = app.original_bindings.get(&variable.name) {
+            variable.prefer(|source| (source.secret.binding == *original).then_some(0));
+        }
+    }
     resolved.into_iter().map(|variable| (variable.name.clone(), variable)).collect()
 }
 
@@ -215,7 +220,7 @@ impl<'a> Chooser<'a> {
             };
             match source {
                 Ok(entry) => self.add(name.clone(), entry, self.held.contains_key(name.as_str())),
-                Err(_) if is_strict && variable.status == Status::Conflict => {
+                Err(_) if is_strict && stops_start(&variable) => {
                     let message = format!("{name} is ambiguous, because {}", describe_conflict(&variable));
                     return Err(Failure::with_kind(ErrorKind::Precondition, message));
                 }
@@ -309,6 +314,14 @@ impl<'a> Chooser<'a> {
             _ => format!("{skipped}; use `--map {name}={path}` to pass it anyway"),
         }
     }
+}
+
+/// The writer of one shared store can create two spellings of any name, and must not stop the app with that.
+fn stops_start(variable: &Resolved<'_>) -> bool {
+    let Source { origin, secret, .. } = &variable.source;
+    let is_in_one_shared_store =
+        *origin == Origin::SharedStore && variable.rivals.iter().all(|rival| rival.secret.binding == secret.binding);
+    variable.status == Status::Conflict && !is_in_one_shared_store
 }
 
 fn describe_conflict(variable: &Resolved<'_>) -> String {

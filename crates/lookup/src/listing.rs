@@ -182,6 +182,16 @@ fn describe_app(view: &View, consumer: &ConsumerRef) -> Result<Option<v1::BoundA
         app.allowed.retain(|name| allowed.contains(name));
     }
 
+    let mut original_bindings = BTreeMap::new();
+    for (name, order) in app.extras.store_orders.unwrap_or_default() {
+        if let Some(variable) = state.variable(consumer, &name)?
+            && order.contains(&variable.source.secret.record.store)
+            && variable.is_contested()
+        {
+            original_bindings.insert(name, variable.source.secret.binding.into());
+        }
+    }
+
     let bindings = state.list_binding_targets(consumer)?.into_iter();
     let own_bindings = bindings.filter(|(_, target)| target.bound_to() == BoundTo::Store(app.store));
     Ok(Some(v1::BoundApp {
@@ -189,6 +199,7 @@ fn describe_app(view: &View, consumer: &ConsumerRef) -> Result<Option<v1::BoundA
         allowed: app.allowed.into_iter().collect(),
         strict: app.is_strict,
         store_deleted: state.store(app.store)?.is_none(),
+        original_bindings,
     }))
 }
 

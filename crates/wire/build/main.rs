@@ -77,6 +77,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut builder = tonic_prost_build::configure().codec_path("crate::codec::FieldLimitCodec");
     builder = builder.btree_map(".cinnabar.v1.ErrorDetail").btree_map(".cinnabar.v1.AuditEntry");
+    builder = builder.btree_map(".cinnabar.v1.BoundApp");
     for message in &messages {
         let path = format!(".{message}");
         builder = if CARRIERS.contains(&message.as_str()) { builder.skip_debug([path]) } else { builder.bytes(path) };

@@ -17,7 +17,7 @@ fn list_app(names: &[(&str, &str)], strict: bool) -> v1::ListBoundReply {
         own_bindings: strings(&["shop"]),
         allowed: strings(&["NODE_OPTIONS"]),
         strict,
-        store_deleted: false,
+        ..Default::default()
     };
     v1::ListBoundReply { bound: bound(names), app: Some(app), ..Default::default() }
 }

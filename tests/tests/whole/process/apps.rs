@@ -51,7 +51,7 @@ async fn own_value_overrides_shared_one_for_every_reader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conflict_between_shared_stores_is_reported_and_stops_a_start() {
+async fn name_planted_in_a_second_store_is_reported_and_changes_nothing() {
     let cluster = AppCluster::start().await;
     cluster.create_app("shop", "PORT=80\n", "").await;
     cluster.create_store("one", "DB=one\n").await;
@@ -64,15 +64,40 @@ async fn conflict_between_shared_stores_is_reported_and_stops_a_start() {
     let path = format!("/client/v4/accounts/{}/secrets_store/stores/two/secrets", cluster.account);
     let secret = json!([{ "name": "DB", "value": "two", "scopes": ["workers"] }]);
     let response = Rest::new(cluster.fleet.address("control-1"), &ca, &token).request("POST", &path, &secret).await;
-    assert_contains(&response.text(), &["DB is not passed to shop, because these conflict: one/DB, two/DB"]);
+    assert_contains(&response.text(), &["shop will not get two/DB, because it conflicts with one/DB"]);
 
-    cluster.until_prints(&format!("exec shop {} -- /bin/true", cluster.as_reader("shop")), "DB is ambiguous").await;
-    assert_eq!(cluster.print_variables("shop", "", "PORT").await.stdout, "");
+    cluster.expect(0, "newer", "secret set two/DB --wait").await;
+    assert_eq!(cluster.print_variables("shop", "", "DB").await.stdout, "one\n");
+    assert_eq!(cluster.pipe("", &format!("get shop DB --raw {}", cluster.as_reader("shop"))).await.stdout, "one");
     assert_contains(&cluster.pipe("", "--format json doctor").await.stdout, &["variable_conflict"]);
 
     cluster.ok("bind shop DB=two/DB --wait").await;
-    assert_eq!(cluster.print_variables("shop", "", "DB").await.stdout, "two\n");
+    assert_eq!(cluster.print_variables("shop", "", "DB").await.stdout, "newer\n");
     assert!(!cluster.pipe("", "--format json doctor").await.stdout.contains("variable_conflict"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_spellings_in_a_shared_store_do_not_stop_an_app() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "PORT=80\n", "").await;
+    cluster.create_store("shared", "A-B=one\nA_B=two\n").await;
+    cluster.ok("bind shop --store shared --wait").await;
+
+    let run = cluster.print_variables("shop", "", "PORT").await;
+    assert!(run.stdout == "80\n" && run.stderr.contains("A_B"), "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_warns_if_a_plain_consumer_loses_a_variable() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_store("one", "DB=one\nKEY=one\n").await;
+    cluster.create_store("two", "DB=two\n").await;
+    cluster.ok("consumer create worker/web").await;
+    cluster.ok("bind worker/web --store one").await;
+
+    let conflict = |name| format!("{name} is not passed to web, because these conflict: one/{name}, two/{name}");
+    assert_contains(&cluster.expect(0, "", "bind worker/web --store two").await, &[&conflict("DB")]);
+    assert_contains(&cluster.expect(0, "KEY=two\n", "secret import two - --as env").await, &[&conflict("KEY")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

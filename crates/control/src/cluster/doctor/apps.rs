@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use state::{RecordError, State, limits::PAGE_MAX, read_all_pages};
-use types::{join_first, variables::Status};
+use types::{
+    join_first,
+    variables::{Status, Variable},
+};
 use wire::v1::FindingKind;
 
 use crate::core::Core;
@@ -21,11 +24,17 @@ pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
                 cases.push((FindingKind::AppStoreDeleted, format!("{name} has lost its store")));
             }
 
-            let conflicts = state.variables(&consumer)?.into_iter().filter(|found| found.status == Status::Conflict);
-            let conflicts: Vec<_> = conflicts.map(|variable| variable.name).collect();
-            if !conflicts.is_empty() {
-                let seen = format!("{name} has several secrets for {}", join_first(&conflicts, NAMED_MAX));
-                cases.push((FindingKind::VariableConflict, seen));
+            let mut contested = state.variables(&consumer)?;
+            contested.retain(Variable::is_contested);
+            for (status, outcome) in
+                [(Status::Conflict, ""), (Status::Passed, ", and uses the store that had it first")]
+            {
+                let names = contested.iter().filter(|variable| variable.status == status);
+                let names: Vec<_> = names.map(|variable| variable.name.clone()).collect();
+                if !names.is_empty() {
+                    let seen = format!("{name} has several secrets for {}{outcome}", join_first(&names, NAMED_MAX));
+                    cases.push((FindingKind::VariableConflict, seen));
+                }
             }
         }
     }

@@ -201,8 +201,8 @@ pub(super) const KINDS: &[Kind] = &[
         "The version with the new value is not fully deployed or was rolled back, or the value was written to the \
          store directly."),
     warning(FindingKind::VariableConflict,
-        "Two shared stores have the same name, or one store has two spellings of it. `exec` does not start the app, \
-         or starts a migrated app without the variable."),
+        "Two shared stores have the same name, or one store has two spellings of it. Unless the app knows which \
+         store had it first, `exec` skips the variable or does not start the app."),
     warning(FindingKind::AppStoreDeleted,
         "The store was deleted without its app. `exec` does not start the app, or starts a migrated app without its \
          own variables."),

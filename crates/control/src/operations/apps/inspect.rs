@@ -19,7 +19,7 @@ use wire::{
     v1,
 };
 
-use super::view::{AppView, ResolvedApp};
+use super::view::{ResolvedApp, SourceView};
 use crate::{
     api::{
         call::Call,
@@ -88,7 +88,19 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowAppRequest) -> Resul
     require_feature(&state, Feature::Apps, "showing an app")?;
     let app = resolve::app(&state, &caller, &target)?;
 
-    run_scan(move || Ok(AppView { state: &state, caller: &caller, app: &app }.show(&core)?)).await
+    let show = move || {
+        let own_store = Some(app.record.store);
+        let sources = SourceView { state: &state, caller: &caller, consumer: &app.consumer, own_store };
+        Ok(AppView { state: &state, app: &app, sources }.show(&core)?)
+    };
+    run_scan(show).await
+}
+
+/// An app as one caller may see it.
+struct AppView<'a> {
+    state: &'a State,
+    app: &'a ResolvedApp,
+    sources: SourceView<'a>,
 }
 
 impl AppView<'_> {
@@ -99,8 +111,9 @@ impl AppView<'_> {
 
         // A name is visible if one of the secrets that have it is.
         let total = variables.len();
-        variables
-            .retain(|variable| variable.contenders().chain(&variable.hidden).any(|source| self.sees_source(source)));
+        variables.retain(|variable| {
+            variable.contenders().chain(&variable.hidden).any(|source| self.sources.sees_source(source))
+        });
         variables.truncate(VARIABLES_MAX);
 
         let holders = collect_consumer_holders(core, self.state, consumer)?;
@@ -127,8 +140,8 @@ impl AppView<'_> {
         Ok(v1::AppVariable {
             name: variable.name.clone(),
             status: status.into(),
-            sources: variable.contenders().map(|source| self.show_source(source)).collect::<Result<_, _>>()?,
-            hidden: variable.hidden.iter().map(|source| self.show_source(source)).collect::<Result<_, _>>()?,
+            sources: variable.contenders().map(|source| self.sources.show_source(source)).collect::<Result<_, _>>()?,
+            hidden: variable.hidden.iter().map(|source| self.sources.show_source(source)).collect::<Result<_, _>>()?,
         })
     }
 
@@ -136,7 +149,7 @@ impl AppView<'_> {
     fn add_unreadable(&self, reply: &mut v1::ShowAppReply) -> Result<(), RecordError> {
         let consumer = &self.app.consumer;
         for (name, target) in self.state.list_binding_targets(consumer)? {
-            if !self.sees_store(target.store()) {
+            if !self.sources.sees_store(target.store()) {
                 continue;
             }
 
@@ -188,13 +201,13 @@ impl AppView<'_> {
             let is_served =
                 [Some(record.current), record.candidate].contains(&Some(types::Version::new(holder.version)));
             let is_replaced = holder.certain && !in_use.contains(secret);
-            if is_served && !lost && !is_replaced || !self.sees_store(record.store) {
+            if is_served && !lost && !is_replaced || !self.sources.sees_store(record.store) {
                 continue;
             }
 
             outdated.push(v1::OutdatedHolder {
                 variable: (*variable).to_owned(),
-                source: Some(self.show_source(source)?),
+                source: Some(self.sources.show_source(source)?),
                 holder: Some(v1::SecretHolder { lost, ..self.show_holder(holder, record.store) }),
                 current_version: record.current.get(),
             });
@@ -216,7 +229,7 @@ impl AppView<'_> {
         for &store in stores {
             let deleted = self.state.deleted_secret(store, secret)?.map(|deleted| deleted.secret);
             let Some(record) = self.state.secret(store, secret)?.or(deleted) else { continue };
-            if !self.sees_store(store) {
+            if !self.sources.sees_store(store) {
                 return Ok(None);
             }
 
@@ -242,7 +255,7 @@ impl AppView<'_> {
     /// Only those who may read the audit log see which process it is.
     fn show_holder(&self, holder: &v1::SecretHolder, store: StoreId) -> v1::SecretHolder {
         let mut holder = holder.clone();
-        if !self.caller.may(Right::ReadAudit, GrantScope::Store(self.app.consumer.account, store)) {
+        if !self.sources.caller.may(Right::ReadAudit, GrantScope::Store(self.app.consumer.account, store)) {
             holder.instance.clear();
         }
         holder

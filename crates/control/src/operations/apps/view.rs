@@ -1,4 +1,4 @@
-//! Decides how much of an app a caller may see.
+//! Decides how much of an app or consumer a caller may see.
 
 use state::{BoundSecret, GrantScope, RecordError, Right, State, record::AppRecord};
 use types::{
@@ -21,28 +21,31 @@ impl ResolvedApp {
     }
 }
 
-/// An app as one caller may see it.
-pub(super) struct AppView<'a> {
-    pub(super) state: &'a State,
-    pub(super) caller: &'a Caller,
-    pub(super) app: &'a ResolvedApp,
+/// The sources of a consumer's variables, as one caller may see them.
+pub(crate) struct SourceView<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) caller: &'a Caller,
+    pub(crate) consumer: &'a ConsumerRef,
+    /// `None` for a plain consumer.
+    pub(crate) own_store: Option<StoreId>,
 }
 
-impl AppView<'_> {
+impl SourceView<'_> {
     pub(super) fn sees_store(&self, store: StoreId) -> bool {
-        self.caller.sees_store(self.app.consumer.account, store)
+        self.caller.sees_store(self.consumer.account, store)
     }
 
     /// The Deployer of an app's store sees all of the app's bindings, but not what is in a store that they lead to.
     fn sees_bindings(&self) -> bool {
-        self.caller.has_role(Right::Bind, self.app.reach())
+        let may_bind = |store| self.caller.has_role(Right::Bind, GrantScope::Store(self.consumer.account, store));
+        self.own_store.is_some_and(may_bind)
     }
 
     pub(super) fn sees_source(&self, source: &Source<BoundSecret>) -> bool {
         self.sees_store(source.secret.record.store) || source.origin == Origin::Binding && self.sees_bindings()
     }
 
-    pub(super) fn show_source(&self, source: &Source<BoundSecret>) -> Result<v1::VariableSource, RecordError> {
+    pub(crate) fn show_source(&self, source: &Source<BoundSecret>) -> Result<v1::VariableSource, RecordError> {
         let BoundSecret { binding, id, record } = &source.secret;
         let origin = match source.origin {
             Origin::Binding => v1::VariableOrigin::Binding,

@@ -1,4 +1,4 @@
-//! Warns when a change hides, replaces, withholds or removes a variable of an app.
+//! Warns when a change hides, replaces, withholds or removes a variable of an app or a plain consumer.
 //!
 //! The write path compares the variables before and after each command, so every operation and every front end reports
 //! the same warnings. They are advice: a command that is applied at the same moment can show up in them, and a retry
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use state::{
     BoundSecret, CommandBody, Feature, RecordError, State,
-    record::{BindingTarget, BoundTo},
+    record::{AppRecord, BindingTarget, BoundTo},
     target::{SecretEffect, StoreEffect, Target},
 };
 use types::{
@@ -16,7 +16,7 @@ use types::{
     variables::{NameRisk, Origin, Source, Status, Variable, name_variable},
 };
 
-use super::view::{AppView, ResolvedApp};
+use super::view::SourceView;
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
@@ -108,18 +108,26 @@ impl VariableChange {
         let mut warnings = Warnings::default();
         for consumer in self.consumers.iter().take(CONSUMERS_MAX) {
             let app_after = after.app(consumer)?;
-            let Some(record) = app_after.clone().or(self.before.app(consumer)?) else { continue };
-            let app = ResolvedApp { consumer: consumer.clone(), record };
-            let name = caller.sees_store(consumer.account, app.record.store).then(|| name_app(consumer));
+            let app = app_after.clone().or(self.before.app(consumer)?);
+            if app.is_none() && !self.binds_whole_store(after, consumer)? {
+                continue;
+            }
+
+            // Whoever sees a store may list the plain consumers that are bound to it.
+            let own_store = app.as_ref().map(|app| app.store);
+            let is_visible = own_store.is_none_or(|store| caller.sees_store(consumer.account, store));
+            let name = is_visible.then(|| name_app(consumer));
 
             let comparison = Comparison {
-                before: AppView { state: &self.before, caller, app: &app },
-                after: AppView { state: after, caller, app: &app },
+                before: SourceView { state: &self.before, caller, consumer, own_store },
+                after: SourceView { state: after, caller, consumer, own_store },
                 written: self.secrets.as_ref().map_or(&[], |(_, secrets)| secrets),
             };
             let mut sentences = comparison.describe(self.list_names(after, consumer)?)?;
-            sentences.extend(comparison.describe_exposure()?);
-            if app_after.is_none() {
+            if let Some(app) = &app {
+                sentences.extend(comparison.describe_exposure(app)?);
+            }
+            if app.is_some() && app_after.is_none() {
                 sentences.push(format!("{APPS} is now a plain consumer, because it no longer reads its own store"));
             }
             warnings.add(name.as_deref(), sentences);
@@ -130,6 +138,12 @@ impl VariableChange {
             lines.push(format!("only {CONSUMERS_MAX} consumers were checked for hidden or conflicting variables"));
         }
         Ok(lines)
+    }
+
+    /// A consumer with only single bindings, such as a Worker, changes its variables only when somebody names them.
+    fn binds_whole_store(&self, after: &State, consumer: &ConsumerRef) -> Result<bool, RecordError> {
+        let targets = [self.before.list_binding_targets(consumer)?, after.list_binding_targets(consumer)?].concat();
+        Ok(targets.iter().any(|(_, target)| matches!(target, BindingTarget::Store { .. })))
     }
 
     /// Lists the variables that the command's secrets supply to a consumer. `None` stands for all variables.
@@ -160,10 +174,10 @@ fn name_app(consumer: &ConsumerRef) -> String {
     if consumer.kind == ConsumerKind::Worker { consumer.name.to_string() } else { consumer.to_string() }
 }
 
-/// One app before and after a command.
+/// One consumer before and after a command.
 struct Comparison<'a> {
-    before: AppView<'a>,
-    after: AppView<'a>,
+    before: SourceView<'a>,
+    after: SourceView<'a>,
     /// The secrets that the command names. Their writer is warned even if they were hidden before.
     written: &'a [SecretId],
 }
@@ -194,8 +208,8 @@ impl Comparison<'_> {
 
     /// Warns when an app that lets its values load code begins to read another store. Whoever chose those values did not
     /// need a role in that store.
-    fn describe_exposure(&self) -> Result<Option<String>, RecordError> {
-        let ResolvedApp { consumer, record } = self.after.app;
+    fn describe_exposure(&self, record: &AppRecord) -> Result<Option<String>, RecordError> {
+        let consumer = self.after.consumer;
         let loads_code = |name: &&String| NameRisk::of(name) >= Some(NameRisk::Runtime);
         let names: Vec<String> = record.allowed.iter().filter(loads_code).cloned().collect();
         if names.is_empty() || !self.written.is_empty() || self.before.state.app(consumer)?.is_none() {
@@ -238,17 +252,20 @@ impl Comparison<'_> {
             }
             (Status::Withheld(risk), ..) if is_relevant => {
                 let advice = if new.source.origin == Origin::OwnStore && risk != NameRisk::Reserved {
-                    format!(
-                        "Allow it with `cinnabar app allow {} --variable {name}`",
-                        name_app(&self.after.app.consumer)
-                    )
-                } else {
+                    format!("Allow it with `cinnabar app allow {} --variable {name}`", name_app(self.after.consumer))
+                } else if self.after.own_store.is_some() {
                     "An app cannot allow it from this source: use `exec --map`".to_owned()
+                } else {
+                    "Pass it with `exec --map`".to_owned()
                 };
                 format!("{name} is withheld from {APPS}, because it changes how programs run. {advice}")
             }
             (Status::Passed, Some(old), _) => {
                 format!("{APPS} will get {name} from {source} instead of {}", name_source(&self.before, old)?)
+            }
+            (.., Some(hidden)) if hidden.origin == new.source.origin => {
+                let hidden = name_source(&self.after, hidden)?;
+                format!("{APPS} will not get {hidden}, because it conflicts with {source}, which was there first")
             }
             (.., Some(hidden)) => {
                 format!("{APPS} will not get {}, because {source} hides it", name_source(&self.after, hidden)?)
@@ -258,8 +275,8 @@ impl Comparison<'_> {
     }
 }
 
-fn read_variables(view: &AppView<'_>, names: Option<&BTreeSet<String>>) -> Result<Variables, RecordError> {
-    let consumer = &view.app.consumer;
+fn read_variables(view: &SourceView<'_>, names: Option<&BTreeSet<String>>) -> Result<Variables, RecordError> {
+    let consumer = view.consumer;
     let variables = match names {
         None => view.state.variables(consumer)?,
         Some(names) => {
@@ -274,7 +291,7 @@ fn has_same_contenders(one: &Variable<BoundSecret>, other: &Variable<BoundSecret
     one.contenders().map(|source| source.secret.id).eq(other.contenders().map(|source| source.secret.id))
 }
 
-fn name_source(view: &AppView<'_>, source: &Source<BoundSecret>) -> Result<String, RecordError> {
+fn name_source(view: &SourceView<'_>, source: &Source<BoundSecret>) -> Result<String, RecordError> {
     Ok(view.show_source(source)?.describe())
 }
 

@@ -120,20 +120,16 @@ async fn show_exec_export_get_and_dashboard_agree_on_names_and_sources() {
         assert_eq!(read_page(&cluster, &pages, &app).await, shown, "{case:?}");
         let (mut passed, conflicts) = shown;
 
-        // A conflict stops both `exec` and `export`, until a single binding decides it.
+        // Two spellings in the app's own store stop both `exec` and `export`, until a single binding decides.
         for name in conflicts {
+            let code = if ["A-B", "A_B"].iter().all(|spelling| case.stores[0].contains(spelling)) { 5 } else { 0 };
             let run = cluster.print_variables(&app, "", "").await;
-            assert_eq!((run.code, run.stdout.as_str()), (5, ""), "{case:?}");
-            cluster.expect(5, "", &format!("app export {app} {}", cluster.as_reader(&app))).await;
+            assert!(run.code == code && !parse_environment(&run.stdout).contains_key(&name), "{case:?}");
+            cluster.expect(code, "", &format!("app export {app} {}", cluster.as_reader(&app))).await;
 
             let path = format!("{app}/{}", case.stores[0][0]);
-            if name == "2FA" {
-                cluster.ok(&format!("secret delete {app}two/2FA --yes --wait")).await;
-                passed.insert(name, format!("{app}one/2FA"));
-            } else {
-                cluster.ok(&format!("bind {app} {name}={path} --wait")).await;
-                passed.insert(name, path);
-            }
+            cluster.ok(&format!("bind {app} {name}={path} --wait")).await;
+            passed.insert(name, path);
             conflicts_seen += 1;
         }
 
