@@ -205,9 +205,10 @@ impl Launch {
         self.values.iter().any(|entry| entry.variable.name == name)
     }
 
-    /// Drops the largest optional secrets until the rest fit.
+    /// Drops optional secrets until the rest fit: the largest ones of the binding that takes the most room. So the
+    /// writer of one store cannot push out the few values of another.
     fn fit_into(&mut self, budget: &EnvironmentBudget) -> Result<(), Failure> {
-        self.values.sort_by_key(|entry| (!entry.variable.is_required, entry.value.len()));
+        self.sort_by_priority();
         let mut used = budget.used;
         let first_over_limit = self.values.iter().position(|Assignment { variable, value }| {
             used += count_bytes(variable.name.len() + 1 + value.len());
@@ -239,7 +240,22 @@ impl Launch {
         Ok(())
     }
 
-    /// Lists the largest of `values[first..]`, which must be sorted by size.
+    /// Puts the required values first, and keeps those of each binding in the order of their size.
+    fn sort_by_priority(&mut self) {
+        self.values.sort_by_key(|entry| entry.value.len());
+        let mut totals = BTreeMap::<String, usize>::new();
+        let mut ranked = Vec::new();
+        for entry in self.values.drain(..) {
+            let total = totals.entry(entry.variable.binding.clone()).or_default();
+            *total += count_bytes(entry.variable.name.len() + 1 + entry.value.len());
+            ranked.push(((!entry.variable.is_required).then_some(*total), entry));
+        }
+
+        ranked.sort_by_key(|(rank, _)| *rank);
+        self.values.extend(ranked.into_iter().map(|(_, entry)| entry));
+    }
+
+    /// Lists the last of `values[first..]`, which are the largest after [`Self::sort_by_priority`].
     fn name_largest_from(&self, first: usize) -> String {
         let largest = self.values[first..].iter().rev().take(LARGEST_SHOWN);
         largest
@@ -426,6 +442,18 @@ mod tests {
             rejection.to_string().contains("A (64 KiB), C (63 KiB), B (1 KiB). Choose fewer with `--only`"),
             "{rejection}"
         );
+    }
+
+    #[test]
+    fn full_store_does_not_push_out_the_values_of_another() {
+        let budget = EnvironmentBudget { limit: 128 << 10, used: 0, inherited: BTreeMap::new() };
+        let mut launch = launch_with(&[("CA", 45, false), ("A", 35, false), ("B", 35, false), ("C", 35, false)]);
+        for entry in &mut launch.values[1..] {
+            entry.variable.binding = "other".into();
+        }
+
+        launch.fit_into(&budget).unwrap();
+        assert_eq!(launch.environment().map(|(name, _)| name).collect::<Vec<_>>(), ["A", "CA", "B"]);
     }
 
     #[test]
