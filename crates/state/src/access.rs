@@ -35,10 +35,12 @@ pub enum Role {
     Rotator,
     /// Reads metadata, and lists members, tokens and issuer rules. Since feature level 10.
     Reviewer,
+    /// Like `Reviewer`, and reads the audit log. Since feature level 11.
+    Auditor,
 }
 
 impl Role {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::SuperAdministrator,
         Self::Admin,
         Self::Deployer,
@@ -46,6 +48,7 @@ impl Role {
         Self::Backup,
         Self::Rotator,
         Self::Reviewer,
+        Self::Auditor,
     ];
 
     /// The lowest feature level at which a command may use this role. Nodes that predate that level cannot decode the
@@ -55,6 +58,7 @@ impl Role {
             Self::Backup => Feature::BackupRole.level(),
             Self::Rotator => Feature::Rotators.level(),
             Self::Reviewer => Feature::ReviewerRole.level(),
+            Self::Auditor => Feature::AuditorRole.level(),
             _ => FeatureLevel::new(1),
         }
     }
@@ -68,11 +72,17 @@ impl Role {
             Self::Backup => "backup",
             Self::Rotator => "rotator",
             Self::Reviewer => "reviewer",
+            Self::Auditor => "auditor",
         }
     }
 
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == name)
+    }
+
+    /// Whether the role can read or change values, and so appears in access reviews.
+    pub fn reaches_values(self) -> bool {
+        [Right::Bind, Right::ManageSecrets, Right::RunRotator].iter().any(|right| right.roles().contains(self))
     }
 }
 
@@ -321,8 +331,7 @@ pub enum Right {
     ManageAuthority,
     /// List operator tokens and members.
     ReadTokens,
-    /// Read the audit log. It reveals who accesses what and from where, so Reporter lacks this right. Give auditors a
-    /// read-only Super Administrator token.
+    /// Read the audit log. It reveals who accesses what and from where, so Reporter and Reviewer lack this right.
     ReadAudit,
     /// See nodes, join tokens and members of the cluster.
     ReadCluster,
@@ -355,8 +364,10 @@ const VIEW: RoleSet = RoleSet::new(&[
     Role::Reporter,
     Role::Rotator,
     Role::Reviewer,
+    Role::Auditor,
 ]);
-const REVIEW: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Reviewer]);
+const REVIEW: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Reviewer, Role::Auditor]);
+const AUDIT: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Auditor]);
 const ROTATE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Rotator]);
 const SAVE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Backup]);
 const NONE: RoleSet = RoleSet::new(&[]);
@@ -397,7 +408,7 @@ const TABLE: [RightRule; 25] = [
     row(Right::ManageMembership, "manage the cluster's members", SUPER, EDIT, false),
     row(Right::ManageAuthority, "replace the certificate authority", SUPER, EDIT, true),
     row(Right::ReadTokens, "list tokens and members", REVIEW, READ, false),
-    row(Right::ReadAudit, "read the audit log", SUPER, READ, false),
+    row(Right::ReadAudit, "read the audit log", AUDIT, READ, false),
     row(Right::ReadCluster, "see nodes and members of the cluster", SUPER, READ, false),
     row(Right::DeployWorkers, "deploy workers", DEPLOY, EDIT, false),
     row(Right::ManageDomains, "manage key domains", SUPER, EDIT, false),
@@ -465,6 +476,7 @@ mod tests {
             (Role::Backup, [false; 5]),
             (Role::Rotator, [true, false, false, false, false]),
             (Role::Reviewer, [true, false, false, false, false]),
+            (Role::Auditor, [true, false, false, false, false]),
         ];
         let rights =
             [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];

@@ -6,6 +6,7 @@
 
 pub(crate) mod fields;
 mod search;
+mod store_search;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ use crate::{
     CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission,
     Rejection, digest::hash_parts, format, record::RolloutEvent,
 };
+
+pub use store_search::StoreSearch;
 
 /// The caller, as resolved when the command was applied. Never contains a token's secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

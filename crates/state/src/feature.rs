@@ -198,6 +198,10 @@ features! {
     BackupRecovery: level 11;
     /// If another shared store gets one of an app's names, the app keeps the store that had it first.
     OriginalStores: level 11;
+    /// Audit entries name the stores that a credential or rule reaches, the claims of rules and the URLs of issuers.
+    AuditedAccess: level 11;
+    /// The `auditor` role.
+    AuditorRole: level 11;
 }
 
 impl Feature {

@@ -91,7 +91,7 @@ impl GrantTarget {
         let role = Role::from_name(&grant.role).ok_or_else(|| {
             FieldError::new(
                 format!("{field}.role"),
-                "must be super-administrator, admin, deployer, reporter, reviewer, backup or rotator",
+                "must be super-administrator, admin, deployer, reporter, reviewer, auditor, backup or rotator",
             )
         })?;
         let v1::TokenGrant { account, store, account_name, store_name, .. } = grant;
@@ -133,6 +133,7 @@ impl GrantTarget {
             let command = match self.role {
                 Role::Backup => "backup grant",
                 Role::Reviewer => "reviewer grant",
+                Role::Auditor => "auditor grant",
                 _ => "rotator grant",
             };
             let reason = state::Reason::CommandNeedsLevel { command, needed, level };

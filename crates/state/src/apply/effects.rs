@@ -9,6 +9,7 @@
 //!
 //! These texts are hashed into the audit chain. **Once a feature level is released, its wording must not change.**
 
+mod access;
 mod properties;
 
 use types::{SecretId, StoreId};

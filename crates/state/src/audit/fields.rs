@@ -10,6 +10,7 @@ pub(crate) enum ObjectKind {
     App,
     Binding,
     ConsumerToken,
+    Issuer,
     Member,
     ReadGrant,
     Rule,
@@ -25,6 +26,7 @@ impl ObjectKind {
             Self::App => "app ",
             Self::Binding => "binding ",
             Self::ConsumerToken => "consumer-token ",
+            Self::Issuer => "issuer ",
             Self::Member => "member ",
             Self::ReadGrant => "read-grant ",
             Self::Rule => "rule ",
@@ -44,6 +46,10 @@ pub(crate) fn name_binding(consumer: &ConsumerRef, name: &BindingName) -> String
 }
 
 pub(crate) const EXPIRES: &str = "expires";
+/// A store that a credential or rule can read as a consumer, or a role that a rule gives.
+pub(crate) const ACCESS: &str = "access";
+pub(crate) const NODE_ROLE: &str = "node_role";
+pub(crate) const URL: &str = "url";
 
 /// A property of one kind of object.
 #[derive(Clone, Copy)]

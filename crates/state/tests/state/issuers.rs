@@ -4,6 +4,7 @@ mod kubernetes;
 mod ownership;
 mod people;
 mod read_grants;
+mod store_search;
 mod support;
 
 use state::{

@@ -1,22 +1,23 @@
 //! Describes records by the properties that matter to an auditor. A record that does not exist has none.
 
 use types::{
-    AccountId, BindingName, Comment, ConsumerRef, KeyDomain, NodeId, Scope, ScopeSet, SecretId, SecretScopes, StoreId,
-    UnixMillis, WorkerName,
+    AccountId, BindingName, Comment, ConsumerRef, KeyDomain, LogIndex, NodeId, Scope, ScopeSet, SecretId, SecretScopes,
+    StoreId, UnixMillis, WorkerName,
 };
 
-use super::find_store_name;
+use super::{access, find_store_name};
 use crate::{
-    AccessItem, AuditChange, AuditValue, Grant, GrantScope, Keyspace, MemberRef, Rights, RuleRef, TypedKey,
+    AccessItem, AuditChange, AuditValue, Feature, Grant, GrantScope, Keyspace, MemberRef, Modifier, Rights, RuleRef,
+    TypedKey,
     apply::{Halt, View, access::ownership},
-    audit::fields::{AuditField, EXPIRES, ObjectKind, name_binding},
+    audit::fields::{AuditField, EXPIRES, NODE_ROLE, ObjectKind, name_binding},
     key,
     limits::VERSIONS_MAX,
     record::{BindingTarget, NodeRole, RuleResult, SecretRecord, StoreOptions, StoreRecord, Urgency},
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 27] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 30] = [
     Keyspace::Store,
     Keyspace::Secret,
     Keyspace::Reminder,
@@ -31,6 +32,9 @@ pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 27] = [
     Keyspace::ReadGrant,
     Keyspace::Member,
     Keyspace::Rule,
+    Keyspace::Issuer,
+    Keyspace::OtherUrls,
+    Keyspace::IssuerOptions,
     Keyspace::Quota,
     Keyspace::Limits,
     Keyspace::WorkerLimits,
@@ -53,8 +57,16 @@ pub(super) struct Property {
     object: String,
     field: &'static str,
     pub(super) value: AuditValue,
-    /// Compared, but never logged: people paste secrets into comments, and the log cannot be edited.
-    comment: Option<Comment>,
+    unlogged: Option<Unlogged>,
+}
+
+/// What is compared, but never logged.
+#[derive(Clone, PartialEq, Eq)]
+enum Unlogged {
+    /// People paste secrets into comments, and the log cannot be edited.
+    Comment(Comment),
+    /// Other claims give a rule's access to other people.
+    RuleEdition(LogIndex),
 }
 
 impl Property {
@@ -78,17 +90,17 @@ impl Property {
 }
 
 /// Builds the properties of one object.
-struct Object {
-    scope: GrantScope,
-    name: String,
+pub(super) struct Object {
+    pub(super) scope: GrantScope,
+    pub(super) name: String,
 }
 
 impl Object {
     fn property(&self, field: &'static str, value: AuditValue) -> Property {
-        Property { scope: self.scope, secret: None, object: self.name.clone(), field, value, comment: None }
+        Property { scope: self.scope, secret: None, object: self.name.clone(), field, value, unlogged: None }
     }
 
-    fn text(&self, field: &'static str, value: impl ToString) -> Property {
+    pub(super) fn text(&self, field: &'static str, value: impl ToString) -> Property {
         self.property(field, AuditValue::Text(value.to_string()))
     }
 
@@ -112,7 +124,7 @@ impl Object {
     }
 }
 
-type Properties = Result<Vec<Property>, Halt>;
+pub(super) type Properties = Result<Vec<Property>, Halt>;
 
 pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
     match key.clone() {
@@ -139,20 +151,15 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
         TypedKey::OperatorToken { hash } => describe_operator_token(view, hash),
         TypedKey::ConsumerToken { hash } => describe_consumer_token(view, hash),
         TypedKey::JoinToken { hash } => describe_join_token(view, hash),
-        TypedKey::ReadGrant { consumer, member } => {
-            let object = Object {
-                scope: GrantScope::Account(consumer.account),
-                name: ObjectKind::ReadGrant.name_object(format_args!("{consumer} {}", member.name)),
-            };
-            Ok(Vec::from_iter(
-                view.read(key::ReadGrant { consumer, member })?.map(|grant| object.expiry(grant.expires)),
-            ))
-        }
+        TypedKey::ReadGrant { consumer, member } => describe_read_grant(view, consumer, member),
         TypedKey::Member { member } => {
             let object = Object { scope: member.home(), name: ObjectKind::Member.name_object(&member.name) };
             object.roles(view, &read_roles(view, member)?)
         }
         TypedKey::Rule { rule } => describe_rule(view, rule),
+        TypedKey::Issuer { issuer } => access::describe_issuer(view, issuer),
+        TypedKey::OtherUrls { issuer } => access::describe_other_urls(view, issuer),
+        TypedKey::IssuerOptions { issuer } => access::describe_issuer_options(view, issuer),
         TypedKey::Worker { account, worker } => describe_worker(view, account, worker),
         TypedKey::Node { node } => describe_node(view, node),
         _ => describe_settings(view, key),
@@ -177,12 +184,20 @@ fn describe_secret(view: &View<'_>, store: StoreId, secret: SecretId) -> Propert
     let mut properties = vec![object.text(AuditField::VERSION.name, record.current.get()), scopes];
     properties.extend(record.candidate.map(|candidate| object.text(AuditField::CANDIDATE.name, candidate.get())));
 
+    // Only the view after the command has its modifiers. The field's name is part of the value, so it is not logged.
+    for modifier in view.modifiers {
+        if let Modifier::MergedFrom(base) = modifier
+            && view.supports(Feature::AuditedAccess)?
+        {
+            properties.push(object.text("one_field_changed_from_version", base.get()));
+        }
+    }
     if view.has(key::PlanExempt { secret }) {
         properties.push(object.text("ignores_default_plan", true));
     }
     if !record.comment.as_str().is_empty() {
         let length = object.text(AuditField::COMMENT.name, format!("{} bytes", record.comment.as_str().len()));
-        properties.push(Property { comment: Some(record.comment), ..length });
+        properties.push(Property { unlogged: Some(Unlogged::Comment(record.comment)), ..length });
     }
     Ok(properties)
 }
@@ -299,9 +314,10 @@ fn describe_operator_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
     };
 
     let joined = view.read(key::JoinedRules { token })?.unwrap_or_default();
+    let members: Vec<_> = member.into_iter().chain(joined.rules.into_iter().map(|(_, member)| member)).collect();
     let mut grants = record.grants;
-    for member in member.into_iter().chain(joined.rules.into_iter().map(|(_, member)| member)) {
-        grants.extend(read_roles(view, member)?);
+    for member in &members {
+        grants.extend(read_roles(view, member.clone())?);
     }
     grants.sort_unstable();
     grants.dedup();
@@ -314,6 +330,9 @@ fn describe_operator_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
     if view.has(key::UsesReadGrants { token }) {
         properties.push(object.text("uses_read_grants", true));
     }
+    if view.has(key::UsesReadGrants { token }) || view.has(key::Login { token }) {
+        properties.extend(access::describe_granted_stores(view, &object, &members)?);
+    }
     Ok(properties)
 }
 
@@ -324,8 +343,23 @@ fn describe_consumer_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
         name: ObjectKind::ConsumerToken.name_object(format_args!("{} {}", record.consumer, record.token_id)),
     };
 
-    let name = ownership::read_name(view, &AccessItem::ConsumerToken(record.consumer, record.token_id))?;
-    Ok(name.map(|name| object.text("name", name)).into_iter().chain([object.expiry(record.expires)]).collect())
+    let name = ownership::read_name(view, &AccessItem::ConsumerToken(record.consumer.clone(), record.token_id))?;
+    let mut properties = Vec::from_iter(name.map(|name| object.text("name", name)));
+    properties.push(object.expiry(record.expires));
+    properties.extend(access::describe_bound_stores(view, &object, &[record.consumer])?);
+    Ok(properties)
+}
+
+fn describe_read_grant(view: &View<'_>, consumer: ConsumerRef, member: MemberRef) -> Properties {
+    let object = Object {
+        scope: GrantScope::Account(consumer.account),
+        name: ObjectKind::ReadGrant.name_object(format_args!("{consumer} {}", member.name)),
+    };
+    let Some(grant) = view.read(key::ReadGrant { consumer: consumer.clone(), member })? else { return Ok(Vec::new()) };
+
+    let mut properties = vec![object.expiry(grant.expires)];
+    properties.extend(access::describe_bound_stores(view, &object, &[consumer])?);
+    Ok(properties)
 }
 
 fn describe_join_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
@@ -334,7 +368,7 @@ fn describe_join_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
     };
     let object = Object { scope: GrantScope::Cluster, name: format!("join-token {}", record.token_id) };
     Ok(vec![
-        object.text("node_role", name_node_role(record.role)),
+        object.text(NODE_ROLE, name_node_role(record.role)),
         object.text("uses_left", record.uses_left),
         object.expiry(Some(record.expires)),
     ])
@@ -342,14 +376,17 @@ fn describe_join_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
 
 fn describe_rule(view: &View<'_>, rule: RuleRef) -> Properties {
     let object = Object { scope: GrantScope::Cluster, name: ObjectKind::Rule.name_object(&rule) };
-    Ok(match view.read(key::Rule { rule })?.map(|record| record.result) {
-        Some(RuleResult::Login(terms)) => {
-            vec![object.text("member", terms.member.name), object.text("lifetime_ms", terms.lifetime_ms)]
+    let Some(record) = view.read(key::Rule { rule })? else { return Ok(Vec::new()) };
+
+    let mut properties = match &record.result {
+        RuleResult::Login(terms) => {
+            vec![object.text("member", &terms.member.name), object.text("lifetime_ms", terms.lifetime_ms)]
         }
-        Some(RuleResult::Consumer(consumer)) => vec![object.text("consumer", consumer)],
-        Some(RuleResult::Edge(_)) => vec![object.text("node_role", "edge")],
-        None => Vec::new(),
-    })
+        RuleResult::Consumer(consumer) => vec![object.text("consumer", consumer)],
+        RuleResult::Edge(_) => vec![object.text(NODE_ROLE, "edge")],
+    };
+    properties.extend(access::describe_rule(view, &object, &record)?);
+    Ok(properties)
 }
 
 fn describe_worker(view: &View<'_>, account: AccountId, worker: WorkerName) -> Properties {
@@ -367,7 +404,7 @@ fn describe_node(view: &View<'_>, node: NodeId) -> Properties {
         return Ok(Vec::new());
     };
     let object = Object { scope: GrantScope::Cluster, name: format!("node {}", record.name) };
-    Ok(vec![object.text("node_role", name_node_role(record.role))])
+    Ok(vec![object.text(NODE_ROLE, name_node_role(record.role))])
 }
 
 /// Describes the records that hold only numbers. A setting that is absent has its default.
@@ -421,7 +458,7 @@ fn describe_settings(view: &View<'_>, key: &TypedKey) -> Properties {
     Ok(properties.unwrap_or_default())
 }
 
-fn read_roles(view: &View<'_>, member: MemberRef) -> Result<Vec<Grant>, Halt> {
+pub(super) fn read_roles(view: &View<'_>, member: MemberRef) -> Result<Vec<Grant>, Halt> {
     Ok(view.read(key::Member { member })?.map(|record| record.grants).unwrap_or_default())
 }
 
