@@ -28,6 +28,9 @@ pub use check::{Checked, Checker, LogHead};
 /// The maximum line length. An entry may list thousands of secrets, in both hex and Base64.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
+/// The exporting node describes itself with these fields of the first line, and does not sign them.
+const UNSIGNED_FIELDS: [&str; 3] = ["node_name", "held_from", "signers"];
+
 /// Runs `audit verify`.
 pub async fn run_verify(global: &Global, arguments: AuditVerify) -> Result<(), Failure> {
     let global = global.clone();
@@ -54,6 +57,7 @@ struct Report {
     signed_by: Option<String>,
     checked: Vec<String>,
     not_checked: Vec<String>,
+    unsigned_fields: [&'static str; 3],
     faults: Vec<String>,
     faults_more: u64,
 }
@@ -140,6 +144,7 @@ fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure>
         signed_by,
         checked,
         not_checked,
+        unsigned_fields: UNSIGNED_FIELDS,
         faults,
         faults_more,
     };
@@ -154,6 +159,7 @@ fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure>
             ("signed by", report.signed_by.clone().unwrap_or_else(|| "-".into())),
             ("checked", report.checked.join("; ")),
             ("not checked", if report.not_checked.is_empty() { "-".into() } else { report.not_checked.join("; ") }),
+            ("unsigned fields", format!("{} in the first line", report.unsigned_fields.join(", "))),
             ("faults", total.to_string()),
         ],
     )?;

@@ -7,14 +7,16 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use cli_core::Failure;
 use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
+use serde_json::Value;
 use state::AuditEntry;
-use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
+use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, escape_invisible, from_hex, to_hex};
 
 /// The maximum number of gaps in the sequence numbers to track. Gaps are tracked because a missing entry may appear
 /// later in the file. It is then reported as moved instead of removed.
 const GAPS_MAX: usize = 10_000;
 /// How many faults are described. The rest are only counted.
 const FAULTS_SHOWN: usize = 100;
+const FIELD_BYTES_SHOWN: usize = 64;
 /// The maximum size of the set that prevents duplicate fault reports. Once the set is full, an entry may be reported
 /// twice.
 const REPORTED_MAX: usize = 10_000;
@@ -92,6 +94,12 @@ pub struct Checker {
     reworded: Findings,
     /// The number of lines that lack the `changes` in their stored bytes.
     without_changes: u64,
+    /// Whether any line has `changes`, so that the file's writer knew the field.
+    has_changes: bool,
+    /// The number of rejections that lack the `reason` in their stored bytes.
+    without_reason: u64,
+    /// The fields that this build does not know, such as `target.approved_by`. No hash covers them.
+    unknown_fields: BTreeSet<String>,
     /// The entry decoded from the most recent line. `take_entry` removes it.
     entry: Option<AuditEntry>,
 }
@@ -115,6 +123,9 @@ impl Checker {
             faults: Findings::default(),
             reworded: Findings::default(),
             without_changes: 0,
+            has_changes: false,
+            without_reason: 0,
+            unknown_fields: BTreeSet::new(),
             entry: None,
         }
     }
@@ -142,6 +153,10 @@ impl Checker {
     pub fn check_line(&mut self, line: &[u8]) -> Result<(), Failure> {
         self.lines += 1;
         let parsed: Result<AuditLine, _> = serde_json::from_slice(line);
+        if let Ok(parsed) = &parsed {
+            self.note_unknown_fields(line, parsed);
+        }
+
         match parsed {
             Ok(AuditLine::Begin(begin)) if self.lines == 1 => {
                 if begin.format != AUDIT_EXPORT_FORMAT {
@@ -154,7 +169,7 @@ impl Checker {
                 if !begin.whole {
                     return Err(Failure::usage(
                         "this file cannot be verified, because a filter or missing permissions excluded some \
-                         entries. Export the whole log with a Super Administrator token",
+                         entries. Export the whole log with the role auditor for the cluster",
                     ));
                 }
                 self.begin = Some(begin);
@@ -173,6 +188,16 @@ impl Checker {
         }
 
         Ok(())
+    }
+
+    fn note_unknown_fields(&mut self, line: &[u8], parsed: &AuditLine) {
+        // An untouched line is exactly what this build would write.
+        if serde_json::to_vec(parsed).is_ok_and(|written| written == line) {
+            return;
+        }
+        if let (Ok(found), Ok(known)) = (serde_json::from_slice(line), serde_json::to_value(parsed)) {
+            collect_unknown_fields("", &found, &known, &mut self.unknown_fields);
+        }
     }
 
     fn check_entry(&mut self, line: AuditEntryLine) {
@@ -216,6 +241,7 @@ impl Checker {
     /// reason, which may vary between builds, so different wording is noted in the report but is not a fault.
     fn compare_fields(&mut self, mut expected: AuditEntryLine, mut line: AuditEntryLine) -> bool {
         // An older CLI drops the changes, because it does not know the field. The report says so.
+        self.has_changes |= !line.changes.is_empty();
         if line.changes.is_empty() && !expected.changes.is_empty() {
             self.without_changes += 1;
             expected.changes.clear();
@@ -231,6 +257,7 @@ impl Checker {
         }
         // Older builds export neither the reason nor its arguments.
         if line.reason.is_none() {
+            self.without_reason += 1;
             (expected.reason, expected.arguments) = Default::default();
         }
 
@@ -361,13 +388,7 @@ impl Checker {
 
         let mut checked = vec!["each entry against its stored bytes".to_owned(), "the hash chain".to_owned()];
         let mut not_checked = Vec::new();
-        if self.without_changes > 0 {
-            not_checked.push(format!(
-                "the `changes` of {} entries, which are only in their stored bytes: an older cinnabar wrote this \
-                 file, or they were removed",
-                self.without_changes
-            ));
-        }
+        self.report_missing_and_unknown_fields(&mut not_checked);
         if !self.reworded.shown.is_empty() {
             let more = if self.reworded.more > 0 { format!(" and {} more", self.reworded.more) } else { String::new() };
             not_checked.push(format!(
@@ -393,6 +414,27 @@ impl Checker {
         let first = self.first.map_or(0, |first| first.sequence);
         let Findings { shown: faults, more: faults_more } = self.faults;
         Ok(Checked { begin, entries: self.entries, first, last, signed_by, checked, not_checked, faults, faults_more })
+    }
+
+    fn report_missing_and_unknown_fields(&mut self, not_checked: &mut Vec<String>) {
+        if self.without_changes > 0 && self.has_changes {
+            self.faults.push(format!("the `changes` of {} entries were removed", self.without_changes));
+        } else if self.without_changes > 0 {
+            not_checked.push(describe_missing_field("changes", self.without_changes));
+        }
+        if self.without_reason > 0 {
+            not_checked.push(describe_missing_field("reason", self.without_reason));
+        }
+
+        if !self.unknown_fields.is_empty() {
+            let names: Vec<_> =
+                self.unknown_fields.iter().map(|name| format!("`{}`", escape_invisible(name))).collect();
+            let more = if names.len() == FAULTS_SHOWN { " and maybe more" } else { "" };
+            not_checked.push(format!(
+                "the fields {}{more}, which no hash covers: a newer cinnabar wrote this file, or they were added",
+                names.join(", ")
+            ));
+        }
     }
 
     fn check_expected_head(&mut self, reached: u64, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
@@ -448,6 +490,10 @@ impl Checker {
                 "the last entry, {}, does not match the closing line: it was changed or inserted",
                 last.sequence
             ));
+        }
+
+        if end.entries != self.entries && self.faults.shown.is_empty() {
+            self.faults.push(format!("the closing line counts {} entries instead of {}", end.entries, self.entries));
         }
 
         let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), from_hex::<[u8; 64]>(&end.signature))
@@ -511,5 +557,34 @@ impl Checker {
             }
             Err(fault) => self.faults.push(fault.to_string()),
         }
+    }
+}
+
+fn describe_missing_field(field: &str, entries: u64) -> String {
+    format!(
+        "the `{field}` of {entries} entries, which are only in their stored bytes: an older cinnabar wrote this file, \
+         or they were removed"
+    )
+}
+
+/// Adds the paths of the fields that `found` has and `known` lacks.
+fn collect_unknown_fields(path: &str, found: &Value, known: &Value, unknown: &mut BTreeSet<String>) {
+    match (found, known) {
+        (Value::Object(found), Value::Object(known)) => {
+            for (name, value) in found {
+                let path = format!("{path}{}", &name[..name.floor_char_boundary(FIELD_BYTES_SHOWN)]);
+                match known.get(name) {
+                    Some(known) => collect_unknown_fields(&format!("{path}."), value, known, unknown),
+                    None if unknown.len() < FAULTS_SHOWN => drop(unknown.insert(path)),
+                    None => {}
+                }
+            }
+        }
+        (Value::Array(found), Value::Array(known)) => {
+            for (found, known) in found.iter().zip(known) {
+                collect_unknown_fields(path, found, known, unknown);
+            }
+        }
+        _ => {}
     }
 }
