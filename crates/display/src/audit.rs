@@ -76,7 +76,10 @@ pub fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> Strin
 /// Describes each change as `field before -> after`. If the entry changed several objects, each is named once.
 fn describe_changes(entry: &AuditEntryLine, target: &str) -> Vec<String> {
     let has_one_object = entry.changes.iter().all(|change| change.object == entry.changes[0].object);
-    let is_implied = has_one_object && !["-", "account ", "node:"].iter().any(|vague| target.starts_with(vague));
+    // The auditor of a store sees that store as the target of a new member, token or rule.
+    let is_vague = ["-", "account ", "node:"].iter().any(|vague| target.starts_with(vague))
+        || (target.starts_with("store ") && !entry.changes[0].object.starts_with("store "));
+    let is_implied = has_one_object && !is_vague;
 
     let mut texts = Vec::new();
     let mut last_object = None;

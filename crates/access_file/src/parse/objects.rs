@@ -25,7 +25,8 @@ pub(super) const ROLLOUT_KEYS: [&str; 5] = ["stages", "soak", "failures", "silen
 pub(super) const ROTATION_KEYS: [&str; 6] = ["secrets", "every", "overlap", "quiet_period", "window", "deadline"];
 
 /// The roles that can be limited to an account or store.
-pub(super) const ROLES: [&str; 6] = ["reporter", "reviewer", "admin", "deployer", "rotator", "super-administrator"];
+pub(super) const ROLES: [&str; 7] =
+    ["reporter", "reviewer", "auditor", "admin", "deployer", "rotator", "super-administrator"];
 
 /// As in `cinnabar rotator enable`.
 const DEFAULT_OVERLAP_MS: u64 = 60 * 60 * 1000;

@@ -20,7 +20,7 @@ pub enum RoleCommand {
         /// The member's name, such as an email address. Refers to a cluster member, or to an account member with `-a`
         member: String,
         /// The role, for the whole cluster, an account or a store. Roles: super-administrator, admin, deployer,
-        /// reporter, reviewer, backup, rotator
+        /// reporter, reviewer, auditor, backup, rotator
         #[arg(value_name = "ROLE[@ACCOUNT[/STORE]]")]
         role: String,
     },
@@ -59,7 +59,7 @@ pub enum TokenCommand {
         #[arg(required_unless_present = "member", requires = "grants")]
         name: Option<String>,
         /// Grant this role on the whole cluster, an account or a store. May be repeated. Roles: super-administrator,
-        /// admin, deployer, reporter, reviewer, backup, rotator
+        /// admin, deployer, reporter, reviewer, auditor, backup, rotator
         #[arg(long = "grant", value_name = "ROLE[@ACCOUNT[/STORE]]")]
         grants: Vec<String>,
         /// Inherit this member's roles, including later changes

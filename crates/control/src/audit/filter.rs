@@ -2,10 +2,11 @@
 
 use state::{
     AuditContext, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, CommandKind, GrantScope,
-    NotedPrincipal, RejectionKind, State,
+    NotedPrincipal, RejectionKind, State, StoreSearch,
 };
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
+    ErrorKind,
     parse::{AccountTarget, FieldError, IdOrName, SecretTarget, StoreTarget},
     v1,
 };
@@ -112,13 +113,7 @@ fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
 
 /// Lists the scopes of the roles and changes that an entry mentions.
 fn scopes_in(entry: &AuditEntry) -> impl Iterator<Item = GrantScope> {
-    let detail = entry.detail.iter();
-    let given = detail.clone().flat_map(|detail| detail.rights.iter().flat_map(|rights| &rights.grants));
-    detail
-        .filter_map(|detail| detail.grant.as_ref())
-        .chain(given)
-        .map(|grant| grant.scope)
-        .chain(entry.changes().iter().map(|change| change.scope))
+    entry.list_grants().map(|grant| grant.scope).chain(entry.changes().iter().map(|change| change.scope))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,8 +167,10 @@ pub(crate) struct Filter {
     principal: Option<String>,
     token: Option<TokenId>,
     pub(crate) account: Option<AccountId>,
-    store: Option<StoreId>,
-    secret: Option<SecretId>,
+    store: Option<StoreSearch>,
+    secret: Option<IdOrName<SecretId, SecretName>>,
+    /// Set if the store's or secret's name matches nothing that exists now.
+    pub(crate) has_unknown_name: bool,
     outcome: Option<Outcome>,
     request: Option<RequestId>,
     origin: Option<String>,
@@ -218,36 +215,70 @@ impl UnresolvedFilter {
         })
     }
 
-    /// Resolves the names in the filter. Ids are not checked, because their objects may have been deleted. That leaks
+    /// Resolves the names in the filter. Their objects need not exist, because they may have been deleted. That leaks
     /// nothing: entries that the caller may not see stay hidden.
     pub(crate) fn resolve(&self, state: &State, caller: &Caller) -> Result<Filter, ApiError> {
         let account =
             self.account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
+        let store = self.store.as_ref().map(|store| self.resolve_store(state, caller, account, store)).transpose()?;
+        let secret = self.secret.as_ref().map(|secret| self.resolve_secret(state, caller, secret)).transpose()?;
 
-        let store = match &self.store {
-            Some(IdOrName { id: Some(id), .. }) => Some(*id),
-            Some(named) => Some(
-                resolve::store(state, caller, &StoreTarget { account: self.account.clone(), store: named.clone() })?.id,
-            ),
-            None => None,
-        };
+        let has_unknown_name = store.as_ref().is_some_and(|store| store.id().is_none())
+            || secret.as_ref().is_some_and(|secret| secret.id.is_none());
+        Ok(Filter { account, store, secret, has_unknown_name, ..self.filter.clone() })
+    }
 
-        let secret = match &self.secret {
-            Some(IdOrName { id: Some(id), .. }) => Some(*id),
-            Some(named) => {
-                let target =
-                    SecretTarget { account: self.account.clone(), store: self.store.clone(), secret: named.clone() };
-                if target.store.is_none() {
-                    return Err(FieldError::new("filter.store", "is required when filtering by secret").into());
+    fn resolve_store(
+        &self,
+        state: &State,
+        caller: &Caller,
+        account: Option<AccountId>,
+        store: &IdOrName<StoreId, StoreName>,
+    ) -> Result<StoreSearch, ApiError> {
+        if let Some(id) = store.id {
+            return Ok(match state.store(id)? {
+                Some(record) if caller.sees_store(record.account, id) => {
+                    StoreSearch::new(state, account, Some(id), None)?
                 }
-                // Include deleted secrets, so that operators can find out who deleted one.
-                let deleted = |error| resolve::deleted(state, caller, &target).map(|(_, id)| id).map_err(|_| error);
-                Some(resolve::secret(state, caller, &target).map(|secret| secret.id).or_else(deleted)?)
-            }
-            None => None,
-        };
+                _ => StoreSearch::by_id_only(account, id),
+            });
+        }
 
-        Ok(Filter { account, store, secret, ..self.filter.clone() })
+        let target = StoreTarget { account: self.account.clone(), store: store.clone() };
+        let (account, id) = match resolve::store(state, caller, &target) {
+            Ok(found) => (found.account, Some(found.id)),
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                let deleted = resolve::deleted_store(state, caller, &target).ok();
+                (resolve::account(state, caller, self.account.as_ref())?, deleted.map(|(_, id)| id))
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(StoreSearch::new(state, Some(account), id, store.name.clone())?)
+    }
+
+    fn resolve_secret(
+        &self,
+        state: &State,
+        caller: &Caller,
+        secret: &IdOrName<SecretId, SecretName>,
+    ) -> Result<IdOrName<SecretId, SecretName>, ApiError> {
+        if secret.id.is_some() {
+            return Ok(IdOrName { id: secret.id, name: None });
+        }
+        if self.store.is_none() {
+            return Err(FieldError::new("filter.store", "is required when filtering by secret").into());
+        }
+
+        // Entries from before feature level 10 have only ids, so look for a deleted secret too.
+        let target = SecretTarget { account: self.account.clone(), store: self.store.clone(), secret: secret.clone() };
+        let id = match resolve::secret(state, caller, &target) {
+            Ok(found) => Some(found.id),
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                resolve::deleted_anywhere(state, caller, &target).ok().map(|(_, id)| id)
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(IdOrName { id, name: secret.name.clone() })
     }
 }
 
@@ -346,24 +377,30 @@ impl Filter {
                 || target.token == Some(wanted)
                 || detail.is_some_and(|detail| detail.replaced == Some(wanted))
         };
-        let secret = |wanted: &SecretId| {
-            target.secrets.contains(wanted)
-                || entry.changes().iter().any(|change| change.secret == Some(*wanted))
-                || target.duplicated_from == Some(*wanted)
-                || entry.copied_from().is_some_and(|sources| sources.secrets.contains(wanted))
-        };
+        // A role for the whole cluster concerns each store, although it is about no account.
+        let is_in_account = self.store.is_some()
+            || matches_if_set(self.account, entry_account(entry))
+            || scopes_in(entry).any(|scope| scope.account() == self.account);
 
         self.principal.as_ref().is_none_or(|name| is_called(&entry.principal, name))
             && self.token.is_none_or(token)
-            && (matches_if_set(self.account, entry_account(entry))
-                || scopes_in(entry).any(|scope| scope.account() == self.account))
-            && (matches_if_set(self.store, target.store)
-                || entry.copied_from().map(|sources| sources.store) == self.store
-                || scopes_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))
-            && self.secret.as_ref().is_none_or(secret)
+            && is_in_account
+            && self.store.as_ref().is_none_or(|store| store.matches(entry))
+            && self.secret.as_ref().is_none_or(|secret| self.matches_secret(secret, entry))
             && self.outcome.is_none_or(|outcome| outcome.matches(rejected))
             && self.request.is_none_or(|id| entry.request == Some(id) || entry.origin.request == id.to_string())
             && self.matches_origin(&entry.origin.peer, &entry.origin.request)
+    }
+
+    fn matches_secret(&self, wanted: &IdOrName<SecretId, SecretName>, entry: &AuditEntry) -> bool {
+        let has_id = |id: SecretId| {
+            entry.target.secrets.contains(&id)
+                || entry.changes().iter().any(|change| change.secret == Some(id))
+                || entry.target.duplicated_from == Some(id)
+                || entry.copied_from().is_some_and(|sources| sources.secrets.contains(&id))
+        };
+        let named = self.store.as_ref().zip(wanted.name.as_ref());
+        wanted.id.is_some_and(has_id) || named.is_some_and(|(store, name)| store.matches_secret_name(entry, name))
     }
 
     fn matches_row(&self, row: &CallRow) -> bool {
@@ -371,7 +408,7 @@ impl Filter {
         self.principal.as_ref().is_none_or(|name| is_called(&principal, name))
             && self.token.is_none_or(|token| holds_token(&principal, token))
             && matches_if_set(self.account, row.account)
-            && matches_if_set(self.store, row.store)
+            && self.store.as_ref().is_none_or(|store| row.store.is_some() && store.id() == row.store)
             && self.secret.is_none()
             && self.outcome.is_none_or(|outcome| outcome == Outcome::Noted || outcome.matches(row.rejected))
             && self.request.is_none_or(|request| row.request == request.to_string())

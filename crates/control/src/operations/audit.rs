@@ -35,7 +35,15 @@ pub(crate) async fn resolve_query(
     let unresolved = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
     let (caller, state) = &core.identify_on_newest(call).await?;
     let visibility = require_visibility(caller)?;
-    Ok(AuditQuery { visibility, filter: unresolved.resolve(state, caller)?, state: state.clone() })
+    let filter = unresolved.resolve(state, caller)?;
+
+    // A misspelt name must not look like a store that nobody has touched.
+    if filter.has_unknown_name {
+        let warning =
+            "you can see no store or secret of this name in this account, so it is matched only as it was recorded";
+        call.lock_trace().warnings.push(warning.to_owned());
+    }
+    Ok(AuditQuery { visibility, filter, state: state.clone() })
 }
 
 /// Returns the part of the log that the caller may read. Denies a caller who may read none of it.

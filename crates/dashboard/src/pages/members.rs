@@ -15,9 +15,10 @@ use crate::{
     },
 };
 
-const ROLES: [(&str, &str); 7] = [
+const ROLES: [(&str, &str); 8] = [
     ("reporter", "Reporter: sees names and versions"),
     ("reviewer", "Reviewer: also sees members, tokens and rules"),
+    ("auditor", "Auditor: also reads the audit log"),
     ("admin", "Admin: writes secrets"),
     ("deployer", "Deployer: binds secrets, deploys Workers"),
     ("backup", "Backup: saves backups"),

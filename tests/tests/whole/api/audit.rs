@@ -25,7 +25,10 @@ async fn entries_have_effects_and_keep_the_names_of_destroyed_secrets() {
         ("secret edit shop/DB --comment hunter3", "secret shop/DB comment 7 bytes 7 bytes"),
         ("secret edit shop/DB --add-scope containers", "secret shop/DB scopes workers (inherited) containers,workers"),
         ("role grant ana admin@shop/shop", "member ana role - admin@shop/shop"),
-        ("consumer grant create shop ana", "read-grant worker/shop ana expires - never"),
+        (
+            "consumer grant create shop ana",
+            "read-grant worker/shop ana expires - never; read-grant worker/shop ana access - shop",
+        ),
         ("bind shop URL=shop/DB", "binding worker/shop URL target - shop/DB"),
         ("unbind shop URL", "binding worker/shop URL target shop/DB -"),
     ] {
@@ -144,4 +147,84 @@ async fn follow_stops_rather_than_lose_or_overwrite_anything() {
         fixture.write("cursor", &format!("{sequence}:{hash}\r\n"));
         assert!(fixture.reject(1, "audit export --follow --cursor-file ~/cursor").await.contains("stopped at a gap"));
     }
+}
+
+/// Lists the actions that a search finds, newest first.
+async fn search(fixture: &Fixture, filter: &str) -> String {
+    let found = fixture.operate(&format!("audit list {filter}")).await;
+    let done = found["entries"].as_array().unwrap().iter().filter(|entry| entry["outcome"] == "done");
+    Vec::from_iter(done.map(|entry| text(entry, "action"))).join(" ")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn search_finds_who_got_access_even_under_deleted_names() {
+    let fixture = Fixture::start(0, FleetOptions::default()).await;
+    for command in [
+        "store create other",
+        "role grant bob deployer@shop",
+        "role grant eve deployer@shop/other",
+        "consumer grant create shop bob",
+        "consumer token create shop",
+        "secret delete shop/DB --yes",
+        "secret create shop/DB",
+    ] {
+        fixture.pipe("two", command).await;
+    }
+
+    let history = "create-secrets delete-secrets create-consumer-token create-read-grant create-member create-app";
+    let found = search(&fixture, "--store shop").await;
+    assert!(found.starts_with(history), "{found}");
+    assert_eq!(search(&fixture, "--secret shop/DB").await, "create-secrets delete-secrets create-app");
+
+    fixture.operate("app delete shop --yes").await;
+    let found = search(&fixture, "--store shop").await;
+    assert!(found.starts_with(&format!("delete-app {history}")), "{found}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stores_auditor_sees_who_got_access_and_search_finds_replaced_keys() {
+    let fixture = Fixture::start(0, FleetOptions::default()).await;
+    for options in ["", " --replace"] {
+        let keys = oidc::LocalIssuer::es256("same").unwrap().keys_json();
+        fixture.pipe(&keys, &format!("issuer create idp --url https://idp.example --keys -{options}")).await;
+    }
+    assert_eq!(search(&fixture, "--store shop").await.matches("create-issuer").count(), 1);
+
+    fixture.operate("token create auditor --grant auditor@shop/shop --out ~/auditor").await;
+    fixture.operate("role grant bob deployer@shop/shop").await;
+    fixture.add_context("auditor").await;
+    let table = fixture.run(0, &[], "cinnabar audit list --store shop").await.stdout;
+    assert!(table.contains("member bob: role deployer@shop/shop"), "{table}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn auditor_role_reads_the_log_and_nothing_else_does() {
+    let fixture = Fixture::start(0, FleetOptions::default()).await;
+    for role in ["reviewer", "auditor"] {
+        fixture.operate(&format!("token create {role} --grant {role} --out ~/{role}")).await;
+        fixture.add_context(role).await;
+    }
+
+    fixture.run(0, &[], "cinnabar -c auditor audit export ~/log && cinnabar audit verify ~/log").await;
+    fixture.run(4, &[], "cinnabar -c auditor -a shop store create new").await;
+    fixture.run(4, &[], "cinnabar -c reviewer audit list").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_reports_added_and_removed_fields() {
+    let fixture = Fixture::start(0, FleetOptions::default()).await;
+    fixture.operate("role grant ana admin@shop").await;
+    fixture.operate("audit export ~/log").await;
+    let log = fs::read_to_string(fixture.expand("~/log")).unwrap();
+    assert!(!fixture.operate("audit verify ~/log").await["not_checked"].to_string().contains("field"));
+
+    fixture
+        .write("log", &log.replace(r#""action":"create-member""#, r#""action":"create-member","approved_by":"bob""#));
+    assert!(fixture.operate("audit verify ~/log").await["not_checked"].to_string().contains("`approved_by`"));
+
+    let line = log.lines().find(|line| line.contains("create-member")).unwrap();
+    let mut stripped: Value = line.parse().unwrap();
+    stripped.as_object_mut().unwrap().remove("changes").unwrap();
+    fixture.write("log", &log.replace(line, &stripped.to_string()));
+    fixture.reject(1, "audit verify ~/log").await;
 }
