@@ -470,6 +470,10 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
             operators::roll(view, *replaces, &new, *old_until)
         }
+        CommandBody::TakeOverToken { replaces, token, hash, expires } => {
+            let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
+            operators::take_over(view, identity, *replaces, &new)
+        }
         CommandBody::EditLimits { account, edit } => limits::edit(view, *account, edit),
         CommandBody::Undelete { account, store, secret } => {
             deleted::undelete(view, SecretRef { account: *account, store: *store, secret: *secret })

@@ -202,6 +202,10 @@ features! {
     AuditedAccess: level 11;
     /// The `auditor` role.
     AuditorRole: level 11;
+    /// Whoever last changed a rule or issuer is its creator.
+    LastEditors: level 11;
+    /// Nodes report the use of rules that lead to a consumer.
+    RuleUses: level 11;
 }
 
 impl Feature {

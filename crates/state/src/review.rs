@@ -26,7 +26,7 @@ pub use changes::{AccessChange, Readable, Targets, compare_access};
 pub use person::{Person, Relation};
 
 use crate::{
-    AccessItem, Grant, GrantScope, MemberRef, Prefix, RecordError, Right, State, key,
+    AccessItem, Feature, Grant, GrantScope, MemberRef, Prefix, RecordError, Right, State, key,
     record::{Actor, BindingTarget, DomainSet, OwnershipRecord},
 };
 
@@ -129,8 +129,7 @@ impl<'a> Reviewer<'a> {
             AccessPath::Consumer(reader) => return Ok(ValueAccess { reads: reader == consumer, changes: false }),
             AccessPath::Role(grant) => ValueAccess {
                 reads: grant.allows(Right::ManageConsumers, account),
-                // Whoever can bind in any of the account's stores can give the consumer another variable.
-                changes: grant.scope.intersect(account).is_some_and(|scope| grant.allows(Right::Bind, scope)),
+                changes: self.may_bind_to(grant, consumer)?,
             },
             AccessPath::ReadOnlyRole(_) | AccessPath::Keys(_) => ValueAccess::default(),
         };
@@ -139,6 +138,23 @@ impl<'a> Reviewer<'a> {
             access |= self.access_to_store(path, consumer.account, store)?;
         }
         Ok(access)
+    }
+
+    /// Whether a role can give the consumer another variable. That needs the right in every store that the consumer
+    /// reads, so a role for one of them counts, because its holder may have the others too.
+    fn may_bind_to(&self, grant: &Grant, consumer: &ConsumerRef) -> Result<bool, RecordError> {
+        let scope = grant.scope.intersect(GrantScope::Account(consumer.account));
+        let Some(scope) = scope.filter(|scope| grant.allows(Right::Bind, *scope)) else { return Ok(false) };
+        let GrantScope::Store(account, granted) = scope else { return Ok(true) };
+
+        let mut bound = Vec::new();
+        for (_, target) in self.state.list_binding_targets(consumer)? {
+            let store = target.store();
+            if self.state.store(store)?.is_some() || self.state.deleted_store_record(account, store)?.is_some() {
+                bound.push(store);
+            }
+        }
+        Ok(bound.is_empty() || bound.contains(&granted) || !self.state.supports(Feature::ConsumerBindCheck)?)
     }
 
     /// The stores from which a consumer's bindings yield values.

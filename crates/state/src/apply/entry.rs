@@ -243,7 +243,9 @@ pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
             Some(AuditDetail { member: Some(member.clone()), grant: Some(*grant), ..none })
         }
         CommandBody::Destroy { version: Some(version), .. } => Some(AuditDetail { version: Some(*version), ..none }),
-        CommandBody::RollOperatorToken { replaces, .. } => Some(AuditDetail { replaced: Some(*replaces), ..none }),
+        CommandBody::RollOperatorToken { replaces, .. } | CommandBody::TakeOverToken { replaces, .. } => {
+            Some(AuditDetail { replaced: Some(*replaces), ..none })
+        }
         CommandBody::CreateDomain { epoch: NewEpoch { domain, .. } }
         | CommandBody::CreateStoreInDomain { domain, .. }
         | CommandBody::MoveStore { domain, .. } => Some(AuditDetail { domains: vec![domain.clone()], ..none }),
@@ -332,7 +334,9 @@ fn find_affected_rights(view: &View<'_>, body: &CommandBody) -> Result<Option<Af
         CommandBody::CreateToken { holder: TokenHolder::Member(member), permission, reach, .. } => {
             AffectedRights::from_token(&member.name, &roles(member)?, Some(member), *permission, reach)
         }
-        CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
+        CommandBody::RevokeOperatorToken { token }
+        | CommandBody::RollOperatorToken { replaces: token, .. }
+        | CommandBody::TakeOverToken { replaces: token, .. } => {
             let Some(record) = state.operator_by_id(*token)? else { return Ok(None) };
             let terms = state.token_terms(*token)?;
             let (permission, reach) =

@@ -445,6 +445,9 @@ pub enum CommandBody {
     ChangeStore { account: AccountId, store: StoreId, edits: Vec<StoreEdit> },
     /// Since feature level 11.
     WriteSecrets(StoreWrite),
+    /// Replaces the caller's token, which must be the only one that administers the cluster. The new one has no link to
+    /// those who created the old one. Since feature level 11.
+    TakeOverToken { replaces: TokenId, token: TokenId, hash: [u8; 32], expires: Option<UnixMillis> },
 }
 
 impl CommandBody {

@@ -354,6 +354,9 @@ kinds! {
         audit Update [EditStore], retry Outcome, issues Nothing, backup Valid, restore Report(Edit);
     WriteSecrets = 159, "write-secrets", level 11, needs ManageSecrets on Target,
         audit Update [SetValues], retry Reply, issues Nothing, backup Valid, restore Report(Write);
+    TakeOverToken = 160, "take-over-token", level 11, needs ManageTokens on Cluster,
+        audit Update [RollOperatorToken, CreateToken, CreateOperatorToken, RevokeOperatorToken], retry Reply,
+        issues OperatorToken, backup Outdated, restore Replay(TokenRoll);
 }
 
 impl CommandKind {

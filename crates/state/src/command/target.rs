@@ -309,7 +309,9 @@ impl CommandBody {
             Self::CreateToken { token, holder: TokenHolder::Member(member), .. } => {
                 Target::Token(*token, TokenRoles::Member(member))
             }
-            Self::RollOperatorToken { token, replaces, .. } => Target::Token(*token, TokenRoles::Stored(*replaces)),
+            Self::RollOperatorToken { token, replaces, .. } | Self::TakeOverToken { token, replaces, .. } => {
+                Target::Token(*token, TokenRoles::Stored(*replaces))
+            }
             Self::RevokeOperatorToken { token } => Target::Token(*token, TokenRoles::Stored(*token)),
             Self::InitCluster(init) => Target::Token(init.operator_token_id, TokenRoles::Cluster),
             Self::RecoverAccess { token, .. } | Self::RevokeJoinToken { token } => {

@@ -320,6 +320,9 @@ reasons! {
     420 ReadBeyondReach { consumer: ConsumerRef }: Denied,
         "{consumer} reads secrets outside the reach of this token";
     421 EffectsNotExpected: Precondition, "someone else has changed this since the preview";
+    422 TakeOverOfOtherToken: InvalidArgument, "you can take over only the token that you are using";
+    423 OtherAdministratorsLeft { count: usize }: Precondition,
+        "other Super Administrator tokens are valid ({count}); have one of them roll yours, or revoke them first";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

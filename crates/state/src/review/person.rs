@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use types::TokenId;
+
 use super::AccessEntry;
 use crate::{
     AccessItem, MemberRef, RecordError, RuleRef, State,
@@ -36,6 +38,8 @@ pub enum Relation {
 pub struct Person {
     /// In lower case.
     name: String,
+    /// Set if the name is a token's id. Whoever has its text counts as the person.
+    token: Option<TokenId>,
     subjects: BTreeSet<Subject>,
     /// The rules that match this person and nobody else.
     rules: BTreeSet<RuleRef>,
@@ -45,10 +49,11 @@ pub struct Person {
 }
 
 impl Person {
-    /// `name` is an e-mail address, the name of a member or token, or a subject.
+    /// `name` is an e-mail address, the name of a member or token, a subject, or a token's id.
     pub fn find(state: &State, entries: &[AccessEntry], name: &str) -> Result<Self, RecordError> {
         let mut person = Self {
             name: name.to_lowercase(),
+            token: name.parse().ok(),
             subjects: BTreeSet::new(),
             rules: BTreeSet::new(),
             linked_members: BTreeSet::new(),
@@ -155,6 +160,10 @@ impl Person {
 
     /// Whether `actor` is one of this person's tokens or logins.
     pub fn holds(&self, actor: &Actor) -> bool {
+        if self.token == Some(actor.token) {
+            return true;
+        }
+
         let has_subject = actor.subject.as_ref().is_some_and(|subject| self.subjects.contains(subject));
         match &actor.member {
             Some(member) => has_subject || self.owns(member),

@@ -6,7 +6,7 @@ use super::{logins, members, sessions};
 use crate::{
     Feature, Grant, GrantScope, Keyspace, Modifier, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role,
     TokenHolder,
-    apply::{Halt, Verdict, View, limits, reject},
+    apply::{Halt, Identity, Verdict, View, limits, reject},
     key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
     record::{OperatorTokenRecord, TokenTermsRecord},
@@ -239,6 +239,26 @@ pub(crate) fn roll(
     }
     let check = new.hash.first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
     Ok(ReplyBody::OperatorTokenRolled { token: new.token, check })
+}
+
+/// Rolls the caller's token, so that it can start a new chain of creators.
+///
+/// A roll by the token itself proves nothing, because whoever created the token may have a copy. But if no other token
+/// administers the cluster, the holder of a copy cannot do this without locking the rightful holder out.
+pub(crate) fn take_over(
+    view: &mut View<'_>,
+    identity: &Identity,
+    replaces: TokenId,
+    new: &NewToken,
+) -> Verdict<ReplyBody> {
+    if identity.operator().is_none_or(|caller| caller.token.token_id != replaces) {
+        return reject(Reason::TakeOverOfOtherToken);
+    }
+    let others = list_administrators(view)?.into_iter().filter(|token| *token != replaces).count();
+    if others > 0 {
+        return reject(Reason::OtherAdministratorsLeft { count: others });
+    }
+    roll(view, replaces, new, None)
 }
 
 /// Returns the rejection for an unknown token. It is also used for a token that the caller is not allowed to see.

@@ -81,6 +81,7 @@ pub(crate) fn record_creator(view: &mut View<'_>, caller: Option<&Operator>, bod
     );
     let mut created = view.list_changed_keys(&OWNED_KEYSPACES);
     created.retain(|item| view.stored(item).is_some() && (replaces || view.state.stored(item).is_none()));
+    created.extend(find_edited_item(view, body)?);
     if created.is_empty() || !view.supports(Feature::CredentialOwners)? {
         return Ok(());
     }
@@ -89,6 +90,9 @@ pub(crate) fn record_creator(view: &mut View<'_>, caller: Option<&Operator>, bod
         (Some(credential), _) => {
             record_use(view, &credential)?;
             view.state.ownership(&credential)?.creators
+        }
+        (None, Some(operator)) if let CommandBody::TakeOverToken { token, .. } = *body => {
+            vec![Actor { token, ..view.state.actor(operator)? }]
         }
         (None, Some(operator)) => view.state.chain_of_creators(operator)?,
         (None, None) => return Ok(()),
@@ -106,6 +110,23 @@ pub(crate) fn record_creator(view: &mut View<'_>, caller: Option<&Operator>, bod
         view.put(make_key(&item), &record);
     }
     Ok(())
+}
+
+/// Finds the rule or issuer that the command has changed. Whoever decides whom it admits answers for it.
+fn find_edited_item(view: &View<'_>, body: &CommandBody) -> Result<Option<Key>, Halt> {
+    let item = match body {
+        CommandBody::CreateRule { rule, .. } if view.has_changed(key::Rule { rule: rule.clone() }) => {
+            AccessItem::Rule(rule.clone())
+        }
+        CommandBody::EditIssuer { issuer, .. }
+            if view.has_changed(key::Issuer { issuer: issuer.clone() })
+                || view.has_changed(key::IssuerOptions { issuer: issuer.clone() }) =>
+        {
+            AccessItem::Issuer(issuer.clone())
+        }
+        _ => return Ok(None),
+    };
+    Ok(view.supports(Feature::LastEditors)?.then(|| item.key()))
 }
 
 /// Finds the join token or rule that admits a new node or login, which inherits its creators.
