@@ -311,6 +311,7 @@ impl Lookup {
                 .readers_left_out
                 .increment(lookup.serving.collect_accesses().queue_readers(&mut queue.readers));
             queue.tokens.extend(lookup.serving.table.take_used_tokens());
+            queue.tokens.append(&mut lookup.serving.pod_tokens.used_rules.lock());
             queue
         };
         *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();

@@ -20,7 +20,7 @@ use std::{
 use oidc::{ClusterNames, Purpose, SignedToken, TokenError, ValidToken};
 use parking_lot::{Mutex, RwLock};
 use state::{
-    Propagated,
+    AccessItem, Feature, Propagated, RuleRef,
     record::{IssuersEdition, RuleResult},
 };
 use types::{ConsumerRef, IssuerName, RuleName, UnixMillis};
@@ -80,6 +80,8 @@ pub(crate) struct PodTokens {
     accepted: RwLock<BTreeMap<u64, Arc<AcceptedToken>>>,
     /// Issuers for which a token with an unknown key was seen.
     pub(crate) outdated_issuers: Mutex<BTreeSet<IssuerName>>,
+    /// The rules that a token has matched, for the record of their last use.
+    pub(crate) used_rules: Mutex<BTreeSet<AccessItem>>,
 }
 
 impl PodTokens {
@@ -95,6 +97,13 @@ impl PodTokens {
         }
 
         let (valid, rules, consumers) = check_token(token, self, state, now)?;
+        // Older control nodes would reject a report with a rule.
+        if state.settings()?.is_some_and(|settings| settings.supports(Feature::RuleUses)) {
+            let name_rule =
+                |name: &RuleName| AccessItem::Rule(RuleRef { issuer: valid.issuer.clone(), name: name.clone() });
+            self.used_rules.lock().extend(rules.iter().map(name_rule));
+        }
+
         let subject = format!("{}:{}", valid.issuer, valid.describe_holder()).into();
         let pod = valid.describe_pod().map(Into::into);
         let accepted = Arc::new(AcceptedToken {

@@ -38,7 +38,7 @@ redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, 
 redacted_debug! { v1::WatchedValue { name, variable, value as Length, version, tag, fallback_version } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
 redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms, warning, remove_after_ms } }
-redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warning, details } }
+redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warning, details, taken_over } }
 redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
 redacted_debug! { v1::StartSessionRequest { code as Length } }
 redacted_debug! { v1::StartedSession { session as Length, expires_ms } }

@@ -173,25 +173,6 @@ fn print_outcome(out: Output, before: &v1::ListAccessReply, after: &v1::ListAcce
     print_notes(out, after)
 }
 
-/// Warns about what a person still has after a command that removed only part of their access.
-pub(super) async fn warn_of_remaining_access(
-    session: &Session,
-    client: &Client,
-    person: String,
-) -> Result<(), Failure> {
-    let out = session.out.text_on_stderr();
-    match fetch_review(client, Target::Person(person)).await {
-        Ok(review) if review.entries.is_empty() && review.hidden == 0 => {}
-        Ok(review) => {
-            out.line("warning: this person has more access. To remove it, see `cinnabar access offboard`\n")?;
-            print_by_relation(out, &review.entries)?;
-            print_notes(out, &review)?;
-        }
-        Err(error) => out.warn(&format!("warning: cannot list what else this person holds or has created: {error}")),
-    }
-    Ok(())
-}
-
 pub(super) async fn fetch_review(client: &Client, target: Target) -> Result<v1::ListAccessReply, client::ClientError> {
     let mut review = v1::ListAccessReply::default();
     loop {

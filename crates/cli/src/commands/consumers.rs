@@ -173,7 +173,7 @@ async fn run_token(session: &Session, client: &client::Client, command: Consumer
             )
             .await
         }
-        ConsumerTokenCommand::Roll { consumer, token, grace, expires_in, wait } => {
+        ConsumerTokenCommand::Roll { consumer, token, grace, expires_in, wait, out } => {
             let request = v1::RollConsumerTokenRequest {
                 consumer: Some(session.consumer(&consumer)?),
                 token_id: token,
@@ -182,7 +182,8 @@ async fn run_token(session: &Session, client: &client::Client, command: Consumer
                 lifetime_ms: expires_in.map_or(0, to_millis),
                 ..Default::default()
             };
-            deliver_token_and_wait(session, client, Box::pin(client.roll_consumer_token(request)), None, wait).await
+            deliver_token_and_wait(session, client, Box::pin(client.roll_consumer_token(request)), out.as_deref(), wait)
+                .await
         }
         ConsumerTokenCommand::Revoke { consumer, token, wait } => {
             let request = v1::RevokeConsumerTokenRequest {
@@ -277,7 +278,7 @@ async fn deliver_token_and_wait(
         let reply = create.await?;
         receipt = reply.receipt;
         let v1::ConsumerTokenReply { token_id, token, expires_ms, warning, .. } = reply;
-        Ok(v1::TokenReply { token_id, token, expires_ms, warning, details: None })
+        Ok(v1::TokenReply { token_id, token, expires_ms, warning, ..Default::default() })
     };
 
     deliver_new_token(session, file, create).await?;

@@ -76,12 +76,11 @@ async fn has_sso(session: &Session) -> Result<bool, Failure> {
 pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(), Failure> {
     if let Some(user) = user {
         let client = session.control()?;
-        let count =
-            client.revoke_logins(v1::RevokeLoginsRequest { user: user.clone(), ..Default::default() }).await?.count;
+        let count = client.revoke_logins(v1::RevokeLoginsRequest { user, ..Default::default() }).await?.count;
         session.out.say(&format!(
             "logins revoked: {count}. The person can sign in again unless they are disabled at the provider"
         ));
-        return super::access::warn_of_remaining_access(session, &client, user).await;
+        return Ok(());
     }
 
     let name = session.context_name()?;

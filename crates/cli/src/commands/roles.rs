@@ -7,8 +7,6 @@ use serde::Serialize;
 use types::escape_invisible;
 use wire::{ErrorKind, v1};
 
-use super::access;
-
 #[derive(Serialize)]
 struct MemberRow {
     member: String,
@@ -133,7 +131,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 v1::DeleteMemberRequest { member: Some(make_member_ref(session, name.clone())), ..Default::default() };
             let reply = client.delete_member(request).await?;
             session.out.say(&format!("deleted {name} and revoked its tokens: {}", reply.tokens));
-            access::warn_of_remaining_access(session, &client, name).await
+            Ok(())
         }
     }
 }

@@ -111,15 +111,16 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 },
             )
         }
-        TokenCommand::Roll { token, keep_id, grace, expires_in } => {
+        TokenCommand::Roll { token, keep_id, grace, expires_in, take_over, out } => {
             let request = v1::RollTokenRequest {
                 token_id: token,
                 keep_id,
+                take_over,
                 grace_ms: grace.map_or(0, to_millis),
                 expires_in_ms: expires_in.map_or(0, to_millis),
                 ..Default::default()
             };
-            deliver_new_token(session, None, async { Ok(client.roll_token(request).await?) }).await
+            roll(session, &client, request, out.as_deref()).await
         }
         TokenCommand::Recover { .. } => Err(Failure::failed("this is not an operator command")),
         TokenCommand::Revoke { token } if types::prefixes::contains_token(&token) => {
@@ -152,6 +153,24 @@ async fn create(
             .warn("warning: this control node is too old for --use-read-grants, so the token cannot read values");
     }
     Ok(reply)
+}
+
+async fn roll(
+    session: &Session,
+    client: &Client,
+    request: v1::RollTokenRequest,
+    out: Option<&Path>,
+) -> Result<(), Failure> {
+    let take_over = request.take_over;
+    let mut taken_over = false;
+    let rolled = async { Ok(client.roll_token(request).await.inspect(|reply| taken_over = reply.taken_over)?) };
+    deliver_new_token(session, out, rolled).await?;
+
+    if take_over && !taken_over {
+        let message = "the token was rolled, but this control node is too old to take it over: upgrade the cluster";
+        return Err(Failure::with_kind(wire::ErrorKind::Unsupported, message));
+    }
+    Ok(())
 }
 
 async fn revoke_by_text(session: &Session, client: &Client) -> Result<(), Failure> {

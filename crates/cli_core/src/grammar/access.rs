@@ -14,7 +14,7 @@ pub enum AccessCommand {
     /// Shows what it found, asks for confirmation, and ends with what remains for you to do. It never changes a group's
     /// member or rule. If it is interrupted, run it again.
     Offboard {
-        /// The person's email address, member name or OIDC subject. Names ignore case
+        /// The person's email address, member name or OIDC subject, or the id of a leaked token. Names ignore case
         person: String,
         /// Also revoke the credentials that they created or rolled. Services that use one lose access
         #[arg(long)]

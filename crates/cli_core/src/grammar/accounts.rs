@@ -339,6 +339,9 @@ pub enum ConsumerTokenCommand {
         /// Wait until the change is live at every edge
         #[arg(long)]
         wait: bool,
+        /// Write the token to this new file with mode 0600, instead of printing it. `-` is stdout
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
     /// Revoke a token
     Revoke {

@@ -96,6 +96,12 @@ pub enum TokenCommand {
         /// The new token's lifetime. Defaults to the old token's expiry time
         #[arg(long, value_name = "D", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
+        /// End the link to whoever created the token. It must be your own, and the last one that administers the cluster
+        #[arg(long, conflicts_with_all = ["keep_id", "grace"])]
+        take_over: bool,
+        /// Write the token to this new file with mode 0600, instead of printing it. `-` is stdout
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
     /// Regain access with the recovery key when no operator token works.
     ///

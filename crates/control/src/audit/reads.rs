@@ -32,7 +32,8 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Resu
 fn parse_token(key: &[u8]) -> Result<AccessItem, FieldError> {
     match Key::from_bytes(key).decode() {
         Ok(TypedKey::ConsumerTokenId { consumer, token }) => Ok(AccessItem::ConsumerToken(consumer, token)),
-        _ => Err(FieldError::new("used_tokens", "has an entry that is not a consumer token's key")),
+        Ok(TypedKey::Rule { rule }) => Ok(AccessItem::Rule(rule)),
+        _ => Err(FieldError::new("used_tokens", "has an entry that is not the key of a consumer token or rule")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Access reviews. [`state::review`] finds the entries, and this module shows the caller those that it may list. The
 //! others are only counted.
 
+pub(super) mod left_behind;
 mod offboard;
 mod person;
 mod preview;

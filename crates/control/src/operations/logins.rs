@@ -27,7 +27,7 @@ use crate::{
     core::Core,
     error::{ApiError, broken, wrong_reply},
     keys,
-    operations::{members, write},
+    operations::{access::left_behind, members, write},
 };
 
 pub(crate) static DESCRIBE: Operation<v1::DescribeLoginRequest, v1::DescribeLoginReply> =
@@ -240,7 +240,12 @@ async fn revoke_logins(
     message: v1::RevokeLoginsRequest,
 ) -> Result<v1::RevokeLoginsReply, ApiError> {
     let user = parse::name("user", message.user.replace(' ', "_"))?;
-    commit_revocation(&core, &call, CommandBody::RevokeLogins { user }).await
+    let body = CommandBody::RevokeLogins { user };
+
+    let before = core.consensus.local_state();
+    let reply = commit_revocation(&core, &call, body.clone()).await?;
+    left_behind::warn(&core, &call, before, Some(body)).await;
+    Ok(reply)
 }
 
 pub(crate) static LOG_OUT: Operation<v1::LogOutRequest, v1::RevokeLoginsReply> =

@@ -24,6 +24,7 @@ use crate::{
     core::Core,
     error::{ApiError, wrong_reply},
     operations::{
+        access::left_behind,
         planning::{Planned, Planning},
         resolve, write,
     },
@@ -224,7 +225,10 @@ async fn delete(
     call: Call,
     message: v1::DeleteMemberRequest,
 ) -> Result<v1::DeleteMemberReply, ApiError> {
-    let (_, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
+    let before = core.consensus.local_state();
+    let (body, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
+    left_behind::warn(&core, &call, before, body).await;
+
     let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(wrong_reply()) };
     Ok(v1::DeleteMemberReply { tokens })
 }

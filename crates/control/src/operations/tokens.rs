@@ -30,7 +30,7 @@ use crate::{
     core::Core,
     error::{ApiError, wrong_reply},
     keys,
-    operations::{resolve, write},
+    operations::{access::left_behind, resolve, write},
 };
 
 /// If several tokens have the same name, an error lists at most this many of them.
@@ -359,6 +359,7 @@ async fn show_new_token(
         expires_ms: expires.map_or(0, UnixMillis::get),
         warning: warn_if_outlives_caller(core, call, expires),
         details,
+        taken_over: false,
     })
 }
 
@@ -401,6 +402,10 @@ pub(crate) static ROLL: Operation<v1::RollTokenRequest, v1::TokenReply> =
 
 /// Replaces a token by a new one.
 async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, ApiError> {
+    let take_over = message.take_over;
+    if take_over && (message.keep_id || message.grace_ms > 0) {
+        return Err(FieldError::new("take_over", "cannot be combined with keep_id or grace_ms").into());
+    }
     let old_id = find_token(&core, &call, message.token_id).await?;
 
     let token = OperatorToken::generate(&*core.entropy);
@@ -420,11 +425,14 @@ async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Res
     let replaces = old_id.unwrap_or(new_id);
     let plan = |state: &State, _: &Caller| {
         check_exists(state, replaces)?;
+        if take_over {
+            return Ok(CommandBody::TakeOverToken { replaces, token: id, hash, expires });
+        }
         Ok(CommandBody::RollOperatorToken { replaces, token: id, hash, expires, old_until })
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    show_new_token(&core, &call, &token, id, &reply).await
+    Ok(v1::TokenReply { taken_over: take_over, ..show_new_token(&core, &call, &token, id, &reply).await? })
 }
 
 pub(crate) static REVOKE: Operation<v1::RevokeTokenRequest, v1::RevokeTokenReply> = Operation::change(
@@ -443,6 +451,8 @@ async fn revoke(
         check_exists(state, token)?;
         Ok(CommandBody::RevokeOperatorToken { token })
     };
-    write::commit_command(&core, &call, plan).await?;
+    let before = core.consensus.local_state();
+    let (body, _) = write::commit_command(&core, &call, plan).await?;
+    left_behind::warn(&core, &call, before, body).await;
     Ok(v1::RevokeTokenReply {})
 }

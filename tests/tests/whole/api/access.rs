@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tests::{
     clients::Signer,
-    process::{FleetOptions, consumer_ref},
+    process::{FleetOptions, consumer_ref, until},
     support::{api::text, remote::Fixture},
 };
 use wire::v1;
@@ -290,4 +290,104 @@ async fn offboarding_reports_what_only_an_operator_can_decide() {
     assert_eq!(summarize(&outcome["after"]), "added consumer-token");
     assert!(outcome["before"]["stores"].as_array().unwrap().contains(&json!("shop/shop (deleted)")));
     assert_ne!(fixture.operate("audit list --principal FAY").await["entries"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn successor_of_the_only_administrator_ends_the_chain_by_taking_over() {
+    let fixture = start().await;
+    add_user(&fixture, "bob", "bob --grant super-administrator").await;
+    let take_over = "cinnabar token roll bob --take-over --out ~/taken";
+    assert!(fixture.run(5, &[], take_over).await.stderr.contains("other Super Administrator tokens"));
+    fixture.run(0, &[], "cinnabar access offboard first-operator --revoke-created --yes").await;
+
+    // The leaver may have a copy of the token, so an ordinary roll by itself proves nothing.
+    let review = "cinnabar --format json access list --person first-operator";
+    fixture.run(0, &[], "cinnabar token roll bob --out - | cinnabar login").await;
+    assert_eq!(summarize(&fixture.run(0, &[], review).await.json()), "added node, yours token");
+
+    fixture.run(0, &[], &format!("{take_over} && cinnabar login <~/taken")).await;
+    fixture
+        .run(0, &[], "cinnabar token create audit --grant super-administrator --permission read --out ~/audit")
+        .await;
+    assert!(fixture.run(0, &[], "cinnabar audit list").await.stdout.contains("take-over-token"));
+    assert_eq!(summarize(&fixture.run(0, &[], review).await.json()), "added node");
+
+    fixture.add_context("audit").await;
+    let by_auditor = fixture.run(0, &[], &review.replace("cinnabar", "cinnabar -c audit")).await.json();
+    assert_eq!(summarize(&by_auditor), "added node");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roll_by_an_independent_token_ends_the_chain_after_the_grace() {
+    let fixture = start().await;
+    add_user(&fixture, "ana", "ana --grant super-administrator").await;
+    fixture
+        .run(0, &[], "cinnabar token create ci --grant deployer@shop; cinnabar token create job --grant deployer@shop")
+        .await;
+    fixture.operate("access offboard ana --yes").await;
+
+    fixture.operate("token roll ci --out ~/ci").await;
+    fixture.operate("token roll job --grace 1h --out ~/job").await;
+    let review = fixture.operate("access list --person ana").await;
+    assert_eq!((summarize(&review).as_str(), &review["entries"][0]["name"]), ("created token", &json!("job")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_removal_names_what_it_leaves() {
+    let fixture = start().await;
+    for (user, removal) in
+        [("ana", "role revoke ana --all --yes"), ("bob", "token revoke bob"), ("eve", "token revoke - <~/eve")]
+    {
+        fixture.operate(&format!("role grant {user} super-administrator")).await;
+        add_user(&fixture, user, &format!("--member {user}")).await;
+        let created =
+            fixture.run(0, &[], &format!("cinnabar -c {user} -a shop --format json consumer token create shop")).await;
+
+        add_user(&fixture, &format!("not-{user}"), &format!("not-{user} --grant super-administrator")).await;
+        let warning = fixture.run(0, &[], &format!("cinnabar -c not-{user} {removal}")).await.stderr;
+        assert!(warning.contains(&text(&created.json(), "token_id")), "{removal}: {warning}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_editor_answers_for_a_rule_or_issuer() {
+    let fixture = start().await;
+    Signer::register(&fixture.fleet.cli, "generic").await;
+    fixture.operate("issuer rule create generic/job --claim sub=ours --consumer shop").await;
+    add_user(&fixture, "ana", "ana --grant super-administrator").await;
+
+    let edits = "cinnabar -a shop apply --export | sed s/ours/hers/ | cinnabar apply -f - &&
+        cinnabar issuer edit generic --identifying-claim team";
+    fixture.run(0, &[], edits).await;
+    assert_eq!(summarize(&fixture.operate("access list --person ana").await), "added issuer, added rule, own token");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_of_a_consumer_shows_its_last_use() {
+    let fixture = start().await;
+    let signer = Signer::register(&fixture.fleet.cli, "generic").await;
+    fixture.operate("issuer rule create generic/job --claim sub=job --consumer shop --wait").await;
+    let find_last_use = async || {
+        let review = fixture.operate("access list --consumer shop").await;
+        review["entries"].as_array().unwrap().iter().find(|entry| entry["kind"] == "rule").unwrap()["last_used"].clone()
+    };
+    assert_eq!(find_last_use().await, Value::Null);
+
+    let audience = text(&fixture.operate("issuer audiences").await, "lookup");
+    fixture.write("jwt", &signer.sign(&audience, &json!({ "sub": "job" })));
+    let socket = fixture.fleet.socket("edge-1");
+    fixture.run(0, &[], &format!("cinnabar get shop DB --token-file ~/jwt --edge {}", socket.display())).await;
+    until("the last use", async || if find_last_use().await.is_null() { Err(String::new()) } else { Ok(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deployer_of_another_store_cannot_change_a_consumer() {
+    let fixture = start().await;
+    for line in ["store create staging", "role grant tester deployer@shop/staging", "role grant ops deployer@shop/shop"]
+    {
+        fixture.operate(line).await;
+    }
+
+    let review = fixture.operate("access list --consumer shop").await.to_string();
+    assert!(review.contains("\"ops\"") && !review.contains("tester"), "{review}");
 }

@@ -38,6 +38,12 @@ pub(super) fn review(state: &State, caller: &Caller, now: UnixMillis, name: &str
 
         entry.paths.retain(|path| concerns_caller(caller, path));
         all_paths.extend(entry.paths.iter().cloned());
+        // The text of an expired credential is useless, so it links nobody to the person.
+        if matches!(relation, Relation::Created | Relation::Added)
+            && entry.expires.is_some_and(|expires| expires <= now)
+        {
+            continue;
+        }
         if !may_list_entry(state, caller, &entry)? {
             // Count only access to the caller's own accounts. Otherwise a tenant could probe who else uses the cluster.
             review.summary.hidden += u32::from(!entry.paths.is_empty());
