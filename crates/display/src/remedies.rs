@@ -192,8 +192,11 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "`cinnabar worker list` shows the error. Fix the code and run `wrangler deploy`",
         FindingKind::WorkerSecretOutdated =>
             "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
+        FindingKind::RulesOverlap =>
+            "Compare them with `cinnabar issuer rule list`, and give each its own value of one claim, such as \
+             workflow_ref. For groups of people, use `cinnabar issuer edit --match all`",
         FindingKind::VariableConflict =>
-            "See the sources with `cinnabar app show APP`. Delete one, or choose with `cinnabar consumer bind APP \
+            "See the sources with `cinnabar app show APP`. Delete the unwanted one, or choose with `cinnabar consumer bind APP \
              STORE/NAME`",
         FindingKind::AppStoreDeleted =>
             "Run `cinnabar store undelete STORE`, or delete the app too: `cinnabar app delete APP`",

@@ -16,6 +16,7 @@
 
 mod changes;
 mod inventory;
+mod overlaps;
 mod person;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{AccountId, ConsumerKind, ConsumerRef, ScopeSet, StoreId, UnixMillis};
 
 pub use changes::{AccessChange, Readable, Targets, compare_access};
+pub use overlaps::RuleOverlaps;
 pub use person::{Person, Relation};
 
 use crate::{

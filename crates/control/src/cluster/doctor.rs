@@ -140,6 +140,7 @@ fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
         rollouts::list_unfinished(state)?,
         apps::list_findings(core, state)?,
         storage::list_findings(state)?,
+        super::issuers::overlaps::list_findings(state)?,
         super::rotators::list_findings(core, state)?,
     ]
     .concat();

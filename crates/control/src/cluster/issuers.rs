@@ -11,6 +11,7 @@
 //!    address.
 
 pub(crate) mod kubernetes;
+pub(crate) mod overlaps;
 pub(crate) mod provider;
 
 use std::{sync::Arc, time::Duration};

@@ -200,6 +200,9 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::WorkerSecretOutdated,
         "The version with the new value is not fully deployed or was rolled back, or the value was written to the \
          store directly."),
+    warning(FindingKind::RulesOverlap,
+        "No claim tells two rules of one issuer apart. A job that matches both can ask for either, and gets the first \
+         by name unless it names one."),
     warning(FindingKind::VariableConflict,
         "Two shared stores have the same name, or one store has two spellings of it. Unless the app knows which \
          store had it first, `exec` skips the variable or does not start the app."),

@@ -6,6 +6,7 @@ use oidc::Purpose;
 use state::{
     CommandBody, CommandKind, GrantScope, Modifier, Reason, Right, RuleRef, State,
     record::{Claims, DomainSet, LoginTerms, RuleRecord, RuleResult, claim_display_name},
+    review::RuleOverlaps,
 };
 use types::{IssuerName, KeyDomain};
 use wire::{
@@ -21,7 +22,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    cluster::issuers::verify_with_newest_keys,
+    cluster::issuers::{overlaps::describe_overlap, verify_with_newest_keys},
     core::Core,
     error::{ApiError, from_rejection},
     operations::{
@@ -148,6 +149,8 @@ async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest
     let state = core.consensus.local_state();
     let shown = match body {
         Some(CommandBody::CreateRule { rule, .. }) => {
+            let overlap = describe_overlap(&RuleOverlaps::read(&state, &rule.issuer)?, &rule);
+            call.lock_trace().warnings.extend(overlap);
             state.rule(&rule)?.map(|record| show_rule(&state, &rule, record)).transpose()?
         }
         _ => None,

@@ -95,7 +95,7 @@ fn find_missing_preset(claims: &Claims) -> Option<Preset> {
 
 /// Whether a claim lists a person's groups or roles. Providers use many names for that claim, such as `cognito:groups`
 /// and `/realm_access/roles`.
-fn is_groups_claim(pointer: &str, knows_variants: bool) -> bool {
+pub(crate) fn is_groups_claim(pointer: &str, knows_variants: bool) -> bool {
     let path = pointer.replace("~1", "/");
     let last = path.rsplit(['/', ':']).next().unwrap_or_default().to_ascii_lowercase();
     path.split(|character: char| !character.is_ascii_alphanumeric()).any(|word| matches!(word, "groups" | "roles"))
