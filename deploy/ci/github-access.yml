@@ -1,5 +1,6 @@
 # Posts the plan for access.toml on each pull request, and applies it on merge (docs/guides/access-from-git.md). Copy this file to
-# .github/workflows/. The runner needs `cinnabar` and `gh` on its PATH. No token is stored: each job logs in with its GitHub OIDC token.
+# .github/workflows/ under this name, which its rules require.
+# The runner needs `cinnabar` and `gh` on its PATH. No token is stored: each job logs in with its GitHub OIDC token.
 # Use runners that are discarded after each job, because a pull request can run any code on them.
 #
 # Set these variables in the repository's settings:
@@ -34,7 +35,7 @@ jobs:
         run: |
           rm -rf .cinnabar-ci
           printf '%s\n' "$CINNABAR_CA" | cinnabar context add ci --control "$CINNABAR_CONTROL" --ca - --no-token
-          cinnabar login --oidc
+          cinnabar login --oidc --rule access-plan
 
       # The indentation makes the plan a code block, whatever names it contains. A comment holds 65,536 characters.
       - name: Post the plan, or the errors
@@ -76,7 +77,7 @@ jobs:
         run: |
           rm -rf .cinnabar-ci
           printf '%s\n' "$CINNABAR_CA" | cinnabar context add ci --control "$CINNABAR_CONTROL" --ca - --no-token
-          cinnabar login --oidc
+          cinnabar login --oidc --rule access-apply
 
       - name: Apply the file
         run: cinnabar apply -f access.toml --prune

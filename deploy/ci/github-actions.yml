@@ -2,10 +2,10 @@
 # needs `cinnabar` on its PATH. No token is stored: each job logs in with its GitHub OIDC token
 # (docs/guides/workload-identity.md).
 #
-# One-time setup: grant write access to the repository and branch. `gh api repos/OWNER/NAME --jq .id` shows the id:
+# One-time setup: grant write access to this workflow on main. `gh api repos/OWNER/NAME --jq .id` shows the id:
 #   cinnabar issuer create github
 #   cinnabar role grant ci admin@ACCOUNT/STORE
-#   cinnabar issuer rule create github/ci --claim repository_id=ID --claim ref=refs/heads/main --claim event_name=push --member ci
+#   cinnabar issuer rule create github/ci --claim repository_id=ID --claim event_name=push --claim workflow_ref=OWNER/NAME/.github/workflows/github-actions.yml@refs/heads/main --member ci
 #
 # Set these in the repository's settings:
 #   variables  CINNABAR_CONTROL   HOST:PORT of a control node
@@ -44,7 +44,7 @@ jobs:
           CINNABAR_CONTROL: ${{ vars.CINNABAR_CONTROL }}
         run: |
           printf '%s\n' "$CINNABAR_CA" | cinnabar context add ci --control "$CINNABAR_CONTROL" --ca - --no-token
-          cinnabar login --oidc
+          cinnabar login --oidc --rule ci
 
       # Cinnabar accepts a name as --secret-id, so later runs can find and update the secret.
       - name: Create or update the secret
@@ -82,7 +82,7 @@ jobs:
           CINNABAR_CONTROL: ${{ vars.CINNABAR_CONTROL }}
         run: |
           printf '%s\n' "$CINNABAR_CA" | cinnabar context add ci --control "$CINNABAR_CONTROL" --ca - --no-token
-          cinnabar login --oidc
+          cinnabar login --oidc --rule ci
 
       - name: Import the secrets and wait for replication
         env:

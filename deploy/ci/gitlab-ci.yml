@@ -31,7 +31,7 @@ wrangler:
   script:
     - npm ci
     - cinnabar context add ci --control "$CINNABAR_CONTROL" --ca "$CINNABAR_CA_FILE" --no-token
-    - cinnabar login --oidc
+    - cinnabar login --oidc --rule ci
     # Cinnabar accepts a name as --secret-id, so later runs can find and update the secret.
     - |
       settings=$(cinnabar context env)
@@ -62,7 +62,7 @@ cinnabar:
     CINNABAR_ACCOUNT: $CLOUDFLARE_ACCOUNT_ID
   script:
     - cinnabar context add ci --control "$CINNABAR_CONTROL" --ca "$CINNABAR_CA_FILE" --no-token
-    - cinnabar login --oidc
+    - cinnabar login --oidc --rule ci
     - cinnabar secret import "$STORE_ID" "$DEV_VARS_FILE" --as env --update --scope workers --wait
   after_script:
     - rm -rf .cinnabar-ci

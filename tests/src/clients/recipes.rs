@@ -177,6 +177,7 @@ impl<'a> Pipeline<'a> {
         let claims = json!({
             "sub": "repo:acme/shop:ref:refs/heads/main", "repository": "acme/shop", "repository_id": "7",
             "ref": "refs/heads/main", "event_name": "push", "run_id": "4711",
+            "workflow_ref": "acme/shop/.github/workflows/github-actions.yml@refs/heads/main",
         });
 
         let service = self.register_issuer(&text, "github").await.serve_as_github(claims).await;
@@ -251,7 +252,8 @@ impl<'a> Pipeline<'a> {
             .lines()
             .find_map(|line| line.strip_prefix("#   cinnabar issuer rule "))
             .expect("a rule")
-            .replace("=ID", "=7");
+            .replace("=ID", "=7")
+            .replace("OWNER/NAME", "acme/shop");
         self.operator.ok(&["issuer", "rule"].into_iter().chain(rule.split(' ')).collect::<Vec<_>>()).await;
         signer
     }

@@ -225,7 +225,7 @@ async fn ci_read_recipes_work_without_control_plane() {
     let prepare = async |preset: &str, recipe: &str, commands: &str| {
         let signer = Signer::register(&fixture.fleet.cli, preset).await;
         let rule = recipe.lines().find_map(|line| line.strip_prefix("#   cinnabar issuer rule ")).unwrap();
-        fixture.operate(&format!("issuer rule {}", rule.replace("=ID", "=7"))).await;
+        fixture.operate(&format!("issuer rule {}", rule.replace("=ID", "=7").replace("OWNER/NAME", "acme/shop"))).await;
         (signer, recipe.rsplit_once(commands).unwrap().1.trim().to_owned())
     };
     let (github, step) = prepare("github", include_str!("../../../../deploy/ci/github-read.yml"), "run: |").await;
@@ -234,9 +234,9 @@ async fn ci_read_recipes_work_without_control_plane() {
     let edge = fixture.url("edge-1");
     fixture.fleet.kill("control-1");
 
-    let service = github
-        .serve_as_github(json!({ "sub": "s", "repository_id": "7", "ref": "refs/heads/main", "event_name": "push" }))
-        .await;
+    let workflow = "acme/shop/.github/workflows/github-read.yml@refs/heads/main";
+    let claims = json!({ "sub": "s", "repository_id": "7", "workflow_ref": workflow, "event_name": "push" });
+    let service = github.serve_as_github(claims).await;
     let url = format!("http://{service}/token?api-version=2.0");
     let ca = fixture.fleet.credentials().0;
     let temporary = fixture.expand("~");
