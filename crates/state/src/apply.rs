@@ -47,7 +47,7 @@ use types::{FeatureLevel, LogIndex, UnixMillis, debug_invariant, mutation, mutat
 
 pub(crate) use access::rule_claims::is_groups_claim;
 use access::{
-    consumers, issuer_options, issuers, logins, logouts, members, operators, ownership, read_grants, sessions,
+    consumers, files, issuer_options, issuers, logins, logouts, members, operators, ownership, read_grants, sessions,
 };
 use gate::Identity;
 use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
@@ -293,6 +293,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     let reply = dispatch(view, identity, body)?;
     apps::guard::check_allowed_values(view, identity)?;
     apps::store_orders::update(view)?;
+    files::forget_deleted_objects(view);
     if let Some(needed) = view.level_of_fields {
         gate::check_level(view, body, needed)?;
     }
@@ -367,7 +368,10 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             secrets::reseal(view, at, *version, *replaces, value)
         }
         CommandBody::CreateConsumer { consumer } => consumers::create(view, consumer),
-        CommandBody::DeleteConsumer { consumer } => consumers::delete(view, consumer),
+        CommandBody::DeleteConsumer { consumer } => apps::deletion::delete_consumer(view, consumer),
+        CommandBody::RecordFile { account, file, objects, take_from } => {
+            files::record(view, *account, file, objects, take_from)
+        }
         CommandBody::CreateConsumerToken { consumer, token, hash, expires } => {
             consumers::create_token(view, consumer, *token, *hash, *expires)
         }

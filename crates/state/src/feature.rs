@@ -206,6 +206,10 @@ features! {
     LastEditors: level 11;
     /// Nodes report the use of rules that lead to a consumer.
     RuleUses: level 11;
+    /// Stores, consumers and members record the access file that lists them.
+    AccessFiles: level 11;
+    /// An app can be undeleted even if it was deleted as a consumer.
+    PrunedAppUndelete: level 11;
 }
 
 impl Feature {

@@ -53,6 +53,8 @@ pub const TOKENS_PER_CONSUMER_MAX: u32 = 16;
 pub const ALLOWED_NAMES_MAX: usize = 200;
 /// Maximum number of names for which one app remembers the order of its shared stores.
 pub const CONTESTED_NAMES_MAX: usize = 1000;
+/// Maximum length of an access file's name.
+pub const FILE_NAME_BYTES_MAX: usize = 255;
 /// Maximum number of deleted apps that an account can undelete.
 pub const DELETED_APPS_MAX: usize = 100;
 pub const READ_GRANTS_PER_CONSUMER_MAX: usize = 64;

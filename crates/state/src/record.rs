@@ -5,6 +5,7 @@ mod apps;
 mod control;
 mod deleted;
 mod enrolment;
+mod files;
 mod issuers;
 mod kek_rotation;
 mod keys;
@@ -33,6 +34,7 @@ pub use control::{
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, DeletedUseRecord, ReminderRecord, StoreDeletionRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
+pub use files::{FileIdentity, FileObject, ListingRecord};
 pub use issuers::{
     AutoRemoval, Claims, ClientSecret, ClusterNameRecord, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord,
     IssuerSettings, IssuersEdition, JoinedRules, LoginRecord, LoginTerms, NODE_NAME_CLAIM, OtherUrlsRecord, Preset,

@@ -190,6 +190,8 @@ pub enum ReplyBody {
     AppDeleted { is_store_deleted: bool },
     /// The updated and created secrets, sorted by name. `modified` is false if none got a new version.
     SecretsWritten { secrets: Vec<WrittenSecret>, rollout: Option<Position>, modified: bool },
+    /// The objects that exist are recorded as the file's.
+    FileRecorded,
 }
 
 /// A secret right after a write.

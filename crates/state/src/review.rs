@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{AccountId, ConsumerKind, ConsumerRef, ScopeSet, StoreId, UnixMillis};
 
-pub use changes::{AccessChange, Readable, Targets, compare_access};
+pub use changes::{AccessChange, Readable, Targets, compare_access, list_other_readers};
 pub use overlaps::RuleOverlaps;
 pub use person::{Person, Relation};
 

@@ -35,6 +35,7 @@ pub use deleted::DeletedStore;
 pub use evidence::{EdgeEvidence, Evidence, Obstacle, ReaderState, RolloutEvaluation};
 pub use issuers::TrustedIssuer;
 pub use kek_rotation::{KeptSecret, Unused};
+pub(crate) use lists::page;
 pub use lists::{Page, read_all_pages};
 pub use load::LoadError;
 pub use operators::Operator;

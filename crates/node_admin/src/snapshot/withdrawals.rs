@@ -25,6 +25,8 @@ use types::{ConsumerRef, LogIndex, NodeId, Position, TokenId, UnixMillis};
 
 use super::{later::LaterHistory, review, review::Names, undeleted_apps};
 
+const OBJECTS_MOVED: &str = "objects may have moved between access files after the backup: repeat `cinnabar apply \
+     --take-from` before their former file prunes them";
 const CA_ROTATED: &str =
     "the CA was rotated after the backup: clients need the restored one, and edges that run 0.3.0 must rejoin";
 
@@ -395,6 +397,13 @@ impl Withdrawals {
                 self.to_check.extend(issuer.map(|issuer| {
                     format!("the issuer {issuer} was added or replaced: check its keys, client secret and options")
                 }));
+                return Ok(());
+            }
+            Report::Listing => {
+                let is_cut = entry.context.as_ref().is_some_and(|context| context.changes_left_out > 0);
+                if is_cut || entry.changes().iter().any(|change| change.before.is_some()) {
+                    self.to_check.insert(OBJECTS_MOVED.to_owned());
+                }
                 return Ok(());
             }
             Report::NewNode => {

@@ -1,6 +1,7 @@
 //! Who may call the cluster and read secrets: members, operator tokens, consumers, issuers, logins and sessions.
 
 pub(super) mod consumers;
+pub(super) mod files;
 pub(super) mod issuer_options;
 pub(super) mod issuers;
 pub(super) mod logins;

@@ -8,7 +8,7 @@ use types::{
 
 use super::{
     Stop, Verdict, View,
-    access::{logins, operators},
+    access::{files, logins, operators},
     reject,
 };
 use crate::{
@@ -168,6 +168,12 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
 
 /// Lists the permissions that a command requires, each with its scope.
 fn list_required_permissions(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantScope)>> {
+    if let CommandBody::RecordFile { account, objects, .. } = body
+        && !objects.is_empty()
+    {
+        return Ok(objects.iter().flat_map(|object| files::list_required_permissions(*account, object)).collect());
+    }
+
     let properties = body.kind().properties();
     let target = body.target();
     let scopes = match properties.right_on {

@@ -21,8 +21,8 @@ use crate::{
     AccessItem, CallNotes, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
-        BoundTo, Claims, ClientSecret, DomainSet, IssuerKeys, IssuerSettings, RolloutPlan, RuleResult, StoreOptions,
-        WorkerContent,
+        BoundTo, Claims, ClientSecret, DomainSet, FileIdentity, FileObject, IssuerKeys, IssuerSettings, RolloutPlan,
+        RuleResult, StoreOptions, WorkerContent,
     },
 };
 
@@ -448,6 +448,9 @@ pub enum CommandBody {
     /// Replaces the caller's token, which must be the only one that administers the cluster. The new one has no link to
     /// those who created the old one. Since feature level 11.
     TakeOverToken { replaces: TokenId, token: TokenId, hash: [u8; 32], expires: Option<UnixMillis> },
+    /// Records that an access file lists these objects, and skips those that do not exist. If another file has listed
+    /// one, `take_from` must name that file. Since feature level 11.
+    RecordFile { account: AccountId, file: FileIdentity, objects: Vec<FileObject>, take_from: Vec<String> },
 }
 
 impl CommandBody {

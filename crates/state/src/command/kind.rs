@@ -357,6 +357,9 @@ kinds! {
     TakeOverToken = 160, "take-over-token", level 11, needs ManageTokens on Cluster,
         audit Update [RollOperatorToken, CreateToken, CreateOperatorToken, RevokeOperatorToken], retry Reply,
         issues OperatorToken, backup Outdated, restore Replay(TokenRoll);
+    // This row's right is for stores. For a consumer or member, the caller needs the right to delete that instead.
+    RecordFile = 161, "record-file", level 11, needs ManageStores on Account,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Listing);
 }
 
 impl CommandKind {

@@ -119,6 +119,8 @@ pub enum Report {
     Edit,
     Issuer,
     KeyDomain,
+    /// Objects may have moved from one access file to another.
+    Listing,
     NewNode,
     Rotator,
     Settings,

@@ -189,6 +189,7 @@ impl CommandBody {
             | Self::EditWorkerLimits { account, .. }
             | Self::SetVaultMount { account, .. }
             | Self::ChangeAccount { account, .. }
+            | Self::RecordFile { account, .. }
             | Self::MintDek { account, .. } => Target::Account(*account),
             Self::EditLimits { account, .. } => account.map_or(Target::Cluster, Target::Account),
             Self::CreateStore { account, store, .. } | Self::CreateStoreInDomain { account, store, .. } => {

@@ -53,6 +53,10 @@ impl Prefix {
         Self(Writer::new(Keyspace::DeletedApp).part(&account).end_prefix())
     }
 
+    pub(crate) fn listings(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::Listing).part(&account).end_prefix())
+    }
+
     /// All consumers of an account, by kind and name.
     pub fn consumers(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::Consumer).part(&account).end_prefix())

@@ -308,6 +308,8 @@ keyspaces! {
     0xbb => DeletedUse { account: AccountId, store: StoreId }: record::DeletedUseRecord,
     /// The last deletion of each store that exists again, or can be undeleted.
     0xbc => StoreDeletion { store: StoreId }: record::StoreDeletionRecord,
+    /// The access file that lists a store, consumer or member, under the hash of that object's key.
+    0xbd => Listing { account: AccountId, object: [u8; 32] }: record::ListingRecord,
     /// The newest backup that was saved, one record.
     0xc0 => LastBackup: record::LastBackupRecord,
     /// The last write that made earlier backups unsafe to restore, one record.

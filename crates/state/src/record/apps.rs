@@ -54,7 +54,7 @@ pub struct DeletedAppRecord {
     pub deleted: UnixMillis,
     /// The index of the command that deleted it.
     pub index: LogIndex,
-    /// `None` if the store was kept.
+    /// `None` if the store was kept, unless it was empty and the app was deleted as a consumer.
     pub store: Option<DeletedAppStore>,
 }
 stored!(DeletedAppRecord, "a deleted app record", optional app.extras);

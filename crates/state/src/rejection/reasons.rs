@@ -323,6 +323,9 @@ reasons! {
     422 TakeOverOfOtherToken: InvalidArgument, "you can take over only the token that you are using";
     423 OtherAdministratorsLeft { count: usize }: Precondition,
         "other Super Administrator tokens are valid ({count}); have one of them roll yours, or revoke them first";
+    424 ListedByOtherFile { object: String, file: String }: Precondition, "the {object} belongs to the file {file}";
+    425 FileMalformed { max: usize, max_bytes: usize }: InvalidArgument,
+        "a file's name has 1 to {max_bytes} bytes, and one call records 1 to {max} objects of its account";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

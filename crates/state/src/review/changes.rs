@@ -9,7 +9,10 @@ use types::{AccountId, ConsumerKind, ScopeSet, SecretName, StoreId, StoreName, U
 
 use super::{AccessEntry, AccessPath, Reviewer, ValueAccess};
 use crate::{
-    AccessItem, GrantScope, RecordError, Right, State, limits::PAGE_MAX, read_all_pages, record::BindingTarget,
+    AccessItem, GrantScope, RecordError, Right, State,
+    limits::PAGE_MAX,
+    read_all_pages,
+    record::{BindingTarget, FileObject},
 };
 
 /// A store, or one of its secrets.
@@ -71,8 +74,8 @@ pub fn compare_access(
     now: UnixMillis,
     is_visible: impl Fn(&State, &AccessEntry) -> bool,
 ) -> Result<Vec<AccessChange>, RecordError> {
-    let old = collect_holdings(before, account, now, &is_visible)?;
-    let new = collect_holdings(after, account, now, &is_visible)?;
+    let old = collect_holdings(before, account, now, &is_visible, |_, _| true)?;
+    let new = collect_holdings(after, account, now, &is_visible, |_, _| true)?;
     let new_stores = list_new_stores(before, after, account)?;
 
     let nothing = Holding::default();
@@ -91,6 +94,51 @@ pub fn compare_access(
         changes.extend(describe_changes(holder, false, reads, writes));
     }
     Ok(changes)
+}
+
+/// Lists who can read the stores in `listed` by a path that their file does not govern. A file governs the members'
+/// roles on its stores, the account roles of its members, and all that leads to its consumers or members.
+pub fn list_other_readers(
+    state: &State,
+    account: AccountId,
+    now: UnixMillis,
+    listed: &BTreeSet<FileObject>,
+    is_visible: impl Fn(&State, &AccessEntry) -> bool,
+) -> Result<Vec<AccessChange>, RecordError> {
+    let is_listed_store = |target: &Readable| listed.contains(&FileObject::Store(account, target.store.clone()));
+    if !listed.iter().any(|object| matches!(object, FileObject::Store(..))) {
+        return Ok(Vec::new());
+    }
+
+    let is_unexplained = |entry: &AccessEntry, path: &AccessPath| !is_governed(listed, entry, path);
+    let mut readers = Vec::new();
+    for (holder, Holding { reads, .. }) in collect_holdings(state, account, now, is_visible, is_unexplained)? {
+        let targets = if reads.has_all_stores {
+            Some(Targets::AllStores)
+        } else {
+            name_first_targets(&Vec::from_iter(reads.listed.into_iter().filter(is_listed_store)))
+        };
+        readers.extend(describe_changes(&holder, true, targets, None));
+    }
+    Ok(readers)
+}
+
+fn is_governed(listed: &BTreeSet<FileObject>, entry: &AccessEntry, path: &AccessPath) -> bool {
+    let has_listed_member = entry.members.iter().any(|member| listed.contains(&FileObject::Member(member.clone())));
+    // The rules of a member are in the file that lists the member.
+    if matches!(entry.item, AccessItem::Rule(_)) && !entry.members.is_empty() && !has_listed_member {
+        return false;
+    }
+
+    match path {
+        AccessPath::Role(grant) => match grant.scope {
+            GrantScope::Store(..) => !entry.members.is_empty(),
+            GrantScope::Account(_) => has_listed_member,
+            GrantScope::Cluster => false,
+        },
+        AccessPath::Consumer(consumer) => listed.contains(&FileObject::Consumer(consumer.clone())),
+        AccessPath::ReadOnlyRole(_) | AccessPath::Keys(_) => false,
+    }
 }
 
 /// Whether a rule may now match JWTs that it did not match before. For those, all its access is new.
@@ -167,6 +215,7 @@ fn collect_holdings(
     account: AccountId,
     now: UnixMillis,
     is_visible: impl Fn(&State, &AccessEntry) -> bool,
+    counts: impl Fn(&AccessEntry, &AccessPath) -> bool,
 ) -> Result<BTreeMap<Holder, Holding>, RecordError> {
     let mut collector = Collector::new(state, account)?;
     let mut holdings = BTreeMap::<Holder, Holding>::new();
@@ -179,7 +228,7 @@ fn collect_holdings(
 
         let holder = Holder { item, name: entry.name.clone(), is_visible: is_visible(state, &entry) };
         let holding = holdings.entry(holder).or_default();
-        for path in &entry.paths {
+        for path in entry.paths.iter().filter(|path| counts(&entry, path)) {
             collector.add_path(holding, path)?;
         }
     }

@@ -29,7 +29,7 @@ pub struct Page<T> {
 
 /// Reads a page. `item` decodes a record, or returns `None` to skip it. [`Page::next`] is never the key of a skipped
 /// record, because the caller might not have permission to see that key.
-pub(super) fn page<'a, T>(
+pub(crate) fn page<'a, T>(
     records: impl Iterator<Item = (&'a Key, &'a Content)>,
     limit: usize,
     mut item: impl FnMut(&'a Key, &'a Content) -> Result<Option<T>, RecordError>,

@@ -133,6 +133,7 @@ prop_compose! {
             Keyspace::Reseal => TypedKey::Reseal { store: Some(store) },
             Keyspace::Origin => TypedKey::Origin { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) },
             Keyspace::RootKeyRetired => TypedKey::RootKeyRetired,
+            Keyspace::Listing => TypedKey::Listing { account, object: hash },
             Keyspace::LastBackup => TypedKey::LastBackup,
             Keyspace::LastOutdating => TypedKey::LastOutdating,
             Keyspace::Session => TypedKey::Session { hash },

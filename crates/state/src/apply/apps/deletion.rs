@@ -5,7 +5,7 @@ use types::{AccountId, ConsumerRef, ScopeSet, SecretId, StoreId, Version};
 
 use super::{Steps, find_app};
 use crate::{
-    CommandBody, Prefix, Reason, ReplyBody,
+    CommandBody, Feature, Prefix, Reason, ReplyBody,
     apply::{Halt, Verdict, View, access::consumers, keys::domains, reject, verdict::split_rejection},
     key,
     limits::DELETED_APPS_MAX,
@@ -14,43 +14,56 @@ use crate::{
 
 pub(crate) fn delete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     let app = find_app(view, consumer)?;
-    let account = consumer.account;
     let store = app.store;
 
-    let mut allowed_values = Vec::new();
-    for name in &app.allowed {
-        allowed_values.extend(view.state.find_spellings(store, name)?.iter().map(|(id, record)| (*id, record.current)));
-    }
-    let deleted = DeletedAppRecord {
-        app,
-        bindings: view.state.list_binding_targets(consumer)?,
-        allowed_values,
-        deleted: view.time,
-        index: view.index,
-        store: describe_store_to_delete(view, consumer, store)?,
-    };
+    // The store stays if others bind it.
+    let deleted_store =
+        if view.state.is_bound_by_others(store, consumer) { None } else { describe_store(view, store)? };
+    let is_store_deleted = deleted_store.is_some();
 
     consumers::delete(view, consumer)?;
-    if deleted.store.is_some() {
-        steps.run(view, &CommandBody::DeleteStore { account, store, force: true })?;
+    if is_store_deleted {
+        steps.run(view, &CommandBody::DeleteStore { account: consumer.account, store, force: true })?;
     }
-
-    make_room(view, account)?;
-    view.put(key::DeletedApp { consumer: consumer.clone() }, &deleted);
-    Ok(ReplyBody::AppDeleted { is_store_deleted: deleted.store.is_some() })
+    keep_for_undelete(view, consumer, app, deleted_store)?;
+    Ok(ReplyBody::AppDeleted { is_store_deleted })
 }
 
-/// Returns `None` if the store is already gone, or must stay because others bind it.
-fn describe_store_to_delete(
-    view: &View<'_>,
-    consumer: &ConsumerRef,
-    store: StoreId,
-) -> Result<Option<DeletedAppStore>, Halt> {
-    let Some(record) = view.state.store(store)? else { return Ok(None) };
-    if view.state.is_bound_by_others(store, consumer) {
-        return Ok(None);
+/// Deletes a consumer, but no store. If it is an app, it can be undeleted.
+pub(crate) fn delete_consumer(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
+    let reply = consumers::delete(view, consumer)?;
+    if view.supports(Feature::PrunedAppUndelete)?
+        && let Some(app) = view.state.app(consumer)?
+    {
+        // A prune deletes an empty store next, which only this record can bring back.
+        let empty_store = describe_store(view, app.store)?.filter(|store| store.secrets == 0);
+        keep_for_undelete(view, consumer, app, empty_store)?;
     }
+    Ok(reply)
+}
 
+fn keep_for_undelete(
+    view: &mut View<'_>,
+    consumer: &ConsumerRef,
+    app: AppRecord,
+    store: Option<DeletedAppStore>,
+) -> Result<(), Halt> {
+    let mut allowed_values = Vec::new();
+    for name in &app.allowed {
+        let secrets = view.state.find_spellings(app.store, name)?;
+        allowed_values.extend(secrets.iter().map(|(id, record)| (*id, record.current)));
+    }
+    let bindings = view.state.list_binding_targets(consumer)?;
+
+    make_room(view, consumer.account)?;
+    let deleted = DeletedAppRecord { app, bindings, allowed_values, deleted: view.time, index: view.index, store };
+    view.put(key::DeletedApp { consumer: consumer.clone() }, &deleted);
+    Ok(())
+}
+
+/// Returns `None` if the store is already gone.
+fn describe_store(view: &View<'_>, store: StoreId) -> Result<Option<DeletedAppStore>, Halt> {
+    let Some(record) = view.state.store(store)? else { return Ok(None) };
     Ok(Some(DeletedAppStore {
         name: record.name,
         scopes: view.state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS),

@@ -17,7 +17,7 @@ use crate::{
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 30] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 31] = [
     Keyspace::Store,
     Keyspace::Secret,
     Keyspace::Reminder,
@@ -48,6 +48,7 @@ pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 30] = [
     Keyspace::VersionLimit,
     Keyspace::StorageLimits,
     Keyspace::ClusterBytesMax,
+    Keyspace::Listing,
 ];
 
 #[derive(Clone, PartialEq, Eq)]
@@ -160,6 +161,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
         TypedKey::Issuer { issuer } => access::describe_issuer(view, issuer),
         TypedKey::OtherUrls { issuer } => access::describe_other_urls(view, issuer),
         TypedKey::IssuerOptions { issuer } => access::describe_issuer_options(view, issuer),
+        TypedKey::Listing { account, object } => describe_listing(view, account, object),
         TypedKey::Worker { account, worker } => describe_worker(view, account, worker),
         TypedKey::Node { node } => describe_node(view, node),
         _ => describe_settings(view, key),
@@ -387,6 +389,12 @@ fn describe_rule(view: &View<'_>, rule: RuleRef) -> Properties {
     };
     properties.extend(access::describe_rule(view, &object, &record)?);
     Ok(properties)
+}
+
+fn describe_listing(view: &View<'_>, account: AccountId, object: [u8; 32]) -> Properties {
+    let Some(listing) = view.read(key::Listing { account, object })? else { return Ok(Vec::new()) };
+    let object = Object { scope: GrantScope::Account(account), name: format!("listed {}", listing.object) };
+    Ok(vec![object.text("file", listing.file.name)])
 }
 
 fn describe_worker(view: &View<'_>, account: AccountId, worker: WorkerName) -> Properties {
