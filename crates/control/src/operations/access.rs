@@ -1,6 +1,7 @@
 //! Access reviews. [`state::review`] finds the entries, and this module shows the caller those that it may list. The
 //! others are only counted.
 
+mod files;
 pub(super) mod left_behind;
 mod offboard;
 mod person;
@@ -23,6 +24,7 @@ use wire::{
     v1::{self, list_access_request::Target},
 };
 
+pub(crate) use files::{LIST_FILES, RECORD_FILE};
 pub(crate) use offboard::OFFBOARD;
 pub(crate) use preview::PREVIEW;
 

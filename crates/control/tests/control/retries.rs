@@ -251,6 +251,10 @@ async fn change_apps(client: &Client, sent: &mut Vec<Sent>) {
 
     send!(client, sent, create_app_with_values, CreateAppWithValuesRequest { consumer: app(), secrets: [secret()] });
     send!(client, sent, change_app, ChangeAppRequest { consumer: app(), project: "shop".to_owned() });
+
+    let file = v1::FileIdentity { name: "shop".into(), patterns_tag: 1 };
+    let listed = v1::FileObject { object: Some(v1::file_object::Object::Consumer(app())) };
+    send!(client, sent, record_file, RecordFileRequest { account: ACCOUNT, file: file, objects: [listed] });
     send!(client, sent, delete_app, DeleteAppRequest { consumer: app() });
 }
 

@@ -460,6 +460,15 @@ fn people() -> Vec<Call> {
         call("Access.Preview", |tenant, _| {
             v1::PreviewAccessRequest { account: tenant.account.clone(), ..Default::default() }.encode_to_vec()
         }),
+        call("Access.ListFiles", |tenant, _| {
+            v1::ListFilesRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+        }),
+        call("Access.RecordFile", |tenant, _| {
+            let file = Some(v1::FileIdentity { name: "shop".into(), patterns_tag: 1 });
+            let objects = vec![v1::FileObject { object: Some(v1::file_object::Object::Store("absent".into())) }];
+            v1::RecordFileRequest { account: tenant.account.clone(), file, objects, ..Default::default() }
+                .encode_to_vec()
+        }),
         call("Members.List", |tenant, _| {
             v1::ListMembersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
         }),

@@ -6,11 +6,14 @@
 //! so that a read-only credential gets the same preview.
 
 mod outcome;
+mod remarks;
+mod usage;
+mod variables;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use seams::Entropy;
-use state::{Feature, GrantScope, Principal, Rehearsal, Right, State};
+use state::{CommandBody, Feature, GrantScope, Principal, Rehearsal, Right, State};
 use types::UnixMillis;
 use wire::{
     ErrorKind,
@@ -19,6 +22,8 @@ use wire::{
     v1::{self, access_step::Request},
 };
 
+use self::outcome::Outcome;
+use super::files;
 use crate::{
     api::{
         call::{Call, PlannedCommand},
@@ -37,6 +42,7 @@ use crate::{
 
 const STEPS_MAX: usize = 25_000;
 const NEEDS_MAX: usize = 250_000;
+const LISTED_MAX: usize = 100_000;
 
 pub(crate) static PREVIEW: Operation<v1::PreviewAccessRequest, v1::PreviewAccessReply> =
     Operation::read("access.preview", Need::Of(Right::ReadMetadata), &preview);
@@ -46,10 +52,13 @@ async fn preview(
     call: Call,
     message: v1::PreviewAccessRequest,
 ) -> Result<v1::PreviewAccessReply, ApiError> {
-    let v1::PreviewAccessRequest { account, steps, needs } = message;
+    let v1::PreviewAccessRequest { account, steps, needs, listed } = message;
     let account = AccountTarget::parse_optional("account", account)?;
-    if steps.len() > STEPS_MAX || needs.iter().map(|needed| needed.names.len()).sum::<usize>() > NEEDS_MAX {
-        let message = format!("a preview can have at most {STEPS_MAX} steps and {NEEDS_MAX} needed variables");
+    let needed_count: usize = needs.iter().map(|needed| needed.names.len()).sum();
+    if steps.len() > STEPS_MAX || needed_count > NEEDS_MAX || listed.len() > LISTED_MAX {
+        let message = format!(
+            "a preview can have at most {STEPS_MAX} steps, {NEEDS_MAX} needed variables and {LISTED_MAX} listed objects"
+        );
         return Err(ApiError::new(ErrorKind::TooLarge, message));
     }
 
@@ -61,13 +70,15 @@ async fn preview(
     let Principal::Operator { token } = caller.principal() else {
         return Err(ApiError::new(ErrorKind::Denied, "a preview needs an operator token"));
     };
+    let listed = listed.into_iter().map(|object| files::parse_object(account, object)).collect::<Result<_, _>>()?;
+    let needs = outcome::parse_needs(account, needs)?;
 
     let now = keys::now(&core, &before);
     let rehearsal = write::convert_check_result(Rehearsal::new(&before, caller.grants(), now).map(Ok))?;
     let mut run = Run { rehearsal, token, now, entropy: core.entropy.clone(), denials: BTreeSet::new() };
-    let mut previews = Vec::new();
+    let mut tried = Vec::new();
     for step in steps {
-        previews.push(run.preview_step(parse::required("steps.request", step.request)?)?);
+        tried.push(run.preview_step(parse::required("steps.request", step.request)?)?);
         tokio::task::yield_now().await;
     }
     let after = run.rehearsal.finish();
@@ -76,12 +87,24 @@ async fn preview(
     let compare = tokio::task::spawn_blocking(move || {
         let _entered = span.enter();
         let _permit = permit;
-        let mut reply = v1::PreviewAccessReply { steps: previews, ..Default::default() };
-        outcome::add_access_changes(&mut reply, &before, &after, &caller, account, now)?;
-        outcome::add_needs(&mut reply, &after, account, needs)?;
-        Ok(reply)
+        let outcome =
+            Outcome { core: &core, before: &before, after: &after, caller: &caller, account, now, listed, needs };
+        outcome.describe(tried)
     });
     compare.await.map_err(|error| internal("the preview did not finish", &error))?
+}
+
+/// A step's preview, with its command if that has changed anything.
+struct TriedStep {
+    preview: v1::StepPreview,
+    command: Option<CommandBody>,
+}
+
+impl TriedStep {
+    fn without_effect(error: Option<ApiError>) -> Self {
+        let error = error.map(|error| error.into_public().detail());
+        Self { preview: v1::StepPreview { error, ..Default::default() }, command: None }
+    }
 }
 
 /// It holds no [`Core`], so no step can reach the log.
@@ -96,7 +119,7 @@ struct Run {
 }
 
 impl Run {
-    fn preview_step(&mut self, request: Request) -> Result<v1::StepPreview, ApiError> {
+    fn preview_step(&mut self, request: Request) -> Result<TriedStep, ApiError> {
         let before = self.rehearsal.state().clone();
 
         let mut result = self.rehearse(self.token, request.clone());
@@ -106,12 +129,9 @@ impl Run {
             result = self.rehearse(Rehearsal::STAND_IN, request);
         }
 
-        let mut preview = match result {
-            Ok(preview) if preview.effects == 0 => return Ok(v1::StepPreview::default()),
-            Ok(preview) => preview,
-            Err(error) => {
-                return Ok(v1::StepPreview { error: Some(error.into_public().detail()), ..Default::default() });
-            }
+        let mut step = match result {
+            Ok(step) if step.preview.effects != 0 => step,
+            unchanged => return Ok(TriedStep::without_effect(unchanged.err())),
         };
 
         // An earlier step has locked the caller out, and was reported for that.
@@ -119,19 +139,19 @@ impl Run {
         if let Some(denial) = denial.or(find_harm_to_caller(&before, self.rehearsal.state(), self.token)?)
             && self.denials.insert(denial.message.clone())
         {
-            preview.denial = Some(denial.into_public().detail());
+            step.preview.denial = Some(denial.into_public().detail());
         }
-        Ok(preview)
+        Ok(step)
     }
 
     /// Plans and applies one request as the holder of `token`.
-    fn rehearse(&mut self, token: [u8; 32], request: Request) -> Result<v1::StepPreview, ApiError> {
+    fn rehearse(&mut self, token: [u8; 32], request: Request) -> Result<TriedStep, ApiError> {
         let state = self.rehearsal.state();
         let PlannedCommand { body, modifiers } = self.plan_step(token, request)?;
         let ended = outcome::count_ended(state, &body)?;
 
-        let effects = write::convert_check_result(self.rehearsal.apply(token, body, modifiers))?;
-        Ok(v1::StepPreview { effects, ..ended })
+        let effects = write::convert_check_result(self.rehearsal.apply(token, body.clone(), modifiers))?;
+        Ok(TriedStep { preview: v1::StepPreview { effects, ..ended }, command: Some(body) })
     }
 
     fn plan_step(&self, token: [u8; 32], request: Request) -> Planned {

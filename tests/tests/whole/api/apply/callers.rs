@@ -105,7 +105,7 @@ async fn preview_does_not_reveal_what_the_caller_cannot_list() {
     };
     for pair in [[create_member("ana"), create_member("bob")], [create_store("taken"), create_store("free")]] {
         let steps = pair.map(|request| v1::AccessStep { request: Some(request) }).into();
-        let request = v1::PreviewAccessRequest { account: "acme".into(), steps, needs: Vec::new() };
+        let request = v1::PreviewAccessRequest { account: "acme".into(), steps, ..Default::default() };
         let previews = reporter.preview_access(request).await.unwrap().steps;
         assert!(previews[0].error.is_some());
         assert_eq!(previews[0], previews[1]);

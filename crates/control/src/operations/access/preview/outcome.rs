@@ -1,13 +1,15 @@
-//! Describes the outcome of a preview: what ends with each step, who gains or loses access, and which variables are
-//! missing.
+//! Describes the outcome of a preview: what ends with each step, who gains or loses access, who else has it, and which
+//! variables are missing.
+
+use std::collections::BTreeSet;
 
 use prost::Message;
 use state::{
     AccessItem, CommandBody, RuleRef, State,
     limits::PAGE_MAX,
     read_all_pages,
-    record::RuleResult,
-    review::{AccessChange, Readable, Targets, compare_access},
+    record::{FileObject, RuleResult},
+    review::{AccessChange, AccessEntry, Readable, Targets, compare_access, list_other_readers},
 };
 use types::{
     AccountId, ConsumerRef, UnixMillis,
@@ -15,8 +17,10 @@ use types::{
 };
 use wire::{parse::ConsumerTarget, v1};
 
+use super::{TriedStep, remarks, variables};
 use crate::{
     api::caller::Caller,
+    core::Core,
     error::ApiError,
     operations::{
         access::{may_list_entry, show::name_kind},
@@ -24,8 +28,9 @@ use crate::{
     },
 };
 
-/// This leaves room for the steps in a reply of 4 MiB, which is the most that gRPC clients accept by default.
+/// These leave room for the rest in a reply of 4 MiB, which is the most that gRPC clients accept by default.
 const CHANGES_BYTES_MAX: usize = 2 << 20;
+const READERS_BYTES_MAX: usize = 256 << 10;
 
 /// Counts the credentials and rules that a command removes besides its target.
 pub(super) fn count_ended(state: &State, body: &CommandBody) -> Result<v1::StepPreview, ApiError> {
@@ -54,7 +59,7 @@ pub(super) fn count_ended(state: &State, body: &CommandBody) -> Result<v1::StepP
     Ok(v1::StepPreview { rules: rules.len() as u32, ..ended })
 }
 
-fn list_rules(state: &State, is_wanted: impl Fn(&RuleResult) -> bool) -> Result<Vec<RuleRef>, ApiError> {
+pub(super) fn list_rules(state: &State, is_wanted: impl Fn(&RuleResult) -> bool) -> Result<Vec<RuleRef>, ApiError> {
     let mut found = Vec::new();
     for rule in read_all_pages(|after| state.rules(None, after, PAGE_MAX)) {
         let (rule, record) = rule?;
@@ -65,35 +70,92 @@ fn list_rules(state: &State, is_wanted: impl Fn(&RuleResult) -> bool) -> Result<
     Ok(found)
 }
 
-pub(super) fn add_access_changes(
-    reply: &mut v1::PreviewAccessReply,
-    before: &State,
-    after: &State,
-    caller: &Caller,
-    account: AccountId,
-    now: UnixMillis,
-) -> Result<(), ApiError> {
-    if reply.steps.iter().all(|step| step.effects == 0) {
-        return Ok(());
+/// The variables that each consumer needs, in the order of the request.
+pub(super) type Needs = Vec<(ConsumerRef, Vec<String>)>;
+
+/// A consumer is always taken to be in `account`, all of which the caller may see.
+pub(super) fn parse_needs(account: AccountId, needs: Vec<v1::NeededVariables>) -> Result<Needs, ApiError> {
+    let mut parsed = Needs::new();
+    for v1::NeededVariables { consumer, names } in needs {
+        let ConsumerTarget { kind, name, .. } = parse_required("needs.consumer", consumer)?;
+        parsed.push((ConsumerRef { account, kind, name }, names.iter().map(|name| name_variable(name)).collect()));
+    }
+    Ok(parsed)
+}
+
+/// The states before and after all steps, and what the caller has asked about them.
+pub(super) struct Outcome<'a> {
+    pub(super) core: &'a Core,
+    pub(super) before: &'a State,
+    pub(super) after: &'a State,
+    pub(super) caller: &'a Caller,
+    pub(super) account: AccountId,
+    pub(super) now: UnixMillis,
+    pub(super) listed: BTreeSet<FileObject>,
+    pub(super) needs: Needs,
+}
+
+impl Outcome<'_> {
+    pub(super) fn describe(&self, steps: Vec<TriedStep>) -> Result<v1::PreviewAccessReply, ApiError> {
+        let mut reply = v1::PreviewAccessReply::default();
+        if steps.iter().any(|step| step.command.is_some()) {
+            self.add_access_changes(&mut reply)?;
+            variables::add_changes(self, &mut reply)?;
+        }
+        self.add_other_readers(&mut reply)?;
+        self.add_needs(&mut reply)?;
+
+        reply.steps = remarks::complete_previews(self, steps)?;
+        Ok(reply)
     }
 
-    let is_visible = |state: &State, entry: &_| may_list_entry(state, caller, entry) == Ok(true);
+    fn is_visible(&self, state: &State, entry: &AccessEntry) -> bool {
+        may_list_entry(state, self.caller, entry) == Ok(true)
+    }
+
+    fn add_access_changes(&self, reply: &mut v1::PreviewAccessReply) -> Result<(), ApiError> {
+        let is_visible = |state: &State, entry: &_| self.is_visible(state, entry);
+        let changes = compare_access(self.before, self.after, self.account, self.now, is_visible)?;
+        let visible = changes.iter().filter(|change| change.is_visible).count();
+
+        reply.hidden = (changes.len() - visible) as u32;
+        reply.changes = show_visible(changes, CHANGES_BYTES_MAX);
+        reply.left_out = (visible - reply.changes.len()) as u32;
+        Ok(())
+    }
+
+    fn add_other_readers(&self, reply: &mut v1::PreviewAccessReply) -> Result<(), ApiError> {
+        let is_visible = |state: &State, entry: &_| self.is_visible(state, entry);
+        let readers = list_other_readers(self.after, self.account, self.now, &self.listed, is_visible)?;
+        let total = readers.len();
+
+        reply.other_readers = show_visible(readers, READERS_BYTES_MAX);
+        reply.more_readers = (total - reply.other_readers.len()) as u32;
+        Ok(())
+    }
+
+    fn add_needs(&self, reply: &mut v1::PreviewAccessReply) -> Result<(), ApiError> {
+        for (consumer, names) in &self.needs {
+            for name in names {
+                reply.push_needs(match self.after.variable(consumer, name)?.map(|variable| variable.status) {
+                    Some(Status::Passed) => v1::VariableStatus::Passed,
+                    Some(Status::Conflict) => v1::VariableStatus::Conflict,
+                    Some(Status::Withheld(_)) => v1::VariableStatus::Withheld,
+                    None => v1::VariableStatus::Unspecified,
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn show_visible(changes: Vec<AccessChange>, bytes_max: usize) -> Vec<v1::AccessChange> {
     let mut bytes = 0;
-    for change in compare_access(before, after, account, now, is_visible)? {
-        if !change.is_visible {
-            reply.hidden += 1;
-            continue;
-        }
-
-        let shown = show_change(change);
-        bytes += shown.encoded_len();
-        if bytes > CHANGES_BYTES_MAX {
-            reply.left_out += 1;
-        } else {
-            reply.changes.push(shown);
-        }
-    }
-    Ok(())
+    let fits = |change: &v1::AccessChange| {
+        bytes += change.encoded_len();
+        bytes <= bytes_max
+    };
+    changes.into_iter().filter(|change| change.is_visible).map(show_change).take_while(fits).collect()
 }
 
 fn show_change(change: AccessChange) -> v1::AccessChange {
@@ -119,28 +181,4 @@ fn name_target(target: Readable) -> String {
         Some(secret) => format!("{}/{secret}", target.store),
         None => target.store.into(),
     }
-}
-
-/// Looks up each needed variable. Its consumer is always taken to be in `account`, all of which the caller may see.
-pub(super) fn add_needs(
-    reply: &mut v1::PreviewAccessReply,
-    state: &State,
-    account: AccountId,
-    needs: Vec<v1::NeededVariables>,
-) -> Result<(), ApiError> {
-    for v1::NeededVariables { consumer, names } in needs {
-        let ConsumerTarget { kind, name, .. } = parse_required("needs.consumer", consumer)?;
-        let consumer = ConsumerRef { account, kind, name };
-
-        for name in names {
-            let variable = state.variable(&consumer, &name_variable(&name))?;
-            reply.push_needs(match variable.map(|variable| variable.status) {
-                Some(Status::Passed) => v1::VariableStatus::Passed,
-                Some(Status::Conflict) => v1::VariableStatus::Conflict,
-                Some(Status::Withheld(_)) => v1::VariableStatus::Withheld,
-                None => v1::VariableStatus::Unspecified,
-            });
-        }
-    }
-    Ok(())
 }
