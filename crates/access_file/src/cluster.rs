@@ -9,11 +9,14 @@ use cli_core::{Failure, fetch_all_pages};
 use client::Client;
 use futures::{StreamExt, TryStreamExt, stream};
 use types::{BindingName, Scope, StoreName};
-use wire::{ErrorKind, v1};
+use wire::{
+    ErrorKind,
+    v1::{self, file_object::Object},
+};
 
 use crate::{
     model::{Access, App, Consumer, Gives, Login, Member, Placed, Rule, Store},
-    names::{ConsumerId, MemberId, Patterns, RuleId, Target},
+    names::{ConsumerId, MemberId, ObjectId, Patterns, RuleId, Target},
 };
 
 /// Read grants are listed for one consumer at a time.
@@ -74,13 +77,24 @@ pub(crate) struct Cluster {
     pub(crate) dangling_bindings: BTreeMap<ConsumerId, BTreeSet<BindingName>>,
     /// The rules that admit edges, or lead to another account.
     pub(crate) foreign_rules: BTreeSet<RuleId>,
+    /// The consumers for which each member has a read grant, whoever owns them.
+    pub(crate) granted: BTreeMap<MemberId, BTreeSet<ConsumerId>>,
+    /// The file that has listed each object. `None` if the cluster is too old to record that.
+    pub(crate) listings: Option<BTreeMap<ObjectId, v1::FileIdentity>>,
+    /// The operations that the caller may run in the whole account.
+    allowed: Vec<String>,
     presence: BTreeMap<MemberId, Presence>,
 }
 
 impl Cluster {
     pub(crate) async fn fetch(client: &Client, account: v1::Account, owns: &Patterns) -> Result<Self, Failure> {
+        let request = v1::ListAllowedRequest { account: account.id.clone(), store: String::new() };
+        let allowed = client.list_allowed(request).await?.operations;
         let mut cluster = Self {
-            sight: fetch_sight(client, &account.id).await?,
+            sight: find_sight(&allowed)?,
+            granted: BTreeMap::new(),
+            listings: None,
+            allowed,
             account,
             access: Access::default(),
             store_ids: BTreeMap::new(),
@@ -102,7 +116,60 @@ impl Cluster {
         if cluster.sight == Sight::Everything {
             cluster.fetch_rules(client).await?;
         }
+        if cluster.checks_consumers() {
+            cluster.fetch_listings(client).await?;
+        }
         Ok(cluster)
+    }
+
+    fn may(&self, operation: &str) -> bool {
+        self.allowed.iter().any(|name| name == operation)
+    }
+
+    /// Whether the control node's preview says what becomes of consumers. The same release added this call.
+    pub(crate) fn checks_consumers(&self) -> bool {
+        self.may("access.list_files")
+    }
+
+    pub(crate) fn may_record(&self, object: &ObjectId) -> bool {
+        self.may(match object {
+            ObjectId::Store(_) => "stores.delete",
+            ObjectId::Consumer(_) => "consumers.delete",
+            ObjectId::Member(_) => "members.delete",
+        })
+    }
+
+    /// Whether pruning the object would change this account. A cluster member may have nothing to do with it.
+    pub(crate) fn has_stake_in(&self, object: &ObjectId) -> bool {
+        let ObjectId::Member(id) = object else { return true };
+        self.has_to_itself(id) || self.access.members.get(id).is_some_and(|member| !member.roles.is_empty())
+    }
+
+    async fn fetch_listings(&mut self, client: &Client) -> Result<(), Failure> {
+        let fetched = fetch_all_pages(|page| {
+            let request = v1::ListFilesRequest { account: self.account.id.clone(), page: Some(page) };
+            async { client.list_files(request).await.map(|reply| (reply.listings, reply.next_page)) }
+        });
+        let fetched = match fetched.await {
+            Err(error) if error.kind() == ErrorKind::Level => return Ok(()),
+            fetched => fetched?,
+        };
+
+        let mut listings = BTreeMap::new();
+        for listing in fetched {
+            let object = match listing.object.and_then(|object| object.object) {
+                Some(Object::Store(name)) => ObjectId::Store(read_name(&name)?),
+                Some(Object::Consumer(consumer)) => ObjectId::Consumer(read_consumer(consumer.kind, &consumer.name)?),
+                Some(Object::Member(name)) => ObjectId::Member(MemberId { in_cluster: false, name: read_name(&name)? }),
+                Some(Object::ClusterMember(name)) => {
+                    ObjectId::Member(MemberId { in_cluster: true, name: read_name(&name)? })
+                }
+                None => continue,
+            };
+            listings.insert(object, listing.file.unwrap_or_default());
+        }
+        self.listings = Some(listings);
+        Ok(())
     }
 
     /// Whether a member is the account's, or is the cluster's but has access only in this account.
@@ -242,6 +309,13 @@ impl Cluster {
             self.presence.insert(id.clone(), self.find_presence(&listed));
         }
 
+        // The ids are in the order of the grants, which read `ACCOUNT/KIND/NAME`.
+        let grants = listed.read_grants.iter().zip(&listed.read_grant_account_ids);
+        let here = grants.filter(|(_, account)| **account == self.account.id);
+        let consumers =
+            here.filter_map(|(grant, _)| grant.strip_prefix(&self.account.name)?.strip_prefix('/')?.parse().ok());
+        self.granted.insert(id.clone(), consumers.collect());
+
         let mut member = Member::default();
         for grant in listed.roles {
             if grant.account != self.account.id {
@@ -320,9 +394,7 @@ impl Cluster {
     }
 }
 
-async fn fetch_sight(client: &Client, account: &str) -> Result<Sight, Failure> {
-    let request = v1::ListAllowedRequest { account: account.to_owned(), store: String::new() };
-    let allowed = client.list_allowed(request).await?.operations;
+fn find_sight(allowed: &[String]) -> Result<Sight, Failure> {
     let may = |operation: &str| allowed.iter().any(|name| name == operation);
 
     if !may("consumers.list") {

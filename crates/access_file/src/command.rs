@@ -9,6 +9,7 @@ use types::escape_invisible;
 use wire::{ErrorKind, PublicError, reason, v1};
 
 use crate::{
+    breakage::list_breakages,
     cluster::{Cluster, Sight},
     export,
     model::AccessFile,
@@ -30,12 +31,20 @@ pub fn run(session: &Session, arguments: ApplyArgs) -> LocalBoxFuture<'_, Result
         let removals = if arguments.prune { Removals::Prune } else { Removals::ListOnly };
 
         let plan = if arguments.dry_run {
-            Plan::compute_for_display(&client, &file, removals).await?
+            Plan::compute_for_display(&client, &file, removals, &arguments.take_from).await?
         } else {
-            Plan::compute(&client, &file, removals).await?
+            Plan::compute(&client, &file, removals, &arguments.take_from).await?
         };
         check_account_option(session, &file, &plan.cluster.account)?;
         Report::new(&file, &plan).print(session.out)?;
+
+        let breakages = list_breakages(&file, &plan);
+        if !breakages.is_empty() {
+            return Err(report_problems(&file.name, ErrorKind::Precondition.exit_code(), breakages));
+        }
+        if arguments.prune {
+            warn_about_strays(session, &plan);
+        }
 
         let denials = list_denials(&plan);
         if arguments.dry_run {
@@ -49,7 +58,12 @@ pub fn run(session: &Session, arguments: ApplyArgs) -> LocalBoxFuture<'_, Result
             return Err(report_problems(&file.name, ErrorKind::Denied.exit_code(), denials));
         }
 
-        run_steps(session, &client, &plan).await?;
+        plan.record_existing(&client).await.map_err(|error| Failure::from(error).prefixed("no step has run: "))?;
+        let outcome = run_steps(session, &client, &plan).await;
+        let recorded = plan.record_created(&client).await;
+        outcome?;
+        recorded.map_err(|error| Failure::from(error).prefixed("cannot record the new objects as this file's: "))?;
+
         if arguments.wait {
             wait_for_edges(session, &client, &plan.cluster.account).await?;
         }
@@ -87,6 +101,17 @@ fn check_no_drift(plan: &Plan) -> Result<(), Failure> {
         return Err(Failure::with_kind(ErrorKind::Denied, message));
     }
     Ok(())
+}
+
+/// Somebody who has removed a person from the file must not take the run's success for their removal.
+fn warn_about_strays(session: &Session, plan: &Plan) {
+    const STRAYS_NAMED_MAX: usize = 10;
+
+    let strays = Vec::from_iter(plan.ownership.strays.iter().map(|stray| stray.object.to_string()));
+    if !strays.is_empty() {
+        let named = types::join_first(&strays, STRAYS_NAMED_MAX);
+        session.out.warn(&format!("warning: objects that stay because this file has not listed them: {named}"));
+    }
 }
 
 /// Says which steps the caller cannot take, and who could.
@@ -167,6 +192,9 @@ async fn export(session: &Session, mut patterns: Vec<String>) -> Result<(), Fail
     let cluster = Cluster::fetch(&client, account, &owns).await?;
     if let Some(limit) = cluster.sight.describe_limit() {
         session.out.warn(&format!("warning: not exported: {limit}"));
+    }
+    if let Some(files) = export::name_other_files(&cluster, &owns) {
+        session.out.warn(&format!("warning: the export has objects that belong to these files: {files}"));
     }
     session.out.line(&export::write_file(&cluster, &selector, &owns))
 }

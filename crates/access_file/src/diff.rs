@@ -14,7 +14,8 @@ use wire::{ErrorKind, v1};
 use crate::{
     cluster::Cluster,
     model::AccessFile,
-    names::MemberId,
+    names::{MemberId, ObjectId},
+    ownership::is_prunable,
     problem::{Line, Problem, find_similar, report_problems},
     step::Step,
 };
@@ -73,11 +74,15 @@ impl Diff<'_> {
         v1::SecretRef { account, store, secret: secret.to_string() }
     }
 
+    /// Whether `--prune` removes an object that exists.
+    fn prunes(&self, object: &ObjectId) -> bool {
+        !self.file.access.has_object(object) && is_prunable(self.file, self.cluster, object)
+    }
+
     /// Whether `--prune` deletes a member. Its roles, read grants and rules then need no steps of their own.
     fn deletes_member(&self, member: &MemberId) -> bool {
         self.cluster.access.members.contains_key(member)
-            && !self.file.access.members.contains_key(member)
-            && self.file.owns.match_name(member.name.as_str())
+            && self.prunes(&ObjectId::Member(member.clone()))
             && self.cluster.has_to_itself(member)
     }
 
@@ -121,7 +126,7 @@ impl Diff<'_> {
                 None => "add it under [stores] in the file that owns it".to_owned(),
             };
             self.report(line, format!("this binding's store does not exist: {fix}"));
-        } else if self.file.owns.own_store(store) {
+        } else if self.prunes(&ObjectId::Store(store.clone())) {
             self.report(line, format!("the file owns the store {store}, but does not list it: add [stores.{store}]"));
         }
     }

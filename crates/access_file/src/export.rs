@@ -1,6 +1,9 @@
 //! Writes what the cluster has as a file. Each fact gets a line of its own, so that later diffs are small.
 
-use std::fmt::{Display, Write};
+use std::{
+    collections::BTreeSet,
+    fmt::{Display, Write},
+};
 
 use display::format_duration;
 use types::{StoreName, is_visible};
@@ -10,6 +13,7 @@ use crate::{
     cluster::Cluster,
     model::{Consumer, Gives, Rule, Store, name_scopes},
     names::{ConsumerId, MemberId, Patterns},
+    ownership::identify_file,
 };
 
 /// A longer list gets one line for each item.
@@ -20,6 +24,9 @@ pub(crate) fn write_file(cluster: &Cluster, account: &str, owns: &Patterns) -> S
     let mut writer = Writer { cluster, owns, text: String::new() };
     if let Some(limit) = cluster.sight.describe_limit() {
         writer.line(format_args!("# Not exported: {limit}."));
+    }
+    if let Some(name) = find_own_name(cluster, owns) {
+        writer.text_field("name", name);
     }
     writer.text_field("account", account);
     writer.list_field("owns", &owns.0);
@@ -49,6 +56,24 @@ pub(crate) fn write_file(cluster: &Cluster, account: &str, owns: &Patterns) -> S
     }
 
     writer.text + "\n[end]"
+}
+
+/// Returns the name of the one file that has exactly these patterns, unless that is the default.
+fn find_own_name<'a>(cluster: &'a Cluster, owns: &Patterns) -> Option<&'a str> {
+    let unnamed = identify_file(None, owns);
+    let files = cluster.listings.iter().flatten().map(|(_, file)| file);
+    let names: BTreeSet<&str> =
+        files.filter(|file| file.patterns_tag == unnamed.patterns_tag).map(|file| file.name.as_str()).collect();
+    names.first().copied().filter(|name| names.len() == 1 && *name != unnamed.name)
+}
+
+/// Names the other files whose objects the export lists. It cannot be applied without taking them.
+pub(crate) fn name_other_files(cluster: &Cluster, owns: &Patterns) -> Option<String> {
+    let own = identify_file(find_own_name(cluster, owns), owns);
+    let listings =
+        cluster.listings.iter().flatten().filter(|(object, file)| owns.own_object(object) && file.name != own.name);
+    let names = Vec::from_iter(BTreeSet::from_iter(listings.map(|(_, file)| format!("{:?}", file.name))));
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 struct Writer<'a> {

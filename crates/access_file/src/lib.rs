@@ -6,14 +6,16 @@
 //! list calls  --fetch--> Cluster -----+
 //! ```
 //!
-//! Both sides become the same model, and `--export` writes the cluster's side as a file. Nothing is stored between
-//! runs: the file's `owns` patterns say which unlisted objects are its own.
+//! Both sides become the same model, and `--export` writes the cluster's side as a file. The cluster remembers
+//! which file has listed each object, and only that file prunes it.
 //!
 //! **Invariants**
 //! 1. The control node has tried every step, with the caller's rights, before the first one runs.
 //! 2. Each step is one atomic change, and every addition precedes every removal. An interrupted run can be repeated.
 //! 3. A step fails if it would overwrite anything else than it did in the preview.
+//! 4. No step runs if the plan as a whole would break a consumer.
 
+mod breakage;
 mod cluster;
 mod command;
 mod diff;
@@ -21,6 +23,7 @@ mod export;
 mod model;
 mod names;
 mod notes;
+mod ownership;
 mod parse;
 mod plan;
 mod problem;

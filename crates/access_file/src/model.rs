@@ -9,7 +9,7 @@ use types::{
 use wire::v1;
 
 use crate::{
-    names::{ConsumerId, MemberId, Patterns, RuleId, Target},
+    names::{ConsumerId, MemberId, ObjectId, Patterns, RuleId, Target},
     problem::Line,
 };
 
@@ -19,6 +19,8 @@ pub struct AccessFile {
     pub(crate) name: String,
     pub(crate) account: Placed<String>,
     pub(crate) owns: Patterns,
+    /// How the cluster knows the file.
+    pub(crate) identity: v1::FileIdentity,
     pub(crate) access: Access,
 }
 
@@ -118,6 +120,22 @@ impl Consumer {
 }
 
 impl Access {
+    /// Lists what a file can own, each with its line.
+    pub(crate) fn list_objects(&self) -> impl Iterator<Item = (ObjectId, Line)> {
+        let stores = self.stores.iter().map(|(name, store)| (ObjectId::Store(name.clone()), store.line));
+        let consumers = self.consumers.iter().map(|(id, consumer)| (ObjectId::Consumer(id.clone()), consumer.line));
+        let members = self.members.iter().map(|(id, member)| (ObjectId::Member(id.clone()), member.line));
+        consumers.chain(stores).chain(members)
+    }
+
+    pub(crate) fn has_object(&self, object: &ObjectId) -> bool {
+        match object {
+            ObjectId::Store(name) => self.stores.contains_key(name),
+            ObjectId::Consumer(id) => self.consumers.contains_key(id),
+            ObjectId::Member(id) => self.members.contains_key(id),
+        }
+    }
+
     /// Lists the apps whose own store this is. There can be one of each kind.
     pub(crate) fn list_apps_of(&self, store: &StoreName) -> Vec<ConsumerId> {
         let Ok(name) = types::ConsumerName::new(store.as_str()) else { return Vec::new() };
@@ -133,6 +151,14 @@ impl Access {
 }
 
 impl Patterns {
+    pub(crate) fn own_object(&self, object: &ObjectId) -> bool {
+        match object {
+            ObjectId::Store(name) => self.own_store(name),
+            ObjectId::Consumer(id) => self.own_consumer(id),
+            ObjectId::Member(id) => self.match_name(id.name.as_str()),
+        }
+    }
+
     pub(crate) fn own_store(&self, store: &StoreName) -> bool {
         self.match_name(store.as_str()) && store.as_str() != OWN_SECRETS_STORE
     }

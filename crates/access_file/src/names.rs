@@ -6,7 +6,7 @@ use types::{
     BindingName, ConsumerKind, ConsumerName, IssuerName, NameError, ParseConsumerError, PrincipalName, RuleName,
     SecretName, StoreName, WorkerVersionId, name_store_binding,
 };
-use wire::v1;
+use wire::v1::{self, file_object::Object};
 
 /// `NAME` for a worker, or `KIND/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +19,10 @@ impl ConsumerId {
     pub(crate) fn to_message(&self, account: &str) -> v1::ConsumerRef {
         let kind = v1::ConsumerKind::from(self.kind).into();
         v1::ConsumerRef { account: account.to_owned(), kind, name: self.name.to_string() }
+    }
+
+    pub(crate) fn from_message(consumer: &v1::ConsumerRef) -> Option<Self> {
+        display::format_consumer(consumer.kind, &consumer.name).parse().ok()
     }
 
     /// Whether this is the consumer of a deployed Worker version, which the cluster manages itself.
@@ -87,6 +91,36 @@ impl fmt::Display for MemberId {
             f.write_str(ACCOUNT_PREFIX)?;
         }
         f.write_str(name)
+    }
+}
+
+/// What belongs to one file. Everything else belongs to one of these.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ObjectId {
+    Store(StoreName),
+    Consumer(ConsumerId),
+    Member(MemberId),
+}
+
+impl ObjectId {
+    pub(crate) fn to_message(&self) -> v1::FileObject {
+        let object = match self {
+            Self::Store(name) => Object::Store(name.to_string()),
+            Self::Consumer(id) => Object::Consumer(id.to_message("")),
+            Self::Member(id) if id.in_cluster => Object::ClusterMember(id.name.to_string()),
+            Self::Member(id) => Object::Member(id.name.to_string()),
+        };
+        v1::FileObject { object: Some(object) }
+    }
+}
+
+impl fmt::Display for ObjectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Store(name) => write!(f, "store {name}"),
+            Self::Consumer(id) => write!(f, "consumer {id}"),
+            Self::Member(id) => write!(f, "member {id}"),
+        }
     }
 }
 
@@ -160,7 +194,7 @@ pub(crate) struct Patterns(pub(crate) Vec<String>);
 
 impl Patterns {
     pub(crate) fn check(pattern: &str) -> Result<(), &'static str> {
-        if pattern.is_empty() || pattern.contains(char::is_whitespace) {
+        if pattern.is_empty() || pattern.contains(char::is_whitespace) || !pattern.chars().all(types::is_visible) {
             return Err("a pattern is one name, in which * stands for any text, such as \"shop-*\"");
         }
         let has_kind = pattern.split_once('/').is_some_and(|(kind, _)| kind.parse::<ConsumerKind>().is_ok());

@@ -6,16 +6,17 @@ mod objects;
 use std::collections::BTreeSet;
 
 use toml::de::{DeTable, DeValue};
-use types::{CURLY_QUOTES, StoreName, decode_text, prefixes::contains_token};
+use types::{CURLY_QUOTES, StoreName, decode_text, escape_invisible, prefixes::contains_token};
 
 use self::node::{Fields, LineStarts, Node};
 use crate::{
     model::{Access, AccessFile, App, Consumer, Gives, Placed, Store},
     names::{ConsumerId, MemberId, Patterns, RuleId},
+    ownership::{self, NAME_BYTES_MAX},
     problem::Problem,
 };
 
-const FILE_KEYS: [&str; 8] = ["account", "owns", "stores", "apps", "consumers", "members", "rules", "end"];
+const FILE_KEYS: [&str; 9] = ["name", "account", "owns", "stores", "apps", "consumers", "members", "rules", "end"];
 
 impl AccessFile {
     /// Parses a file's content. `name` is used in later messages.
@@ -65,7 +66,7 @@ fn explain_syntax(text: &str, starts: &LineStarts, error: &toml::de::Error) -> P
     } else {
         ""
     };
-    Problem::new(line, format!("invalid TOML: {}{fix}", error.message().trim()))
+    Problem::new(line, format!("invalid TOML: {}{fix}", escape_invisible(error.message().trim())))
 }
 
 /// Checks that the file is complete, and reads what precedes its objects.
@@ -84,7 +85,20 @@ fn read_header<'a>(name: &str, text: &str, root: Node<'a>) -> Result<(Fields<'a>
         Patterns::check(pattern.text()?).map_err(|error| pattern.problem(error))?;
         owns.0.push(pattern.text()?.to_owned());
     }
-    Ok((fields, AccessFile { name: name.to_owned(), account, owns, access: Access::default() }))
+
+    let own_name = fields.get("name").map(read_own_name).transpose()?;
+    let identity = ownership::identify_file(own_name, &owns);
+    Ok((fields, AccessFile { name: name.to_owned(), account, owns, identity, access: Access::default() }))
+}
+
+fn read_own_name(node: Node<'_>) -> Result<&str, Problem> {
+    let name = node.text()?;
+    if name.trim().is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(types::is_visible) {
+        return Err(
+            node.problem(format!("`name` must be one line of at most {NAME_BYTES_MAX} bytes, such as \"shop\""))
+        );
+    }
+    Ok(name)
 }
 
 /// Most prefixes of a TOML file are valid TOML. Without an end marker, `--prune` would remove everything that is

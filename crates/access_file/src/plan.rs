@@ -1,7 +1,9 @@
 //! Computes a plan: the steps from the comparison, as the control node has previewed them.
 
+use std::collections::BTreeSet;
+
 use cli_core::Failure;
-use client::Client;
+use client::{Client, ClientError};
 use wire::{
     ErrorKind, PublicError,
     v1::{self, VariableStatus, access_step::Request},
@@ -12,6 +14,7 @@ use crate::{
     diff,
     model::AccessFile,
     names::ConsumerId,
+    ownership::Ownership,
     problem::{Line, Problem, report_problems},
     step::{Action, Phase, Step},
 };
@@ -28,18 +31,20 @@ pub enum Removals {
 pub struct Plan {
     /// What a run does, in order.
     pub steps: Vec<Step>,
-    /// The removals that a run leaves out, because it does not prune or because a binding is waiting.
+    /// The removals that a run leaves out, because it does not prune or because their consumer waits for a secret.
     pub(crate) unlisted: Vec<Step>,
     /// The bindings and rotations whose secrets do not exist yet.
     pub(crate) waiting: Vec<Step>,
     /// The unlisted stores that cannot be deleted.
     pub(crate) kept: Vec<KeptStore>,
     pub(crate) missing: Vec<MissingVariable>,
+    pub(crate) ownership: Ownership,
     /// Who gains or loses access. Its `steps` and `needs` have been moved out.
     pub(crate) review: v1::PreviewAccessReply,
     pub(crate) cluster: Cluster,
     /// All differences, before the preview.
     differences: Vec<Step>,
+    identity: v1::FileIdentity,
 }
 
 pub(crate) struct KeptStore {
@@ -59,9 +64,14 @@ impl Plan {
     ///
     /// The preview fixes what each step may overwrite, but the lists were read before it. They are therefore read
     /// again, and must lead to the same steps.
-    pub async fn compute(client: &Client, file: &AccessFile, removals: Removals) -> Result<Self, Failure> {
+    pub async fn compute(
+        client: &Client,
+        file: &AccessFile,
+        removals: Removals,
+        take_from: &[String],
+    ) -> Result<Self, Failure> {
         for _ in 0..ATTEMPTS_MAX {
-            let plan = Self::compute_for_display(client, file, removals).await?;
+            let plan = Self::compute_for_display(client, file, removals, take_from).await?;
             if plan.steps.is_empty() {
                 return Ok(plan);
             }
@@ -80,8 +90,10 @@ impl Plan {
         client: &Client,
         file: &AccessFile,
         removals: Removals,
+        take_from: &[String],
     ) -> Result<Self, Failure> {
         let cluster = Cluster::fetch(client, find_account(client, file).await?, &file.owns).await?;
+        let ownership = Ownership::compare(file, &cluster, take_from)?;
         let differences = diff::list_steps(file, &cluster)?;
         let mut plan = Self {
             steps: differences.clone(),
@@ -92,20 +104,32 @@ impl Plan {
             review: v1::PreviewAccessReply::default(),
             cluster,
             differences,
+            ownership,
+            identity: file.identity.clone(),
         };
 
         if removals == Removals::ListOnly {
-            plan.leave_out_removals();
+            plan.leave_out_removals(|_| true);
         }
         plan.keep_stores_with_deleted_secrets(client).await?;
         plan.preview(client, file).await?;
 
-        // A waiting binding may be meant to replace what is removed.
-        if plan.has_waiting_binding() && plan.steps.iter().any(|step| step.action == Action::Remove) {
-            plan.leave_out_removals();
+        // A waiting binding may be meant to replace what its consumer loses.
+        let held = HeldBack::find(&plan);
+        if plan.leave_out_removals(|step| held.includes(step)) > 0 {
             plan.preview(client, file).await?;
         }
         Ok(plan)
+    }
+
+    /// Records the existing objects that the file lists as its own. This must precede the steps.
+    pub async fn record_existing(&self, client: &Client) -> Result<(), ClientError> {
+        self.ownership.record_existing(client, &self.cluster.account.id, &self.identity).await
+    }
+
+    /// Records the objects that the steps have created, even if only some of them have run.
+    pub async fn record_created(&self, client: &Client) -> Result<(), ClientError> {
+        self.ownership.record_created(client, &self.cluster.account.id, &self.identity).await
     }
 
     pub(crate) fn has_waiting_binding(&self) -> bool {
@@ -115,11 +139,15 @@ impl Plan {
     /// Whether the cluster differs from the file in any way.
     pub(crate) fn has_differences(&self) -> bool {
         let has_steps = !(self.steps.is_empty() && self.unlisted.is_empty() && self.waiting.is_empty());
-        has_steps || !self.kept.is_empty() || !self.missing.is_empty()
+        let is_owned = self.ownership.taken.is_empty() && self.ownership.strays.is_empty();
+        has_steps || !is_owned || !self.kept.is_empty() || !self.missing.is_empty()
     }
 
-    fn leave_out_removals(&mut self) {
-        self.unlisted.extend(self.steps.extract_if(.., |step| step.action == Action::Remove));
+    /// Returns how many it has left out.
+    fn leave_out_removals(&mut self, is_left_out: impl Fn(&Step) -> bool) -> usize {
+        let before = self.steps.len();
+        self.unlisted.extend(self.steps.extract_if(.., |step| step.action == Action::Remove && is_left_out(step)));
+        before - self.steps.len()
     }
 
     /// Deleting such a store would get in the way of `secret undelete`.
@@ -145,6 +173,7 @@ impl Plan {
             account: account.clone(),
             steps: self.steps.iter().map(|step| v1::AccessStep { request: Some(step.request.clone()) }).collect(),
             needs: list_needs(file, account),
+            listed: file.access.list_objects().map(|(object, _)| object.to_message()).collect(),
         };
         self.review = client.preview_access(request).await?;
         self.missing = list_missing(file, self.review.needs());
@@ -169,6 +198,42 @@ impl Plan {
         let Some(code) = failures.first().map(|(_, failure)| failure.code()) else { return Ok(()) };
         let problems = failures.into_iter().map(|(line, failure)| Problem::new(line, failure.to_string()));
         Err(report_problems(&file.name, code, problems.collect()))
+    }
+}
+
+/// The consumers that have a waiting binding, and the ids of the stores that they read now.
+#[derive(Default)]
+struct HeldBack {
+    consumers: BTreeSet<ConsumerId>,
+    stores: BTreeSet<String>,
+}
+
+impl HeldBack {
+    fn find(plan: &Plan) -> Self {
+        let mut held = Self::default();
+        for step in &plan.waiting {
+            let Request::Bind(request) = &step.request else { continue };
+            let Some(id) = request.consumer.as_ref().and_then(ConsumerId::from_message) else { continue };
+
+            let bindings = plan.cluster.access.consumers.get(&id).into_iter().flat_map(|now| now.bindings.values());
+            held.stores.extend(bindings.filter_map(|target| plan.cluster.store_ids.get(&target.value.store).cloned()));
+            held.consumers.insert(id);
+        }
+        held
+    }
+
+    /// Whether a removal can take a variable from one of those consumers. Nobody's access is held back.
+    fn includes(&self, removal: &Step) -> bool {
+        match &removal.request {
+            Request::Unbind(v1::UnbindRequest { consumer, .. })
+            | Request::ChangeApp(v1::ChangeAppRequest { consumer, .. }) => {
+                consumer.as_ref().and_then(ConsumerId::from_message).is_some_and(|id| self.consumers.contains(&id))
+            }
+            Request::EditStore(request) => {
+                request.store.as_ref().is_some_and(|store| self.stores.contains(&store.store))
+            }
+            _ => false,
+        }
     }
 }
 

@@ -3,12 +3,14 @@
 use cli_core::{Failure, Output};
 use serde::Serialize;
 use types::escape_invisible;
-use wire::v1::{self, VariableStatus, access_step::Request};
+use wire::v1::{self, VariableChangeKind, VariableStatus, access_step::Request};
 
 use crate::{
+    breakage::{describe_change, name_consumer},
     model::{AccessFile, Gives},
-    names::CLUSTER_PREFIX,
+    names::{CLUSTER_PREFIX, ConsumerId},
     notes::list_unmanaged,
+    ownership::Stray,
     plan::{MissingVariable, Plan},
     problem::Line,
     step::{Action, Step},
@@ -22,13 +24,36 @@ pub(crate) struct Report {
     /// Whether a step adds a rule or read grant, which a login cannot do.
     needs_token: bool,
     needs_cluster_role: bool,
+    taken: Vec<TakenRow>,
     access: Vec<AccessRow>,
+    variables: Vec<VariableRow>,
+    other_readers: Vec<AccessRow>,
     unlisted: Vec<StepRow>,
     waiting: Vec<StepRow>,
     missing: Vec<MissingRow>,
     notes: Vec<String>,
     #[serde(skip)]
     holds_removals: bool,
+    #[serde(skip)]
+    more_readers: u32,
+}
+
+#[derive(Serialize)]
+struct TakenRow {
+    object: String,
+    from: String,
+}
+
+#[derive(Serialize)]
+struct VariableRow {
+    consumer: String,
+    name: String,
+    change: &'static str,
+    was: Option<String>,
+    sources: Vec<String>,
+    breaks: bool,
+    #[serde(skip)]
+    description: String,
 }
 
 #[derive(Serialize)]
@@ -65,13 +90,19 @@ struct MissingRow {
 impl Report {
     pub(crate) fn new(file: &AccessFile, plan: &Plan) -> Self {
         let changes = plan.review.changes.iter().filter(|change| !is_obvious(plan, change));
+        let taken = plan.ownership.taken.iter();
+        let taken = taken.map(|(object, from)| TakenRow { object: object.to_string(), from: from.clone() });
         Self {
             account: plan.cluster.account.name.clone(),
             differs: plan.has_differences(),
             steps: plan.steps.iter().map(StepRow::new).collect(),
             needs_token: plan.steps.iter().any(Step::needs_token),
             needs_cluster_role: plan.steps.iter().any(Step::needs_cluster_role),
+            taken: taken.collect(),
             access: changes.map(AccessRow::new).collect(),
+            variables: plan.review.variables.iter().map(VariableRow::new).collect(),
+            other_readers: plan.review.other_readers.iter().map(AccessRow::new).collect(),
+            more_readers: plan.review.more_readers,
             unlisted: plan.unlisted.iter().map(StepRow::new).collect(),
             waiting: plan.waiting.iter().map(|step| StepRow::waiting(file, step)).collect(),
             missing: plan.missing.iter().map(MissingRow::new).collect(),
@@ -86,16 +117,22 @@ impl Report {
         }
 
         let unlisted = if self.holds_removals {
-            "Not in the file (removed with --prune, once no binding is waiting)"
+            "Not in the file (removed with --prune, once their consumer has no waiting binding)"
         } else {
             "Not in the file (removed with --prune)"
         };
         let sections = [
             ("Changes", self.steps.iter().flat_map(StepRow::describe).collect()),
+            (
+                "Taken from other files",
+                self.taken.iter().map(|row| format!("{} from {:?}", row.object, row.from)).collect(),
+            ),
             ("Access", self.access.iter().map(AccessRow::describe).collect()),
+            ("Variables", self.variables.iter().map(|row| row.description.clone()).collect()),
             (unlisted, self.unlisted.iter().map(|row| row.object.clone()).collect()),
             ("Waiting for a secret", self.waiting.iter().flat_map(StepRow::describe).collect()),
             ("Missing variables", self.missing.iter().map(MissingRow::describe).collect()),
+            ("Readers that the file does not explain", self.describe_other_readers()),
             ("Notes", self.notes.clone()),
         ];
 
@@ -108,6 +145,15 @@ impl Report {
             text.push('\n');
         }
         out.line(&(text + &self.summarize()))
+    }
+
+    fn describe_other_readers(&self) -> Vec<String> {
+        let describe = |row: &AccessRow| format!("{} {} can read {}", row.kind, row.name, row.name_targets());
+        let mut lines = Vec::from_iter(self.other_readers.iter().map(describe));
+        if self.more_readers > 0 {
+            lines.push(format!("those that you may not list, or that did not fit: {}", self.more_readers));
+        }
+        lines
     }
 
     fn summarize(&self) -> String {
@@ -149,6 +195,15 @@ fn list_notes(file: &AccessFile, plan: &Plan) -> Vec<String> {
         notes.push(format!("the {} is not in the file, but stays because {}", kept.step.subject, kept.cause));
     }
 
+    for Stray { object, cause } in &plan.ownership.strays {
+        notes
+            .push(format!("the {object} is not in the file, but stays because {cause}: list it, or delete it by hand"));
+    }
+    if plan.cluster.listings.is_none() && plan.steps.iter().any(|step| step.action == Action::Remove) {
+        notes
+            .push("below feature level 11, --prune also removes what other files list if `owns` matches it".to_owned());
+    }
+
     notes.extend(list_unmanaged(file, &plan.cluster));
 
     if plan.review.hidden > 0 {
@@ -157,12 +212,15 @@ fn list_notes(file: &AccessFile, plan: &Plan) -> Vec<String> {
     if plan.review.left_out > 0 {
         notes.push(format!("changes in access that did not fit: {}", plan.review.left_out));
     }
+    if plan.review.variables_left_out > 0 {
+        notes.push(format!("changes in variables that did not fit: {}", plan.review.variables_left_out));
+    }
     notes
 }
 
 /// Names a consumer, and those whom the file lets read as it.
 fn list_readers(file: &AccessFile, consumer: &v1::ConsumerRef) -> Vec<String> {
-    let Ok(id) = display::format_consumer(consumer.kind, &consumer.name).parse() else { return Vec::new() };
+    let Some(id) = ConsumerId::from_message(consumer) else { return Vec::new() };
     let members = file.access.consumers.get(&id).into_iter().flat_map(|listed| listed.readers.keys());
     let rules = file
         .access
@@ -188,13 +246,14 @@ impl StepRow {
             }
         }
 
+        let cautions = Vec::from_iter(step.caution.iter().chain(&step.preview.warnings).map(String::as_str));
         let line = (step.line > 0).then_some(step.line);
         Self {
             action: step.action,
             object: step.subject.clone(),
             was: step.was.clone(),
             ends,
-            caution: step.caution.clone(),
+            caution: (!cautions.is_empty()).then(|| cautions.join("; ")),
             line,
         }
     }
@@ -246,13 +305,37 @@ impl AccessRow {
             (true, false) => "read",
             (false, _) => "change",
         };
-        let targets = match self.more_targets {
+        let will = if self.gained { "will" } else { "will no longer" };
+        format!("{} {} {will} be able to {verb} {}", self.kind, self.name, self.name_targets())
+    }
+
+    fn name_targets(&self) -> String {
+        match self.more_targets {
             0 if self.targets.is_empty() => "all stores".to_owned(),
             0 => self.targets.join(", "),
             more => format!("{} and {more} more", self.targets.join(", ")),
+        }
+    }
+}
+
+impl VariableRow {
+    fn new(change: &v1::VariableChange) -> Self {
+        let kind = match change.kind() {
+            VariableChangeKind::Lost => "lost",
+            VariableChangeKind::Replaced => "replaced",
+            VariableChangeKind::Conflict => "conflict",
+            VariableChangeKind::ForeignDomain => "foreign-domain",
+            VariableChangeKind::Unspecified => "unknown",
         };
-        let will = if self.gained { "will" } else { "will no longer" };
-        format!("{} {} {will} be able to {verb} {targets}", self.kind, self.name)
+        Self {
+            consumer: name_consumer(change.consumer.as_ref()),
+            name: change.name.clone(),
+            change: kind,
+            was: display::non_empty(change.was.clone()),
+            sources: change.sources.clone(),
+            breaks: change.breaks,
+            description: describe_change(change),
+        }
     }
 }
 

@@ -25,7 +25,10 @@ impl Repository {
         fs::write(checkout.path().join("access.toml"), file).unwrap();
 
         let reference = if event == "push" { "refs/heads/main" } else { "refs/pull/12/merge" };
-        let claims = json!({ "sub": "repo:acme/shop", "repository_id": "4711", "ref": reference, "event_name": event });
+        let claims = json!({
+            "sub": "repo:acme/shop", "repository_id": "4711", "ref": reference, "event_name": event,
+            "workflow_ref": format!("acme/shop/.github/workflows/github-access.yml@{reference}"),
+        });
         let url = format!("http://{}/token?api-version=2.0", self.github.serve_as_github(claims).await);
         let workspace = checkout.path().to_str().unwrap();
         let runner = Programs::new(checkout.path(), "").with(&[
@@ -61,7 +64,7 @@ async fn guide_plans_on_a_pull_request_and_applies_on_merge() {
     let plan = cli.pipe(file.as_bytes(), &["apply", "-f", "-", "--dry-run"]).await;
     assert_eq!(plan.stdout, find_block(GUIDE, "plan").split_once('\n').unwrap().1);
     for command in find_commands(GUIDE, "grants") {
-        cli.ok(&Vec::from_iter(command.split(' ').skip(1))).await;
+        cli.ok(&Vec::from_iter(command.replace('\'', "").split(' ').skip(1))).await;
     }
 
     // The first version has a rule, so an administrator applies it.
@@ -85,7 +88,7 @@ async fn guide_plans_on_a_pull_request_and_applies_on_merge() {
     assert!(code == 0 && comment.contains("needs the role super-administrator for the cluster"), "{comment}");
 
     let (code, _, comment) = repository.run_job("plan", "pull_request", &file.replace("needs", "neds")).await;
-    assert!(code == 2 && comment.contains("access.toml:14: unknown key `neds`"), "{comment}");
+    assert!(code == 2 && comment.contains("access.toml:15: unknown key `neds`"), "{comment}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use wire::v1::{self, access_step::Request, bind_request};
 use super::Diff;
 use crate::{
     model::{App, Consumer, Placed},
-    names::{ConsumerId, Target},
+    names::{ConsumerId, ObjectId, Target},
     problem::Line,
     step::{Phase, Step},
 };
@@ -44,7 +44,7 @@ pub(super) fn compare_all(diff: &mut Diff<'_>) {
     }
 
     for (id, current) in existing {
-        if file.owns.own_consumer(id) && !file.access.consumers.contains_key(id) {
+        if diff.prunes(&ObjectId::Consumer(id.clone())) {
             // `Apps.Delete` would delete the store's secrets too.
             let request =
                 v1::DeleteConsumerRequest { consumer: Some(id.to_message(diff.account)), ..Default::default() };

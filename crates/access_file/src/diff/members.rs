@@ -13,7 +13,7 @@ use super::Diff;
 use crate::{
     cluster::Sight,
     model::{Gives, Placed, Roles, Rule},
-    names::{MemberId, RuleId},
+    names::{MemberId, ObjectId, RuleId},
     problem::Line,
     step::{Phase, Step},
 };
@@ -22,7 +22,7 @@ pub(super) fn compare_all(diff: &mut Diff<'_>) {
     let listed = &diff.file.access.members;
     let existing = &diff.cluster.access.members;
     for id in BTreeSet::from_iter(listed.keys().chain(existing.keys())) {
-        if diff.file.owns.match_name(id.name.as_str()) {
+        if listed.contains_key(id) || diff.prunes(&ObjectId::Member(id.clone())) {
             compare_member(diff, id);
         }
     }
@@ -113,7 +113,7 @@ pub(super) fn compare_roles(
 /// Whether the rule's target is deleted by `--prune`, which deletes the rule too.
 fn is_pruned(diff: &Diff<'_>, gives: &Gives) -> bool {
     match gives {
-        Gives::Consumer(consumer) => diff.file.owns.own_consumer(consumer) && !is_listed(diff, gives),
+        Gives::Consumer(consumer) => diff.prunes(&ObjectId::Consumer(consumer.clone())),
         Gives::Login(login) => diff.deletes_member(&login.member),
     }
 }

@@ -9,6 +9,7 @@ use wire::v1::{self, access_step::Request, change_rotator_request::Change};
 use super::{Diff, members};
 use crate::{
     model::{Placed, Store, name_scopes},
+    names::ObjectId,
     step::{Phase, Step},
 };
 
@@ -34,7 +35,7 @@ pub(super) fn compare_all(diff: &mut Diff<'_>) {
     }
 
     for (name, current) in existing {
-        if file.owns.own_store(name) && !file.access.stores.contains_key(name) {
+        if diff.prunes(&ObjectId::Store(name.clone())) {
             // The store stays if it holds secrets, but nobody keeps a role in it.
             compare_roles(diff, name, &Store::default(), current);
             let request = v1::DeleteStoreRequest { store: Some(diff.refer_to_store(name)), ..Default::default() };

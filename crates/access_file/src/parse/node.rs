@@ -46,7 +46,8 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn problem(self, message: impl Display) -> Problem {
-        Problem::new(self.line, message.to_string())
+        // A line break in a key must not add a line to the posted plan.
+        Problem::new(self.line, types::escape_invisible(&message.to_string()))
     }
 
     fn expected(self, what: &str) -> Problem {

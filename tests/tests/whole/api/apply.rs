@@ -1,6 +1,9 @@
 //! `cinnabar apply`, against a real control node.
 
+mod breakage;
 mod callers;
+mod files;
+mod guides;
 mod properties;
 mod races;
 mod review;
@@ -84,7 +87,7 @@ impl Fixture {
 
     async fn plan(&self, file: &str) -> Plan {
         let file = AccessFile::parse("access.toml", file.as_bytes()).unwrap();
-        Plan::compute(&self.client, &file, Removals::Prune).await.unwrap()
+        Plan::compute(&self.client, &file, Removals::Prune, &[]).await.unwrap()
     }
 
     /// Returns a CLI with its own context, which has no token yet.
@@ -200,10 +203,10 @@ async fn problem_in_the_last_step_stops_the_first() {
 #[tokio::test(flavor = "multi_thread")]
 async fn prune_ends_credentials_but_keeps_secrets() {
     let fixture = Fixture::start().await;
-    let body = "[members.ana]\n[apps.empty]\n[apps.shop]\nroles.ana = \"admin\"\nreaders = [\"ana\"]\n\
-         [rules.\"github/shop\"]\nconsumer = \"shop\"\nclaims.repository_id = 7";
+    let body = "[members.ana]\n[apps.empty]\nreaders = [\"ana\"]\n[apps.shop]\nroles.ana = \"admin\"\n\
+         [rules.\"github/empty\"]\nconsumer = \"empty\"\nclaims.repository_id = 7";
     fixture.apply(0, "", &file(body)).await;
-    fixture.operate("-a acme secret create shop/DB\n-a acme consumer token create shop").await;
+    fixture.operate("-a acme secret create shop/DB\n-a acme consumer token create empty").await;
     let before = fixture.export().await;
 
     let rest = file("[members.ana]");
@@ -211,7 +214,7 @@ async fn prune_ends_credentials_but_keeps_secrets() {
     assert_eq!(fixture.export().await, before);
 
     let plan = fixture.apply(0, "--prune", &rest).await.stdout;
-    let ends = "- app shop\n      also ends: 1 token, 1 rule, 1 read grant\n";
+    let ends = "- app empty\n      also ends: 1 token, 1 rule, 1 read grant\n";
     assert_has(
         &plan,
         &[ends, "- store empty", "the store shop is not in the file, but stays because it holds secrets"],
@@ -259,10 +262,11 @@ async fn store_id_is_not_taken_for_a_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_pruned_while_a_binding_waits_for_its_secret() {
+async fn waiting_binding_holds_back_only_its_consumers_removals() {
     let fixture = Fixture::start().await;
     fixture.apply(0, "", &file("[stores.shared]\n[apps.shop]\nstores = [\"shared\"]")).await;
     let before = fixture.export().await;
+    fixture.apply(0, "", &file("[members.leaver]")).await;
 
     fixture.apply(3, "--prune", &file("[stores.shared]\n[apps.shop]\nbindings.DB = \"shared/TYPO\"")).await;
     assert_eq!(fixture.export().await, before);
@@ -309,6 +313,8 @@ async fn prune_leaves_other_accounts_alone_even_under_the_same_name() {
         ))
         .await;
 
+    let adopting = "[members.\"cluster:only\"]\n[members.\"cluster:both\"]\n[members.\"cluster:reads\"]";
+    fixture.apply(0, "", &file(adopting).replace("acme", ours)).await;
     fixture.apply(0, "--prune", &file("[apps.shop]").replace("acme", ours)).await;
     assert_has(&fixture.operate("role list both").await, &["reporter"]);
     assert_has(&fixture.operate("issuer rule list").await, &["github/twin", "github/both"]);

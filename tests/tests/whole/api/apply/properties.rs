@@ -104,9 +104,12 @@ async fn start_with_secrets() -> Fixture {
 
 /// Runs at most `limit` steps of a file's plan.
 async fn run_steps(fixture: &Fixture, file: &str, limit: usize) {
-    for step in fixture.plan(file).await.steps.iter().take(limit) {
+    let plan = fixture.plan(file).await;
+    plan.record_existing(&fixture.client).await.unwrap();
+    for step in plan.steps.iter().take(limit) {
         step.run(&fixture.client).await.unwrap_or_else(|error| panic!("{}: {error}\n{file}", step.describe()));
     }
+    plan.record_created(&fixture.client).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,6 +119,10 @@ async fn second_run_changes_nothing() {
         fixture.apply(0, "", &file).await;
         assert_eq!(fixture.apply(0, "--format json", &file).await.json()["steps"], serde_json::json!([]), "{file}");
 
+        // An app cannot be pruned while a rule leads to it.
+        for rule in ["github/rule-0", "github/rule-1"] {
+            fixture.fleet.cli.try_run(&["issuer", "rule", "delete", rule]).await;
+        }
         fixture.apply(0, "--prune", &file).await;
         fixture.apply(0, "--prune --dry-run --exit-code", &file).await;
     }
