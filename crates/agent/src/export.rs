@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &Session, arguments: AppExport) -> Result<(), F
     }
     let text = format_env(&exported)?;
     warn_about_other_parsers(session, &exported);
-    session.out.bytes(text.as_bytes(), false)
+    session.out.value(text.as_bytes(), false)
 }
 
 /// No quoting means the same to all loaders. python-dotenv, for example, expands `${` even in single quotes.

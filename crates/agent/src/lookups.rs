@@ -170,7 +170,7 @@ fn print_value(session: &Session, found: v1::Found, raw: bool) -> Result<(), Fai
         });
     }
 
-    session.out.bytes(&value, !raw)?;
+    session.out.value(&value, !raw)?;
     let age = found.age_ms.map_or_else(|| "unknown".to_owned(), |age| format!("{age} ms"));
     session.out.say(&format!("version {} at position {position}, age {age}, from {}", found.version, found.edge));
     Ok(())

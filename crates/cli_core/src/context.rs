@@ -213,6 +213,12 @@ impl Contexts {
 
         let written = document.to_string();
         let text = if has_crlf { written.replace("\r\n", "\n").replace('\n', "\r\n") } else { written };
+        if text.len() as u64 > runtime::SECRET_FILE_BYTES_MAX {
+            return Err(disk(io::Error::other(
+                "it would exceed 1 MiB, so it is unchanged. Give --ca only the cluster's CA instead of a bundle, or \
+                 remove a context",
+            )));
+        }
         disk::replace_file(&file, text.as_bytes(), None).map_err(disk)
     }
 
@@ -297,6 +303,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a/contexts.toml");
         (dir, path)
+    }
+
+    #[test]
+    fn file_too_large_to_read_is_not_saved() {
+        let (_dir, path) = temp_context_path();
+        let mut contexts = Contexts::default();
+        contexts.save(&path).unwrap();
+
+        contexts.contexts.insert("dev".into(), Context { control: "a".repeat(1 << 20), ..Context::default() });
+        assert!(format!("{:?}", contexts.save(&path).unwrap_err()).contains("1 MiB"));
+        assert!(Contexts::load(&path).unwrap().contexts.is_empty());
     }
 
     #[test]

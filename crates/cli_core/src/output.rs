@@ -9,6 +9,7 @@ use comfy_table::{ContentArrangement, Table, presets};
 use indicatif::ProgressBar;
 use serde::Serialize;
 use types::escape_invisible;
+use zeroize::Zeroizing;
 
 use crate::{Failure, Format, Global};
 
@@ -97,6 +98,23 @@ impl Output {
     /// Prints a line of the result.
     pub fn line(self, text: &str) -> Result<(), Failure> {
         self.bytes(text.as_bytes(), true)
+    }
+
+    /// Prints a value. A terminal gets its control characters as escapes, because it would execute them.
+    pub fn value(self, value: &[u8], line_break: bool) -> Result<(), Failure> {
+        if !io::stdout().is_terminal() {
+            return self.bytes(value, line_break);
+        }
+
+        let mut shown = Zeroizing::new(String::new());
+        for character in String::from_utf8_lossy(value).replace("\r\n", "\n").chars() {
+            if character.is_control() && !matches!(character, '\n' | '\t') {
+                shown.extend(character.escape_debug());
+            } else {
+                shown.push(character);
+            }
+        }
+        self.bytes(shown.as_bytes(), line_break)
     }
 
     /// Prints bytes unchanged, followed by a line break if `line_break` is set.

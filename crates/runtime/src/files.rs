@@ -25,7 +25,7 @@ use types::Hash;
 use crate::RealDisk;
 
 /// Size limit for key and certificate files: far above any real chain, but still cheap to read.
-const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
+pub const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns an arbitrary entry other than `lost+found`, or `None` if the directory is empty or missing.
 pub fn first_entry(dir: &Path) -> io::Result<Option<PathBuf>> {

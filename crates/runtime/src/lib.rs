@@ -52,8 +52,8 @@ pub use disk::RealDisk;
 pub use entropy::OsEntropy;
 pub use environment::{text_variable, variable};
 pub use files::{
-    SecretFileError, check_writable, first_entry, read_checked_file, read_secret_file, sha256, write_checked_file,
-    write_secret_file,
+    SECRET_FILE_BYTES_MAX, SecretFileError, check_writable, first_entry, read_checked_file, read_secret_file, sha256,
+    write_checked_file, write_secret_file,
 };
 pub use level::{LEVEL_MAX_VARIABLE, LevelMaxError, feature_level_max};
 pub use lock::{DataLock, DataLockError};

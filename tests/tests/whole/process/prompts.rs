@@ -122,6 +122,18 @@ async fn pasted_key_is_neither_stored_nor_left_to_the_shell() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn value_cannot_control_the_terminal() {
+    let fleet = Fleet::start(1, 1).await;
+    let operator = fleet.operator();
+    operator.until_live(operator.create_bound("KEY", b"\x1b]0;title\x07end").await).await;
+
+    let socket = text(&fleet.socket("edge-1"));
+    let get = ["get", "worker/web", "KEY", "--raw", "--edge", &socket, "-a", Fleet::ACCOUNT];
+    assert!(Terminal::open(&fleet, &get, "end").await.screen.starts_with(r"\u{1b}]0;title\u{7}end"));
+    assert_eq!(fleet.cli.ok(&get).await.stdout, "\x1b]0;title\x07end");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn long_line_is_stored_whole_or_rejected() {
     let fleet = Fleet::start(1, 1).await;
     fleet.operator().create_bound("KEY", b"old").await;
