@@ -1,6 +1,6 @@
 //! `cinnabar dev --voters 3`, which `scripts/run` starts.
 
-use std::{fs, path::Path};
+use std::{fs, net::TcpStream, path::Path};
 
 use runtime::DataLock;
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,6 +14,17 @@ async fn until_printed(dev: &Dev, text: &str) -> String {
         Ok(rest.split_whitespace().next().unwrap_or_default().to_owned())
     })
     .await
+}
+
+/// Connects to every port in the nodes' configurations. After a node has exited, the kernel gives a port with such a
+/// connection to no other test for a minute, but lets the node listen there again.
+fn reserve_ports(dev: &Dev) -> Vec<TcpStream> {
+    let files = fs::read_dir(dev.path("data")).unwrap().map(|entry| entry.unwrap().path());
+    let configs = files.filter(|path| path.extension().is_some_and(|extension| extension == "toml"));
+    let text: String = configs.map(|path| fs::read_to_string(path).unwrap()).collect();
+
+    let addresses = text.split('"').filter(|value| value.starts_with("127.0.0.1:"));
+    addresses.filter_map(|address| TcpStream::connect(address).ok()).collect()
 }
 
 #[tokio::test]
@@ -30,6 +41,9 @@ async fn three_voters_survive_the_demonstration_and_exit_with_dev() {
 
     let second = cli.expect(1, &["dev", "--once", "--data", &dev.path("data")]).await;
     assert!(second.stderr.contains("running in this directory already"), "{second:?}");
+
+    let connections = reserve_ports(&dev);
+    assert!(connections.len() >= 10, "each of the five nodes has two ports");
 
     // All voters are back, so the context and the dashboard work without the first one.
     let pid = until_printed(&dev, "control-1 pid ").await;
