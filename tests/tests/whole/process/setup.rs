@@ -299,7 +299,9 @@ async fn app_create_validates_first_and_never_overwrites() {
     let fixture = Fixture::with_cluster().await;
     let create = "app create shop --from ~/.env --user $USER";
     let config = fixture.read("one/edge.toml").replace('\n', "\r\n") + "# mine";
-    fs::write(fixture.at("one/edge.toml"), &config).unwrap();
+    // The edge may still be starting, and must not read half a file.
+    fs::write(fixture.at("one/edge.new"), &config).unwrap();
+    fs::rename(fixture.at("one/edge.new"), fixture.at("one/edge.toml")).unwrap();
 
     fixture.run(0, &format!("{create} --dry-run")).await;
     fixture.run(2, &format!("{create} --user no-such-user")).await;
