@@ -11,7 +11,7 @@ isolate() {
         [[ -n ${CINNABAR_BINARY:-} ]] || build_cinnabar
         work=$(mktemp -d)
         CINNABAR_BINARY=$(realpath "${CINNABAR_BINARY:-$(cinnabar_binary)}") \
-            unshare --net --pid --fork --kill-child --mount-proc "scripts/$(basename "$0")" --isolated "$work" "$@" ||
+            unshare --net --pid --fork --kill-child --mount-proc "scripts/system/$(basename "$0")" --isolated "$work" "$@" ||
             { echo "$(basename "$0"): failed; the logs are in $work" >&2 && exit 1; }
         rm -rf "$work"
         exit
@@ -34,14 +34,15 @@ isolate() {
 
 simulated_options=(--endpoint-reconciler-type=none --disable-admission-plugins=TaintNodesByCondition)
 
-# simulate_cluster NUMBER: starts Kubernetes with tests/kubernetes/kubelet.py in the directory cluster-NUMBER, and enters it.
+# simulate_cluster NUMBER API_SERVER_OPTION...: starts Kubernetes with tests/kubernetes/kubelet.py in the directory cluster-NUMBER, and
+# enters it.
 simulate_cluster() {
     local number controllers=statefulset,daemonset,deployment,replicaset,serviceaccount,serviceaccount-token,root-ca-cert-publisher
     controllers+=,persistentvolume-binder,pvc-protection,garbagecollector,namespace,disruption
     mkdir "$work/cluster-$1"
     use_cluster "$1"
     ln -s "$checkout/deploy" .
-    start_kubernetes "127.0.1.$1" "$controllers" "${simulated_options[@]}"
+    start_kubernetes "127.0.1.$1" "$controllers" "${simulated_options[@]}" "${@:2}"
     python3 "$checkout/tests/kubernetes/kubelet.py" "$1" >kubelet.log 2>&1 &
 
     for number in {1..30}; do
