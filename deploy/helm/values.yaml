@@ -98,8 +98,9 @@ edge:
   affinity: {}
   # The number or percentage of edges that an upgrade replaces at a time.
   maxUnavailable: 1
-  # GKE allows this class only in namespaces with a ResourceQuota for it.
-  priorityClassName: system-node-critical
+  # By default, the chart creates a class for edges. With system-node-critical, a kubelet that is short of memory or disk never evicts its
+  # edge, but GKE allows that class only in namespaces with a ResourceQuota for it.
+  priorityClassName: ""
   resources:
     requests:
       cpu: 50m

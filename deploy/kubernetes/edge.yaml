@@ -1,5 +1,12 @@
 # Generated from deploy/helm by scripts/generate/manifests. See docs/operations/kubernetes.md.
 ---
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: cinnabar-edge
+value: 1000000000
+description: An edge gets room before the pods that read from it, and is evicted after them.
+---
 # Runs an edge on every machine. Local pods connect to /run/cinnabar/edge.sock on the host. Anyone who can start pods under this service
 # account can join as an edge and obtain the edges' keys.
 apiVersion: v1
@@ -96,7 +103,7 @@ spec:
       automountServiceAccountToken: false
       nodeSelector:
         kubernetes.io/os: linux
-      priorityClassName: system-node-critical
+      priorityClassName: cinnabar-edge
       securityContext:
         fsGroup: 7400
         seccompProfile:

@@ -50,7 +50,7 @@ imagePullPolicy: {{ $image.pullPolicy | default "IfNotPresent" }}
 {{- if contains "\"/keeper/key\"" (include "cinnabar.keepers" .) }}true{{ end -}}
 {{- end }}
 
-{{/* The next four take a dict with the root context as `root`, and a component's `name` and `values`. */}}
+{{/* The next six take a dict with the root context as `root`, and a component's `name` and `values`. */}}
 
 {{- define "cinnabar.serviceAccount" -}}
 apiVersion: v1
@@ -61,6 +61,24 @@ metadata:
   {{- with .values.serviceAccountAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
+{{- end }}
+
+{{/* The name of the component's own PriorityClass. Kubernetes reserves names that start with `system-`. */}}
+{{- define "cinnabar.priorityClassName" -}}
+{{- if not .root.Values.namespaced }}{{ regexReplaceAll "^system-" (print .root.Release.Namespace "-" .name) "cinnabar-system-" }}{{ end -}}
+{{- end }}
+
+{{/* Also takes the class's `value` and `description`. Empty if the component does not use its own class. */}}
+{{- define "cinnabar.priorityClass" -}}
+{{- if not (or .root.Values.namespaced .values.priorityClassName) }}
+---
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: {{ include "cinnabar.priorityClassName" . }}
+value: {{ .value }}
+description: {{ .description }}
+{{- end }}
 {{- end }}
 
 {{/* Also takes the `checksum` of its configuration, whose change replaces the pods. */}}

@@ -35,10 +35,7 @@ listen = "127.0.0.1:7443"
 {{- end -}}
 
 {{- define "cinnabar.control.defaults" -}}
-{{- if not .Values.namespaced }}
-{{- /* Kubernetes reserves names that start with `system-`. */}}
-priorityClassName: {{ regexReplaceAll "^system-" .Release.Namespace "cinnabar-system-" }}-control
-{{- end }}
+priorityClassName: {{ include "cinnabar.priorityClassName" (dict "root" . "name" "control") | quote }}
 topologySpreadConstraints:
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
@@ -81,15 +78,8 @@ topologySpreadConstraints:
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
 {{- end }}
-{{- if and $defaults.priorityClassName (not $values.priorityClassName) }}
----
-apiVersion: scheduling.k8s.io/v1
-kind: PriorityClass
-metadata:
-  name: {{ $defaults.priorityClassName }}
-value: 1000000
-description: Control nodes get room before ordinary pods, and are evicted after them.
-{{- end }}
+{{- $priority := dict "value" 1000000 "description" "Control nodes get room before ordinary pods, and are evicted after them." }}
+{{- include "cinnabar.priorityClass" (merge $priority $component) }}
 ---
 apiVersion: v1
 kind: ConfigMap

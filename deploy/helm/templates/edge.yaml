@@ -35,6 +35,7 @@ names = {{ concat $names .Values.edge.names | uniq | toJson }}
 {{- end -}}
 
 {{- define "cinnabar.edge.defaults" -}}
+priorityClassName: {{ include "cinnabar.priorityClassName" (dict "root" . "name" "edge") | quote }}
 affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
@@ -68,6 +69,9 @@ affinity:
 # Runs an edge on every machine. Local pods connect to /run/cinnabar/edge.sock on the host. Anyone who can start pods under this service
 # account can join as an edge and obtain the edges' keys.
 {{ include "cinnabar.serviceAccount" $component }}
+{{- /* This is the highest value that Kubernetes allows. On GKE, the built-in classes above it need a ResourceQuota. */}}
+{{- $priority := dict "value" 1000000000 "description" "An edge gets room before the pods that read from it, and is evicted after them." }}
+{{- include "cinnabar.priorityClass" (merge $priority $component) }}
 ---
 apiVersion: v1
 kind: ConfigMap
