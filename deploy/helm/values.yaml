@@ -60,7 +60,7 @@ control:
   # Additional sections for control.toml.
   extraConfig: ""
 
-  # `edge` and `setup` also take all of the following pod settings.
+  # `edge`, `setup` and `rotator` also take all of the following pod settings.
   # There is no memory limit, because an OOM-killed node needs just as much memory to restart.
   resources:
     requests:
@@ -96,6 +96,9 @@ edge:
     - operator: Exists
   # The default excludes Fargate and virtual nodes.
   affinity: {}
+  # The keys of the Node labels to copy to the edges, for rollout stages such as `canary=true`. The control nodes copy them, so a change
+  # replaces the control pods.
+  nodeLabels: []
   # The number or percentage of edges that an upgrade replaces at a time.
   maxUnavailable: 1
   # By default, the chart creates a class for edges. With system-node-critical, a kubelet that is short of memory or disk never evicts its
@@ -125,6 +128,26 @@ edge:
 setup:
   # Bootstraps the cluster, admits the edges and publishes the CA. Disable it to restore a backup into a new installation.
   enabled: true
+  # By default, it has the `nodeSelector` and `tolerations` of `control`.
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
+
+# Rotates database passwords. Its token is the key `token` of the Secret `cinnabar-rotator`, which you create.
+rotator:
+  enabled: false
+  image:
+    # Required. Build the image from the Containerfile's target `rotator`, which adds the recipes and the databases' clients.
+    repository: ""
+    # Defaults to `image.tag`.
+    tag: ""
+    digest: ""
+  replicas: 1
+  # Required: rotator.toml, without `control`, `ca_file` and `token_file`. It is stored in a ConfigMap, so put no password here.
+  config: ""
+  # Secrets with the rotator's own database passwords, such as PGPASSWORD. Restart the Deployment after you change one.
+  extraEnvFrom: []
   # By default, it has the `nodeSelector` and `tolerations` of `control`.
   resources:
     requests:

@@ -77,7 +77,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: cinnabar-control:cinnabar
-# The leader removes an edge once Kubernetes confirms that its Node was deleted.
+# The leader copies labels from each edge's Node, and removes an edge once Kubernetes confirms that its Node was deleted.
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
 ---

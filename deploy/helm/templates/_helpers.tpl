@@ -3,11 +3,12 @@
 its default.
 */}}
 
+{{/* Takes a dict with the root context as `root`, and optionally an `image` in place of the chart's. */}}
 {{- define "cinnabar.image" -}}
-{{- $image := .Values.image -}}
+{{- $image := .image | default .root.Values.image -}}
 {{- $repository := required "set image.repository to your Cinnabar image" $image.repository -}}
 {{- if kindIs "float64" $image.tag }}{{ fail "put image.tag in quotes" }}{{ end -}}
-image: "{{ $repository }}:{{ $image.tag | default .Chart.AppVersion }}{{ with $image.digest }}@{{ . }}{{ end }}"
+image: "{{ $repository }}:{{ $image.tag | default .root.Chart.AppVersion }}{{ with $image.digest }}@{{ . }}{{ end }}"
 imagePullPolicy: {{ $image.pullPolicy | default "IfNotPresent" }}
 {{- end }}
 
@@ -106,7 +107,7 @@ annotations: {{- merge (dict "checksum/config" .checksum) (.values.podAnnotation
 {{- set $spec "securityContext" (mergeOverwrite $context (.values.podSecurityContext | default dict)) | toYaml -}}
 {{- end }}
 
-{{/* Also takes the container's own `env` and `mounts`, and optionally a security `context` that overrides all else. */}}
+{{/* Also takes the container's own `env` and `mounts`, and optionally an `image`, and a security `context` that overrides all else. */}}
 {{- define "cinnabar.containerSettings" -}}
 {{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
 {{- $context = mergeOverwrite $context (deepCopy (.values.securityContext | default dict)) -}}
@@ -118,7 +119,7 @@ annotations: {{- merge (dict "checksum/config" .checksum) (.values.podAnnotation
 {{- $_ := set $settings "env" (concat (.env | default list) (.values.extraEnv | default list)) -}}
 {{- $_ := set $settings "volumeMounts" (concat $mounts (.values.extraVolumeMounts | default list)) -}}
 
-{{- include "cinnabar.image" .root }}
+{{- include "cinnabar.image" . }}
 {{- range $key, $value := $settings }}{{ if $value }}{{ dict $key $value | toYaml | nindent 0 }}{{ end }}{{ end }}
 {{- end }}
 

@@ -49,7 +49,11 @@ topologySpreadConstraints:
 {{- $defaults := include "cinnabar.control.defaults" . | fromYaml -}}
 {{- $ids := dict "runAsNonRoot" true "runAsUser" 7400 "runAsGroup" 7400 "fsGroup" 7400 "fsGroupChangePolicy" "OnRootMismatch" -}}
 {{- $audiences := printf "[audiences]\nname = %q" (.Values.clusterName | default "") -}}
-{{- $checksum := print (include "cinnabar.control.toml" .) $audiences | sha256sum -}}
+
+{{- /* 0.3.0 rejects this key, even with an empty list. */ -}}
+{{- $nodeLabels := "" -}}
+{{- with .Values.edge.nodeLabels }}{{ $nodeLabels = print "node_labels = " (toJson .) }}{{ end -}}
+{{- $checksum := print (include "cinnabar.control.toml" .) $audiences $nodeLabels | sha256sum -}}
 
 {{- if $values.antiAffinity -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" "cinnabar-control")) -}}
@@ -74,7 +78,7 @@ topologySpreadConstraints:
 {{ include "cinnabar.serviceAccount" $component }}
 {{- if not .Values.namespaced }}
 {{ include "cinnabar.clusterRole" (list . "cinnabar-control") }}
-# The leader removes an edge once Kubernetes confirms that its Node was deleted.
+# The leader copies labels from each edge's Node, and removes an edge once Kubernetes confirms that its Node was deleted.
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
 {{- end }}
@@ -99,6 +103,7 @@ data:
     url = "https://kubernetes.default.svc/openid/v1/jwks"
     token_file = "/api/token"
     ca_file = "/api/ca.crt"
+    {{- with $nodeLabels }}{{ nindent 4 . }}{{ end }}
   {{- if .Values.setup.enabled }}
   {{- (.Files.Glob "scripts/{api,enrol}.sh").AsConfig | nindent 2 }}
   {{- end }}

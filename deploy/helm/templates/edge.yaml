@@ -45,6 +45,11 @@ affinity:
             - {key: type, operator: NotIn, values: [virtual-kubelet]}
 {{- end -}}
 
+{{- if and .Values.edge.nodeLabels .Values.namespaced }}{{ fail "edge.nodeLabels needs a ClusterRole, which namespaced=true omits" }}{{ end -}}
+{{- if and .Values.edge.nodeLabels (not (include "cinnabar.hasControl" .)) -}}
+{{- fail "edge.nodeLabels needs control nodes: set node_labels in their [[key_source]] for this Kubernetes cluster instead" -}}
+{{- end -}}
+
 {{- $values := .Values.edge -}}
 {{- $component := dict "root" . "name" "edge" "values" $values -}}
 {{- $defaults := include "cinnabar.edge.defaults" . | fromYaml -}}

@@ -16,6 +16,7 @@ spec:
         - port: 7400
       # For edges and operators outside of Kubernetes, add an ipBlock.
       from:
+        # Every pod of this namespace: the nodes, the setup pod and a rotator.
         - podSelector: {}
         - namespaceSelector:
             matchLabels:
