@@ -1,4 +1,4 @@
-# A pod that gets its secrets as environment variables, and restarts its program when one changes.
+# A pod that gets its secrets as environment variables, and restarts its program when one is changed, added or removed.
 # It passes the Pod Security level `restricted`. Replace the images and @AUDIENCE@, as in docs/guides/kubernetes.md.
 apiVersion: v1
 kind: ServiceAccount
@@ -31,7 +31,7 @@ spec:
   containers:
     - name: shop
       image: registry.example/shop:1
-      command: [/cinnabar/cinnabar, exec, shop, --on-change, restart, --]
+      command: [/cinnabar/cinnabar, exec, shop, --on-change, restart, --all-changes, --]
       # Your program goes here. The image's own entrypoint is not used.
       args: [sh, -c, 'echo "the password has ${#DB} characters"; exec sleep 86400']
       env:
