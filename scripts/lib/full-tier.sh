@@ -83,13 +83,16 @@ part_rotator() {
     local mysql=(mysql-server=9.6.0 mysql-client=9.6.0)
     install_debian "$(target_folder)/clients/databases" mariadb-server redis-server &&
         install_once "$(target_folder)/clients/mysql" "${mysql[*]}" install_conda "${mysql[@]}" &&
-        install_once "$(target_folder)/clients/postgres-16.4" postgresql=16.4 install_old_postgres &&
+        install_postgres 16.4 && install_postgres 17 &&
         run_heavy "${filters[rotator]}" --test-threads 1 --success-output immediate
 }
 
-# This release forgets a user's role when a pool resets its connection. PostgreSQL must know the directory in which it will end up.
-install_old_postgres() {
-    install_conda --relocate-prefix "$(target_folder)/clients/postgres-16.4/files" postgresql=16.4 "$1"
+# install_postgres VERSION: 16.4 forgets a user's role when a pool resets its connection, and 17 has the stricter CREATEROLE. PostgreSQL
+# must know the directory in which it will end up.
+install_postgres() {
+    local directory
+    directory=$(target_folder)/clients/postgres-$1
+    install_once "$directory" "postgresql=$1" install_conda --relocate-prefix "$directory/files" "postgresql=$1"
 }
 
 part_simulation() {
@@ -148,6 +151,7 @@ part_gateway() {
 part_kubernetes() {
     local binary failed_here=0
     count scripts/system/check-kubernetes || failed_here=1
+    count scripts/system/check-delivery || failed_here=1
     binary=$(install_release "$release_0_2") && count scripts/system/check-chart "$binary" && return "$failed_here"
 }
 

@@ -79,6 +79,7 @@ class Pod:
         self.link = f"pod{NUMBER}-{next(link_numbers)}"
         self.volumes: dict[str, Path] = {}
         self.tokens: dict[str, tuple[float, bytes]] = {}
+        self.secret_variables: dict[str, dict[str, str]] = {}
         self.is_ready = False
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
@@ -110,6 +111,15 @@ class Pod:
                 for stale in set(os.listdir(path)) - set(files):
                     (path / stale).unlink()
 
+    def read_secret_variables(self, objects: Objects) -> None:
+        """Resolves each container's `envFrom`. Raises KeyError while a Secret is missing."""
+        for container in self.spec["containers"]:
+            variables = {}
+            for source in container.get("envFrom", []):
+                data = objects["secrets"][self.namespace, source["secretRef"]["name"]]["data"]
+                variables |= {name: base64.b64decode(text).decode() for name, text in data.items()}
+            self.secret_variables[container["name"]] = variables
+
     def project(self, part: Object, objects: Objects) -> dict[str, bytes]:
         if "downwardAPI" in part:
             return {"namespace": self.namespace.encode()}
@@ -139,6 +149,7 @@ class Pod:
         context = {"runAsUser": 7400, "runAsGroup": 7400} | self.spec["securityContext"] | container.get("securityContext", {})
         groups = [context.get("fsGroup", context["runAsGroup"]), *context.get("supplementalGroups", [])]
         variables = {"PATH": "/image:/usr/bin", "HOSTNAME": self.name, "KUBERNETES_SERVICE_HOST": "kubernetes.default.svc"}
+        variables |= self.secret_variables.get(container["name"], {})
         variables |= {variable["name"]: variable.get("value", self.spec["nodeName"]) for variable in container.get("env", [])}
 
         mounts = {f"/{name}": Path("/", name) for name in ("usr", "etc", "dev", "proc", "bin", "lib", "lib64") if Path("/", name).exists()}
@@ -183,7 +194,7 @@ class Pod:
             process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
         (self.directory / "running").write_text(container["name"])
 
-        while process.poll() is None and not self.stopping.wait(1):
+        while process.poll() is None and not self.stopping.wait(1) and self.is_alive(container, launcher):
             self.report(container in self.spec["containers"] and self.probe(container, launcher))
         self.report(False)
 
@@ -197,6 +208,11 @@ class Pod:
             os.killpg(process.pid, signal.SIGKILL)
         (self.directory / "running").write_text("")
         return process.wait()
+
+    def is_alive(self, container: Object, launcher: Path) -> bool:
+        """Runs only liveness probes that are commands, and allows no failure."""
+        probe = container.get("livenessProbe", {})
+        return "exec" not in probe or subprocess.run([launcher, *probe["exec"]["command"]], check=False).returncode == 0
 
     def probe(self, container: Object, launcher: Path) -> bool:
         probe = container.get("readinessProbe")
@@ -269,6 +285,7 @@ def sync_pods(pods: dict[str, Pod]) -> None:
     for uid in wanted & set(pods):
         with contextlib.suppress(KeyError):
             pods[uid].mount_volumes(objects)
+            pods[uid].read_secret_variables(objects)
             if pods[uid].thread.ident is None:
                 pods[uid].thread.start()
 
