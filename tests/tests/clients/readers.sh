@@ -22,6 +22,8 @@ run_client() {
 
 # A request takes 50 ms.
 print_request() {
+    # Only the URL's options define this setting.
+    [[ $connection != options ]] || echo 'SHOW shop.region;'
     case $KIND in
         postgres) echo 'SELECT pg_sleep(0.05);' ;;
         redis) echo 'BLPOP shop:none 0.05' ;;
@@ -44,10 +46,10 @@ serve() {
     echo "$1" >>urls
     while true; do
         case $connection in
-            request) use_session "$1" 1 0 && sleep 1 ;;
+            request | options) use_session "$1" 1 0 && sleep 1 ;;
             cron) use_session "$1" 2 0.5 && sleep 4 ;;
-            # A pool replaces its connections now and then.
-            pool) use_session "$1" 2 4 ;;
+            # A pool replaces its connections now and then. The URL of `standby` names one.
+            pool | standby) use_session "$1" 2 4 ;;
             session) use_session "$pooled" 1 0 && sleep 1 ;;
             # PgBouncer closes its own connection in each pause.
             transaction) use_session "${pooled%/*}/by_transaction" 2 4 ;;

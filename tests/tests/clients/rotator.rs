@@ -3,6 +3,7 @@
 
 mod readers;
 mod recipes;
+mod replicas;
 mod retirement;
 
 use std::{
@@ -24,8 +25,11 @@ use tests::{
 
 const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords.md");
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/rotators");
+const DATABASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/databases.sh");
 const RUN: &str = "cinnabar rotator run --config rotator.toml";
 const ROTATE: &str = "cinnabar secret rotate shop/DATABASE_URL";
+const FETCH: &str = "cinnabar -q secret create default/SYNC$RANDOM --wait <<<value >&2; cinnabar get shop DATABASE_URL \
+     --edge ../edge-1.sock --token-file token --raw -q";
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// Repeatedly connects to the port in `$2` and alters a table. While the file `only` exists, it rejects every other
 /// URL.
@@ -56,7 +60,9 @@ impl Drop for Process {
 }
 
 struct Fixture {
-    database: Option<Process>,
+    databases: Vec<Process>,
+    /// The port at which `start_standby` listens, which scripts have as `$STANDBY`.
+    standby_port: String,
     fleet: Fleet,
     programs: Programs,
     ports: Ports,
@@ -71,7 +77,7 @@ impl Fixture {
     async fn start(kind: &str, controls: usize, edges: usize) -> Self {
         let fleet = Fleet::start_with(controls, edges, FleetOptions { direct: true, ..Default::default() }).await;
         let mut ports = Ports::default();
-        let [port, second] = [(); 2].map(|()| ports.claim().unwrap().port().to_string());
+        let [port, second, standby_port] = [(); 3].map(|()| ports.claim().unwrap().port().to_string());
         let home = fleet.dir().join("db");
         let postgres = installed("postgres");
 
@@ -87,6 +93,7 @@ impl Fixture {
             ("OWN_PATH", &path),
             ("PORT", &port),
             ("SECOND", &second),
+            ("STANDBY", &standby_port),
             ("CINNABAR_ACCOUNT", "shop"),
             ("PGPASSWORD", "admin"),
             ("POOLERS", &format!("127.0.0.1:{second}")),
@@ -97,25 +104,11 @@ impl Fixture {
             ("REDIS_USER", "rotator"),
             ("REDISCLI_AUTH", "admin"),
         ]);
-        let mut fixture = Self { database: None, fleet, programs, ports };
+        let mut fixture = Self { databases: Vec::new(), standby_port, fleet, programs, ports };
 
-        // Start the database.
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/databases.sh");
-        fixture.database = Some(
-            fixture
-                .spawn("database", &format!("bash {script:?} {:?} {kind} $PORT $SECOND", postgres.parent().unwrap())),
-        );
-        until("the database", async || {
-            fs::metadata(fixture.home_path("ready")).map_err(|_| fixture.read("database.log"))
-        })
-        .await;
+        fixture.start_database(".", &format!("{kind} $PORT $SECOND")).await;
         if kind.starts_with("postgres") {
-            fixture
-                .run(&format!(
-                    "setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'\n{}admin\nadmin\nEND",
-                    find_block(GUIDE, "sql")
-                ))
-                .await;
+            fixture.prepare_postgres().await;
         }
 
         // Adapt the guide's configuration to this cluster.
@@ -146,6 +139,42 @@ impl Fixture {
         fixture.run("umask 077; cinnabar consumer token create shop --wait --format json | jq -r .token >token").await;
         fixture.run(&guide_step("enable")).await;
         fixture
+    }
+
+    /// Runs `databases.sh` with these arguments.
+    async fn start_database(&mut self, directory: &str, arguments: &str) {
+        let postgres = installed("postgres");
+        let clients = postgres.parent().unwrap();
+        let log = format!("{directory}/database");
+        fs::create_dir_all(self.home_path(directory)).unwrap();
+        self.databases
+            .push(self.spawn(&log, &format!("env -C {directory} bash {DATABASES:?} {clients:?} {arguments}")));
+
+        let ready = self.home_path(directory).join("ready");
+        until_within(STEP_TIMEOUT, "the database", async || {
+            fs::metadata(&ready).map_err(|_| self.read(&format!("{log}.log")))
+        })
+        .await;
+    }
+
+    async fn start_standby(&mut self, kind: &str) {
+        self.start_database("standby", &format!("{kind} $STANDBY $PORT standby")).await;
+    }
+
+    /// Takes the guide's first step, as an administrator who is no superuser.
+    async fn prepare_postgres(&self) {
+        let statements = find_block(GUIDE, "prepare");
+        self.run(&format!("setsid -w dba psql -v ON_ERROR_STOP=1 <<'END'\n{statements}admin\nadmin\nEND")).await;
+    }
+
+    /// Replaces the value from before the first rotation.
+    async fn set_original_value(&self, url: &str) {
+        let enable = "cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --quiet-period 2s";
+        self.run(&format!(
+            "cinnabar rotator disable shop/DATABASE_URL; printf %s {url} | cinnabar secret set shop/DATABASE_URL --wait
+             {enable}"
+        ))
+        .await;
     }
 
     fn home_path(&self, name: &str) -> PathBuf {
@@ -271,7 +300,10 @@ fn join_states(group: &Value) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn rotator_keeps_database_users_still_in_use() {
     let mut fixture = Fixture::start("postgres", 1, 2).await;
-    assert!(fixture.run(&guide_step("rotate")).await.contains("waiting for the overlap"));
+    fixture.run(&guide_step("pause")).await;
+    let _rotator = fixture.spawn("rotator", RUN);
+    assert!(fixture.run(&guide_step("rotate")).await.contains("the overlap"));
+    fixture.run(&guide_step("resume")).await;
 
     for command in [
         "secret set shop/DATABASE_URL <<<old",
@@ -281,7 +313,6 @@ async fn rotator_keeps_database_users_still_in_use() {
         assert!(fixture.expect(5, &format!("cinnabar {command}")).await.contains("rotated automatically"));
     }
 
-    let _rotator = fixture.spawn("rotator", RUN);
     fixture.run(&format!("{} && cinnabar secret create default/SYNC --wait <<<value", guide_step("retire"))).await;
     fixture.shorten_overlap().await;
     let old = fixture.assert_only_login().await;

@@ -1,6 +1,7 @@
 //! Runs every documented way to read a secret through rotations and rollouts. `readers.sh` has the services.
 //!
-//! Each row has its own app and database users, so that one service's sessions cannot protect another's user.
+//! Each row has its own app and database users, so that one service's sessions cannot protect another's user. In
+//! PostgreSQL, an administrator who is no superuser creates them.
 
 use std::{collections::BTreeMap, os::unix::process::CommandExt};
 
@@ -9,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::*;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/readers.sh");
+const OPTIONS: &str = "?options=-cshop.region%3Deu";
 const SCHEDULE: &str = "--overlap 1s --quiet-period 15s";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,6 +38,8 @@ const ALL_READERS: &[Row] = &[
     ("curl", "transaction", Switch::OnRestart),
     ("vault", "pool", Switch::OnRestart),
     ("replicas", "request", Switch::OnRestart),
+    ("get", "standby", Switch::OnRestart),
+    ("supervised", "options", Switch::Itself),
     ("get", "request", Switch::Never),
 ];
 
@@ -67,7 +71,9 @@ struct App {
 
 impl App {
     fn new(number: usize, reader: &'static str, connection: &'static str) -> Self {
-        Self { name: format!("{}{number}", reader.replace('-', "")), reader, connection, service: None }
+        // These connections need a URL of their own, which `adapt_url` chooses by the app's name.
+        let label = if ["standby", "options"].contains(&connection) { connection } else { reader };
+        Self { name: format!("{}{number}", label.replace('-', "")), reader, connection, service: None }
     }
 
     fn restart(&mut self, fixture: &Fixture) {
@@ -80,18 +86,33 @@ impl App {
     }
 }
 
+/// Turns the primary's plain URL into the one that this app uses.
+fn adapt_url(fixture: &Fixture, app: &str, url: &str) -> String {
+    if app.starts_with("standby") {
+        format!("{}:{}/shop", url.rsplit_once(':').unwrap().0, fixture.standby_port)
+    } else if app.starts_with("options") {
+        format!("{url}{OPTIONS}")
+    } else {
+        url.to_owned()
+    }
+}
+
 /// Starts a database and two edges, of which `edge-1` has every listener. Each app gets a database user and a token.
 async fn start_fleet(kind: &str, apps: &[&str]) -> Fixture {
-    let mut fixture = Fixture::start(kind, 1, 2).await;
+    let mut fixture = Fixture::start(if kind == "postgres" { "postgres-17" } else { kind }, 1, 2).await;
     fixture.run("cinnabar rotator disable shop/DATABASE_URL; cinnabar account quota set --stores 30").await;
+
+    if apps.iter().any(|app| app.starts_with("standby")) {
+        fixture.start_standby("postgres-17").await;
+    }
 
     for app in apps {
         let (add_user, url) = match kind {
             "postgres" => (
                 format!(
-                    "admin psql -c \"CREATE ROLE {app} LOGIN PASSWORD 'initial'; GRANT {app} TO rotator WITH ADMIN OPTION\""
+                    "dba psql -c \"CREATE ROLE {app} LOGIN PASSWORD 'initial'; GRANT {app} TO rotator WITH ADMIN OPTION\""
                 ),
-                format!("postgres://{app}:initial@127.0.0.1:$PORT/shop"),
+                adapt_url(&fixture, app, &format!("postgres://{app}:initial@127.0.0.1:$PORT/shop")),
             ),
             "redis" => (
                 format!(
@@ -149,7 +170,7 @@ async fn enable_rotations(fixture: &Fixture, kind: &str, apps: &[&str]) {
 
     let groups = apps.iter().map(|app| {
         let (url, command) = match kind {
-            "postgres" => (url.to_owned(), vec![format!("{RECIPES}/postgres"), (*app).to_owned()]),
+            "postgres" => (adapt_url(fixture, app, url), vec![format!("{RECIPES}/postgres"), (*app).to_owned()]),
             "redis" => (url.replace("postgres", "redis").replace("/shop", "/1"), vec![format!("{RECIPES}/redis")]),
             _ => (url.replace("postgres", "mysql"), vec![format!("{RECIPES}/mysql"), "sh'o`p".to_owned()]),
         };
@@ -158,6 +179,9 @@ async fn enable_rotations(fixture: &Fixture, kind: &str, apps: &[&str]) {
         group.extend(["store", "prefix", "original_user"].map(|key| (key.to_owned(), (*app).into())));
         group["values"]["DATABASE_URL"] = url.into();
         group["command"] = command.into();
+        if !app.starts_with("standby") {
+            group["env"].as_table_mut().unwrap().insert("IGNORED_REPLICAS".into(), "walreceiver".into());
+        }
         group
     });
     config["rotate"] = groups.collect::<Vec<_>>().into();
@@ -308,6 +332,48 @@ async fn heavy_mysql_rotation_fails_no_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_mariadb_rotation_fails_no_connection() {
     rotate_three_times("mariadb", CENTRAL_READERS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_template_that_loses_an_option_is_reported_and_keeps_the_old_user() {
+    let fixture = Fixture::start("postgres", 1, 1).await;
+    fixture.set_original_value(&format!("postgres://shop:initial@127.0.0.1:$PORT/shop{OPTIONS}")).await;
+    fixture.write("check", r#"psql "$DATABASE_URL" -qc 'SHOW shop.region' -c 'SELECT pg_sleep(0.2)' -v ON_ERROR_STOP=1 && echo >>check.ok"#);
+    let _rotator = fixture.spawn("rotator", RUN);
+    let _service = fixture.spawn(
+        "service",
+        "cinnabar exec shop --edge ../edge-1.sock --token-file token --on-change restart --spread 0s --check 'sh check' \
+         -- sleep 600",
+    );
+    until("the check to pass", async || {
+        fs::metadata(fixture.home_path("check.ok")).map_err(|_| fixture.read("service.log"))
+    })
+    .await;
+
+    // Only a person who may read the secret learns what differs.
+    fixture
+        .run(
+            "cinnabar role grant ana@example.com admin@shop; cinnabar consumer grant create shop ana@example.com
+             cinnabar token create --member ana@example.com --use-read-grants --expires-in 1d --out ana.token",
+        )
+        .await;
+    let log_in = format!(
+        "export CINNABAR_CONFIG=$PWD/ana.toml CINNABAR_EDGE=../edge-1.sock
+         cinnabar context add ana --control {} --ca ca.pem <ana.token",
+        fixture.fleet.address("control-1")
+    );
+    let printed = fixture.run(&format!("{log_in}; {ROTATE} --wait 2>&1")).await;
+    assert!(printed.contains("differs in: the option options") && printed.contains("secret rollback"), "{printed}");
+
+    let select = r#".. | objects | select(.kind == "reader_failing")"#;
+    until_within(STEP_TIMEOUT, "doctor to name the service", async || {
+        let findings = fixture.run(&format!("(cinnabar doctor --all --format json || true) | jq -c '{select}'")).await;
+        if findings.contains("shop") { Ok(()) } else { Err(fixture.read("service.log")) }
+    })
+    .await;
+
+    // The check has failed for longer than the overlap and the quiet period.
+    fixture.wait_for_users("current old unmanaged", &["health check"]).await;
 }
 
 /// The state and a part of the reason that a rollout reaches.

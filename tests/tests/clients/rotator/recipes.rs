@@ -33,7 +33,7 @@ async fn heavy_postgres_tests_the_exact_value() {
             ("host=127.0.0.1 port=PORT user={user} password={password}x dbname=shop", 1, "authentication failed"),
             ("host=127.0.0.1 port=PORT user={user} password={password} dbname=shop TimeZone=UTC", 0, "TimeZone is not"),
             ("postgresql+psycopg://{user}:{password}@127.0.0.1:PORT/shop?schema=public", 0, "schema is not tested"),
-            ("Host=db;Username={user};Password={password}", 0, "only the login is tested"),
+            ("Host=127.0.0.1;Port=PORT;Username={user};Password={password}", 0, "only the login is tested"),
         ])
         .await;
 }
@@ -47,7 +47,7 @@ async fn heavy_postgres_that_forgets_the_role_is_not_rotated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_postgres_users_follow_their_owner() {
-    let fixture = Fixture::start("postgres", 1, 1).await;
+    let fixture = Fixture::start("postgres-17", 1, 1).await;
     let as_service = "cinnabar -q secret create default/SYNC$RANDOM --wait <<<value >&2
         psql \"$(cinnabar get shop DATABASE_URL --edge ../edge-1.sock --token-file token --raw -q)\" -qAt";
     fixture.run(&format!("{ROTATE}; {RUN} --once")).await;
@@ -66,7 +66,35 @@ async fn heavy_postgres_users_follow_their_owner() {
     fixture.run(&format!("{as_service} -c 'SET ROLE NONE; CREATE TABLE orders ()'")).await;
     let problem = fixture.expect(1, &format!("{ROTATE}; {RUN} --once")).await;
     let repair = problem.trim().rsplit_once("in database shop, run ").unwrap().1;
-    fixture.run(&format!("admin psql shop -c '{repair}'; {ROTATE}; {RUN} --once")).await;
+    fixture.run(&format!("dba psql -c '{repair}'; {ROTATE}; {RUN} --once")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_postgres_app_moves_off_the_initial_user() {
+    let fixture = Fixture::start("postgres-17", 1, 1).await;
+    fixture.run("admin psql shop -c 'REASSIGN OWNED BY shop TO dba' -c 'DROP ROLE rotator, shop'").await;
+    fixture.run("dba psql -c 'CREATE TABLE orders (id serial)'").await;
+    fixture.set_original_value("postgres://dba:admin@127.0.0.1:$PORT/shop").await;
+
+    fixture.run(&format!("dba psql -v ON_ERROR_STOP=1 <<'END'\n{}END", find_block(GUIDE, "owner"))).await;
+    fixture.prepare_postgres().await;
+    let _rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ROTATE} --wait; psql \"$({FETCH})\" -c 'ALTER TABLE orders ADD total int'")).await;
+
+    fixture.run("cinnabar rotator retire shop/DATABASE_URL original-value --yes").await;
+    fixture.assert_only_login().await;
+    fixture.run("dba psql -c 'INSERT INTO orders DEFAULT VALUES'").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_postgres_sample_outlasts_the_timeouts() {
+    let fixture = Fixture::start("postgres-17", 1, 1).await;
+    for name in ["statement_timeout", "transaction_timeout"] {
+        fixture.run(&format!("dba psql -c 'ALTER ROLE rotator SET {name} = 400'")).await;
+    }
+
+    let environment = "PGHOST=127.0.0.1 PGPORT=$PORT PGUSER=rotator ROTATOR_PREFIX=shop ROTATOR_WATCH=2";
+    assert!(fixture.run(&format!("{environment} {RECIPES:?}/postgres shop list")).await.ends_with("shop 0\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

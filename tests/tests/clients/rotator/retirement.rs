@@ -5,8 +5,6 @@ use wire::v1::{self, change_rotator_request::Change};
 use super::*;
 
 const ENABLE: &str = "cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --quiet-period 3s";
-const FETCH: &str = "cinnabar -q secret create default/SYNC$RANDOM --wait <<<value >&2; cinnabar get shop DATABASE_URL \
-     --edge ../edge-1.sock --token-file token --raw -q";
 
 /// Rotates once with a running rotator, and retires the original login.
 async fn start_rotated() -> (Fixture, Process) {
