@@ -4,7 +4,14 @@
 //! The addresses come from the signed state. They only say where to dial: each server is still checked against the
 //! registry.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    fs::DirBuilder,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use enrol::{Peer, Peers};
 use lookup::Serving;
@@ -38,10 +45,18 @@ impl Discovery {
         self.upstreams.set_discovered(current.addresses());
 
         if current != self.saved {
-            self.saved = tokio::task::spawn_blocking(move || current.write(&file).map(|()| current)).await??;
+            self.saved = tokio::task::spawn_blocking(move || save(&current, &file).map(|()| current)).await??;
         }
         Ok(Outcome::Done)
     }
+}
+
+fn save(peers: &Peers, file: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+    // An edge whose keys are configured elsewhere has no identity directory yet.
+    if let Some(dir) = file.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    }
+    Ok(peers.write(file)?)
 }
 
 /// Lists the current control nodes. It reads the signer set, which omits removed nodes and avoids a scan of the whole
