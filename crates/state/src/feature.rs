@@ -210,6 +210,12 @@ features! {
     AccessFiles: level 11;
     /// An app can be undeleted even if it was deleted as a consumer.
     PrunedAppUndelete: level 11;
+    /// Nodes report their holders by instance, which older control nodes would take for having none.
+    InstanceReports: level 11;
+    /// A rotation group records unwatched servers, its recipe's warnings, and whether a person has rolled it back.
+    RotatorNotes: level 11;
+    /// A deletion looks at all the bindings that could block it, and not only at the first 1,000.
+    CompleteBindingChecks: level 11;
 }
 
 impl Feature {

@@ -41,6 +41,10 @@ pub struct ReadersSinceRecord {
 stored!(ReadersSinceRecord, "a read tracking start record");
 
 impl ReaderRecord {
+    pub fn may_have_more_nodes(&self) -> bool {
+        self.nodes.len() >= READER_NODES_MAX
+    }
+
     /// The beginning of the last day on which the consumer read the secret.
     pub fn last_read(&self) -> UnixMillis {
         UnixMillis::new(u64::from(self.day) * DAY_MS)

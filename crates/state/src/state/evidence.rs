@@ -29,8 +29,9 @@ use types::{AccountId, NodeId, NodeName, Position, SecretId, UnixMillis};
 
 use crate::{
     CommandBody, RecordError, RolloutDecision, StageCount, State, key,
+    limits::READERS_MAX,
     limits::SELECTED_EDGES_MAX,
-    record::{BoundTo, HealthOutcome, PlanStage, RolloutRecord, SelectionRecord},
+    record::{BoundTo, HealthOutcome, PlanStage, ReaderRecord, RolloutRecord, SelectionRecord},
 };
 
 /// How long a new stage waits for reports from edges that have no known readers. After this time, the leader proceeds
@@ -302,7 +303,11 @@ impl Survey<'_> {
             let untried = secret.readers.iter().filter(|reader| reader.is_untried());
             consumers.extend(untried.map(|reader| &reader.consumer).filter(|name| !secret.is_proven_by(name, None)));
         }
-        consumers.into_iter().take(UNTRIED_NAMED).cloned().collect()
+        let mut names: Vec<_> = consumers.iter().take(UNTRIED_NAMED).map(|name| (*name).clone()).collect();
+        if consumers.len() > UNTRIED_NAMED {
+            names.push(format!("{} more", consumers.len() - UNTRIED_NAMED));
+        }
+        names
     }
 
     /// Whether some consumer has failed on an edge, and cannot succeed anywhere else. Only edges in the failed edge's
@@ -529,6 +534,8 @@ impl State {
         for node in recorded.iter().flat_map(|reader| &reader.nodes) {
             may_be_used |= self.node(*node)?.is_some_and(|node| node.is_active_control());
         }
+        // A full record may have had no room for a control node.
+        may_be_used |= recorded.len() >= READERS_MAX || recorded.iter().any(ReaderRecord::may_have_more_nodes);
         may_be_used |= edges.iter().filter(|edge| edge.report.is_none()).count() > record.plan.silent_edges as usize;
 
         let is_bound = [BoundTo::Secret(id), BoundTo::Store(record.store)]

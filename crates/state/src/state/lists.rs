@@ -184,6 +184,14 @@ impl Propagated {
         })
     }
 
+    /// Lists the ids of a store's secrets without reading their records. Returns `None` if it has more than `limit`.
+    pub fn secret_ids(&self, store: StoreId, limit: usize) -> Result<Option<Vec<SecretId>>, RecordError> {
+        let read = |key: &Key, bytes: &[u8]| decode_bytes(key, bytes).map(Some);
+        let all = read_all_pages(|after| self.read_page(&Prefix::secret_names(store), after, PAGE_MAX, read));
+        let ids: Vec<_> = all.take(limit + 1).collect::<Result<_, _>>()?;
+        Ok((ids.len() <= limit).then_some(ids))
+    }
+
     /// The secrets of all accounts and stores, by store and id, including those that are being deleted. `keep` returns
     /// `None` to skip a secret, or extra data to return with it.
     pub fn all_secrets<T>(

@@ -106,6 +106,11 @@ impl State {
         self.read_control(key::DefaultPlan { store })
     }
 
+    /// Includes deleted stores that can be undeleted.
+    pub fn list_stores_with_plan(&self) -> Vec<StoreId> {
+        self.keys_of::<key::DefaultPlan>(&Prefix::keyspace(Keyspace::DefaultPlan)).map(|key| key.store).collect()
+    }
+
     pub fn is_plan_exempt(&self, secret: SecretId) -> bool {
         self.stored(&key::PlanExempt { secret }.encode()).is_some()
     }
@@ -254,10 +259,7 @@ impl State {
     }
 
     /// Lists the active edges that hold a key domain.
-    pub(crate) fn each_edge_of(
-        &self,
-        domain: &KeyDomain,
-    ) -> impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>> {
+    pub fn each_edge_of(&self, domain: &KeyDomain) -> impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>> {
         let keep_edge = move |found: Result<(NodeId, NodeRecord), RecordError>| -> Result<_, RecordError> {
             let (node, record) = found?;
             Ok(self.is_edge_of(domain, node, &record)?.then_some((node, record)))

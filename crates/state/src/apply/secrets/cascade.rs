@@ -10,13 +10,13 @@ use types::{AccountId, SecretId, StoreId, UnixMillis};
 
 use super::{SecretRef, deleted, find_secret, readers, reminders, trash::Trash, versions};
 use crate::{
-    JobId, List, Optional, Prefix, Reason, RecordError, ReplyBody, State, TypedKey,
+    Feature, JobId, List, Optional, Prefix, Reason, RecordError, ReplyBody, State, TypedKey,
     apply::{
         Halt, Verdict, View, reject,
         rollouts::{self, dropped},
     },
     key,
-    limits::{ITEMS_MAX, STEP_CHANGES_MAX, WORKER_DRAIN},
+    limits::{ITEMS_MAX, PAGE_MAX, STEP_CHANGES_MAX, WORKER_DRAIN},
     record::{BoundTo, JobKind, JobRecord, RolloutEnd, SecretRecord, StoreRecord},
 };
 
@@ -106,7 +106,8 @@ fn find_blocking_bindings(view: &View<'_>, target: BoundTo) -> Result<Option<Blo
     let mut bound = Vec::new();
     let mut draining = BTreeSet::new();
     let mut standing_in = BTreeSet::new();
-    for (consumer, name) in view.state.bound_by(target) {
+    let limit = if view.supports(Feature::CompleteBindingChecks)? { usize::MAX } else { PAGE_MAX };
+    for (consumer, name) in view.state.bound_by_after(target, None, limit) {
         match view.state.replaced_version(&consumer)? {
             Some(replaced) if replaced.is_drained(view.time) => continue,
             Some(replaced) if bound.len() < NAMED_MAX => {
