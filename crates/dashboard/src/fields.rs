@@ -22,7 +22,7 @@ pub(crate) struct Fields(Vec<(String, Zeroizing<Vec<u8>>)>);
 
 impl Fields {
     pub(crate) fn from_query(text: &[u8]) -> Self {
-        Self::from_pairs(form_urlencoded::parse(text).take(FIELDS_MAX))
+        Self::from_pairs(form_urlencoded::parse(text).take(FIELDS_MAX + 1))
     }
 
     pub(crate) fn from_pairs(pairs: impl Iterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
@@ -45,19 +45,25 @@ impl Fields {
 
         let content_type =
             headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok()).unwrap_or_default();
-        match multer::parse_boundary(content_type) {
+        let fields = match multer::parse_boundary(content_type) {
             // Discard multer's error, which may quote the form.
             Ok(boundary) => {
                 Self::from_parts(bytes, boundary).await.map_err(|_| Problem::invalid("", "The form data is invalid."))
             }
             Err(_) => Ok(Self::from_query(&bytes)),
+        }?;
+
+        if fields.0.len() > FIELDS_MAX {
+            let message = format!("The form has more than {FIELDS_MAX} fields. No changes were made.");
+            return Err(Problem::new(ErrorKind::TooLarge, message));
         }
+        Ok(fields)
     }
 
     async fn from_parts(bytes: Bytes, boundary: String) -> multer::Result<Self> {
         let mut parts = multer::Multipart::new(futures::stream::iter([Ok::<_, std::io::Error>(bytes)]), boundary);
         let mut fields = Vec::new();
-        while fields.len() < FIELDS_MAX
+        while fields.len() <= FIELDS_MAX
             && let Some(part) = parts.next_field().await?
         {
             fields.push((part.name().unwrap_or_default().to_owned(), Zeroizing::new(part.bytes().await?.into())));

@@ -13,6 +13,8 @@ const SECRETS_SHOWN: usize = 2;
 const CHANGES_SHOWN: usize = 3;
 /// The maximum number of rollouts listed for an audit entry. One write may end a rollout and start another.
 const ROLLOUTS_SHOWN: usize = 2;
+/// An entry has room for this many events of rollouts.
+const ROLLOUTS_RECORDED_MAX: usize = 100;
 
 /// Parses a date, a timestamp, or an age such as `2h`. The error is worded to follow the option or field name.
 pub fn parse_past_time(text: &str) -> Result<u64, String> {
@@ -70,7 +72,8 @@ pub fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> Strin
     }
 
     let rollouts = &entry.target.rollouts;
-    if rollouts.is_empty() { object } else { format!("{object}: {}", join_first(rollouts, ROLLOUTS_SHOWN)) }
+    let at_least = if rollouts.len() >= ROLLOUTS_RECORDED_MAX { ", at least" } else { "" };
+    if rollouts.is_empty() { object } else { format!("{object}: {}{at_least}", join_first(rollouts, ROLLOUTS_SHOWN)) }
 }
 
 /// Describes each change as `field before -> after`. If the entry changed several objects, each is named once.
@@ -99,7 +102,11 @@ fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
     let target = &entry.target;
     if !entry.calls.is_empty() {
         let calls: Vec<_> = entry.calls.iter().map(|call| describe_call(call, shared)).collect();
-        return join_first(&calls, CALLS_SHOWN);
+        let shown = join_first(&calls, CALLS_SHOWN);
+        return match entry.calls_left_out {
+            0 => shown,
+            count => format!("{shown}; {count} further calls were only counted"),
+        };
     }
 
     let node = (target.node != 0).then(|| format!("node:{}", target.node));

@@ -74,8 +74,12 @@ pub fn describe_untried(rollout: &v1::Rollout) -> Option<String> {
 
     let mut untried = Vec::new();
     for secret in rollout.secrets.iter().filter(|secret| secret.untried) {
-        let readers =
-            if secret.untried_by.is_empty() { "no known reader".to_owned() } else { secret.untried_by.join(", ") };
+        let total = secret.untried_by.len() + secret.untried_by_left_out as usize;
+        let readers = if total == 0 {
+            "no known reader".to_owned()
+        } else {
+            types::join_first_of(&secret.untried_by, total, total)
+        };
         untried.push(format!("{} ({readers})", secret.name));
     }
     if untried.is_empty() { None } else { Some(untried.join(", ")) }

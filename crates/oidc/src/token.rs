@@ -315,7 +315,11 @@ impl SignedToken {
         // roles.
         let long_claims = shown.iter().filter(|claim| claim.len() > 100).count();
         let bytes_per_claim = (bytes / long_claims.max(1)).max(100);
-        let shown: Vec<_> = shown.iter().take(16).map(|claim| shorten(claim, bytes_per_claim)).collect();
+        let more = shown.len().saturating_sub(16);
+        let mut shown: Vec<_> = shown.iter().take(16).map(|claim| shorten(claim, bytes_per_claim)).collect();
+        if more > 0 {
+            shown.push(format!("and {more} more"));
+        }
         Some(if shown.is_empty() { "no groups or roles".to_owned() } else { shown.join(" ") })
     }
 

@@ -87,7 +87,8 @@ pub enum ConfigError {
     },
     /// Several errors, in file order.
     #[error(
-        "the configuration {path} has {} errors:{}",
+        "the configuration {path} has {}{} errors:{}",
+        if errors.len() >= ERRORS_MAX { "at least " } else { "" },
         errors.len(),
         errors.iter().map(|error| format!("\n  {error}")).collect::<String>()
     )]

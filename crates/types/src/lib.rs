@@ -51,7 +51,7 @@ pub use roughly::roughly;
 pub use route::{HostPattern, ParseRouteError, RoutePattern, normalise_path};
 pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};
-pub use text::{CURLY_QUOTES, NotText, decode_text, describe_invisible, escape_invisible, join_first};
+pub use text::{CURLY_QUOTES, NotText, decode_text, describe_invisible, escape_invisible, join_first, join_first_of};
 
 /// A TLS client offers this protocol name besides its real one, so that a node adds every trusted CA to its chain.
 pub const ALPN_ALL_AUTHORITIES: &[u8] = b"cinnabar-authorities/1";

@@ -61,10 +61,15 @@ pub fn describe_invisible(at: usize, character: char) -> String {
 
 /// Lists the first `most` names and counts the others, as in `a, b and 3 more`.
 pub fn join_first(names: &[String], most: usize) -> String {
-    if names.len() <= most {
-        names.join(", ")
-    } else {
-        format!("{} and {} more", names[..most].join(", "), names.len() - most)
+    join_first_of(names, most, names.len())
+}
+
+/// Like [`join_first`], if `names` are only the first of `total`.
+pub fn join_first_of(names: &[String], most: usize, total: usize) -> String {
+    let shown = &names[..names.len().min(most)];
+    match total.saturating_sub(shown.len()) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use cli_core::{CaCommand, Destination, Failure, Session, trust::store_authorities};
 use display::{some_or_dash, time_or_none};
 use serde::Serialize;
-use types::{join_first, to_millis};
+use types::{join_first_of, to_millis};
 use wire::v1;
 
 use super::{connection_line, snapshots};
@@ -29,6 +29,7 @@ struct AuthorityReport {
     exposed: bool,
     nodes: u32,
     behind: Vec<String>,
+    behind_left_out: u32,
     authorities: Vec<AuthorityRow>,
 }
 
@@ -108,6 +109,7 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
         exposed: reply.exposed,
         nodes: reply.nodes,
         behind: reply.behind,
+        behind_left_out: reply.behind_left_out,
         authorities: reply.authorities.into_iter().map(AuthorityRow::from).collect(),
     };
     if session.out.is_json() {
@@ -131,8 +133,8 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
     if has_former_ca && report.behind.is_empty() && report.nodes > 0 {
         session.out.say(&format!("all nodes ({}) have certificates from the current CA", report.nodes));
     } else if !report.behind.is_empty() {
-        let count = report.behind.len();
-        let names = join_first(&report.behind, NODES_SHOWN_MAX);
+        let count = report.behind.len() + report.behind_left_out as usize;
+        let names = join_first_of(&report.behind, NODES_SHOWN_MAX, count);
         session
             .out
             .say(&format!("{count} of {} nodes still need a certificate from the new CA: {names}", report.nodes));

@@ -197,11 +197,13 @@ async fn find_account_id(session: &Session) -> Result<String, Failure> {
         return Ok(client.show_account(v1::ShowAccountRequest { account }).await?.id);
     }
 
-    let accounts = client.list_accounts(v1::ListAccountsRequest { page: None }).await?.accounts;
+    let v1::ListAccountsReply { accounts, next_page } =
+        client.list_accounts(v1::ListAccountsRequest { page: None }).await?;
+    let more_than = if next_page.is_empty() { "" } else { "more than " };
     match &accounts[..] {
         [only] => Ok(only.id.clone()),
         _ => Err(Failure::usage(format!(
-            "this token has access to {} accounts: select one with `-a ACCOUNT`",
+            "this token has access to {more_than}{} accounts: select one with `-a ACCOUNT`",
             accounts.len()
         ))),
     }

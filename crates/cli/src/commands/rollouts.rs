@@ -34,6 +34,7 @@ struct RolloutRow {
     id: String,
     store: String,
     secrets: Vec<VersionRow>,
+    secrets_left_out: u32,
     state: &'static str,
     reason: Option<String>,
     warning: Option<String>,
@@ -100,6 +101,7 @@ impl From<v1::Rollout> for RolloutRow {
             id: display::format_position(rollout.id),
             store: rollout.store_name.clone(),
             secrets: rollout.secrets.iter().cloned().map(make_row).collect(),
+            secrets_left_out: rollout.secrets_left_out,
             state: name_state(rollout.state()),
             reason: non_empty(rollout.reason.clone()),
             warning: non_empty(rollout.warning.clone()),
@@ -374,9 +376,12 @@ async fn preview_cancellations(
         changed.into_iter().flatten().any(|name| *name == secret.name || *name == secret.id)
     };
     let request = v1::ListRolloutsRequest { account: session.account()?, only_running: true };
-    let running = client.list_rollouts(request).await?.rollouts;
+    let running = client.list_rollouts(request).await?;
+    if running.left_out > 0 {
+        session.out.warn(&format!("warning: this may end one of {} rollouts that were not checked", running.left_out));
+    }
 
-    for mut rollout in running {
+    for mut rollout in running.rollouts {
         if !store.is_empty() && store != rollout.store_id && store != rollout.store_name {
             continue;
         }

@@ -48,13 +48,18 @@ struct Report {
 pub(crate) struct AccountRunners(Vec<Arc<Report>>);
 
 impl Runners {
-    fn insert(&self, user: u32, report: Report) {
+    fn insert(&self, user: u32, report: Report) -> Result<(), FieldError> {
         let mut all = self.0.lock();
         let key = (report.edge, user);
         let edge_range = (report.edge, 0)..=(report.edge, u32::MAX);
-        if all.contains_key(&key) || all.range(edge_range).count() < RUNNERS_PER_EDGE_MAX {
-            all.insert(key, Arc::new(report));
+        if !all.contains_key(&key) && all.range(edge_range).count() >= RUNNERS_PER_EDGE_MAX {
+            return Err(FieldError::too_large(
+                "user",
+                format!("exceeds the limit of {RUNNERS_PER_EDGE_MAX} runners on one edge"),
+            ));
         }
+        all.insert(key, Arc::new(report));
+        Ok(())
     }
 
     pub(crate) fn is_running(&self, version: WorkerVersionId) -> bool {
@@ -153,7 +158,7 @@ pub(crate) fn store_report(core: &Core, report: &RunnerReport) -> Result<RunnerR
         versions: report.versions.iter().map(parse_version).collect::<Result<_, FieldError>>()?,
     };
 
-    core.runners.insert(report.user, parsed);
+    core.runners.insert(report.user, parsed)?;
     Ok(RunnerReported {})
 }
 

@@ -332,7 +332,10 @@ async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> 
 
     let namesakes = revoke::list_former_named(state, &record.name)?;
     let mut revoked_namesakes: Vec<_> = namesakes.into_iter().filter(|other| *other != node).map(NodeId::get).collect();
-    revoked_namesakes.drain(..revoked_namesakes.len().saturating_sub(NAMESAKES_MAX));
+    let left_out = revoked_namesakes.drain(..revoked_namesakes.len().saturating_sub(NAMESAKES_MAX)).count();
+    if left_out > 0 {
+        call.lock_trace().warnings.push(format!("{left_out} earlier nodes with this name are not listed"));
+    }
 
     let new_keys_ms = remove::find_new_keys_ms(state, node)?;
     Ok(v1::ExposureReply { secrets, next_page: page_token(last), node_id: node.get(), revoked_namesakes, new_keys_ms })

@@ -68,6 +68,7 @@ async fn list(
             }
 
             let mut shown = show_rollout(&core, &state, id, &record, now)?;
+            shown.secrets_left_out = shown.secrets.len().saturating_sub(SECRETS_LISTED) as u32;
             shown.secrets.truncate(SECRETS_LISTED);
             reply.rollouts.push(shown);
         }
@@ -315,6 +316,7 @@ pub(crate) fn show_rollout(
             let untried = evaluation.untried.get(secret_id);
             secret.untried = untried.is_some();
             secret.untried_by = untried.into_iter().flatten().take(CONSUMERS_LISTED).cloned().collect();
+            secret.untried_by_left_out = untried.into_iter().flatten().skip(CONSUMERS_LISTED).count() as u32;
         }
 
         let (reason, warning) = wording::describe_evaluation(&evaluation, &shown.secrets, record, now);

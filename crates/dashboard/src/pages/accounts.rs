@@ -61,7 +61,14 @@ pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Account>,
         return Ok(Vec::new());
     }
 
-    let mut accounts = request.call(v1::ListAccountsRequest { page: super::largest_page() }).await?.accounts;
+    let mut accounts = Vec::new();
+    let mut page = super::largest_page();
+    while let Some(v1::Page { size, .. }) = page {
+        let reply = request.call(v1::ListAccountsRequest { page }).await?;
+        accounts.extend(reply.accounts);
+        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+    }
+
     accounts.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(accounts)
 }

@@ -92,8 +92,11 @@ async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem
 
         // By default, hide entries that record only successful reads. Even the dashboard's own reads are audited, so
         // writes would be hard to find among them.
-        let is_notable =
-            |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
+        let is_notable = |entry: &v1::AuditEntry| {
+            entry.calls.is_empty()
+                || entry.calls_left_out > 0
+                || entry.calls.iter().any(|call| !call.refusal.is_empty())
+        };
         page.entries
             .extend(reply.entries.into_iter().filter(|entry| request.query.has("outcome") || is_notable(entry)));
         page.missing.extend(reply.missing);

@@ -102,12 +102,22 @@ fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Markup {
     }
 }
 
+async fn fetch_members(request: &PageRequest) -> Result<Vec<v1::RoleMember>, Problem> {
+    let mut members = Vec::new();
+    let mut page = super::largest_page();
+    while let Some(v1::Page { size, .. }) = page {
+        let reply = request.call(v1::ListMembersRequest { account: String::new(), page }).await?;
+        members.extend(reply.members);
+        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+    }
+    Ok(members)
+}
+
 async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
-    let message = v1::ListMembersRequest { account: String::new(), page: super::largest_page() };
-    let (members, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
+    let (members, accounts) = futures::try_join!(fetch_members(request), accounts::fetch_all(request))?;
 
     // Option values are `ACCOUNT_ID/NAME`. This is unambiguous, because account ids contain no slash.
-    let options = members.members.iter().map(|member| {
+    let options = members.iter().map(|member| {
         let home = if member.account_id.is_empty() { String::new() } else { format!(" of {}", member.account_name) };
         (format!("{}/{}", member.account_id, member.name), format!("{}{home}", member.name))
     });
@@ -116,7 +126,7 @@ async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
         "A specific role",
         html! { (input("Name", "name").placeholder("deploy-pipeline")) (role_fields(request, &accounts)) },
     )];
-    if !members.members.is_empty() {
+    if !members.is_empty() {
         let fields = html! {
             (select("Member", "member", options, ""))
             (checkbox("Can read secret values under the member's read grants", "use_read_grants", "yes", false))

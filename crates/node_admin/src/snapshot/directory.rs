@@ -75,8 +75,8 @@ pub(super) struct Selection {
 
 pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
     let mut paths = Vec::new();
-    list_files(request.dir, DEPTH_MAX, &mut paths)?;
     let mut skipped = Vec::new();
+    list_files(request.dir, DEPTH_MAX, &mut paths, &mut skipped)?;
     let mut all = read_backups(request, &paths, &mut skipped)?;
     let files = AuditFiles::read(&paths, request.recovery, &mut skipped);
 
@@ -90,7 +90,10 @@ pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
         history.push(trusted);
     }
     let Some(&newest) = history.last() else {
-        let problems: String = skipped.iter().take(5).map(|problem| format!("\n  {problem}")).collect();
+        let mut problems: String = skipped.iter().take(5).map(|problem| format!("\n  {problem}")).collect();
+        if skipped.len() > 5 {
+            problems += &format!("\n  and {} more", skipped.len() - 5);
+        }
         bail!("{} holds no backup that this recovery key opens and proves{problems}", request.dir.display());
     };
     let chosen = choose_by_time(&history, request.at)?;
@@ -140,7 +143,7 @@ fn may_be_forged(other: &Saved, trusted: &Saved, files: &AuditFiles) -> bool {
         && find_conflict(other, trusted, files).is_some()
 }
 
-fn list_files(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<()> {
+fn list_files(dir: &Path, depth: usize, found: &mut Vec<PathBuf>, skipped: &mut Vec<String>) -> Result<()> {
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let entry = entry?;
         let path = entry.path();
@@ -151,7 +154,10 @@ fn list_files(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<()> 
         if path.is_file() {
             found.push(path);
         } else if path.is_dir() && depth > 0 {
-            list_files(&path, depth - 1, found)?;
+            list_files(&path, depth - 1, found, skipped)?;
+        } else if path.is_dir() {
+            skipped
+                .push(format!("{} was not searched, because it is over {DEPTH_MAX} directories deep", path.display()));
         }
     }
     Ok(())

@@ -186,6 +186,11 @@ impl KeepersReport {
                 lines.push(format!("Key rotation for {} {text}.", join_first(&names, NAMES_SHOWN_MAX)));
             }
         }
+
+        let listed = self.nodes.iter().filter(|row| row.replacement.is_some()).count();
+        if self.replacing as usize > listed {
+            lines.push(format!("Key rotation is unfinished on {} more nodes.", self.replacing as usize - listed));
+        }
         lines
     }
 

@@ -313,10 +313,13 @@ fn check_secrets(survey: &Survey, cases: &mut Cases) {
         cases.add(FindingKind::FirstTokenValid, "", "the token first-operator is still valid");
     }
 
+    // The count stops at a total for all nodes.
+    let is_cut = survey.exposed.iter().map(|exposure| exposure.secrets).sum::<usize>() >= COUNTED_MAX;
+    let at_least = if is_cut { "at least " } else { "" };
     for Exposure { node, name, secrets } in &survey.exposed {
         // Identify the revoked node by its id, because its name may belong to a new node by now.
         let seen =
-            format!("({name}) is revoked, and could decrypt the current value of {} of the secrets", count(*secrets));
+            format!("({name}) is revoked, and could decrypt the current value of {at_least}{secrets} of the secrets");
         cases.add(FindingKind::SecretsExposed, &node.to_string(), seen);
     }
 

@@ -79,8 +79,14 @@ impl VariableChange {
 
         let mut consumers = state.list_store_readers(store, CONSUMERS_MAX + 1);
         if affects_single_bindings {
-            let bound = secrets.iter().flatten().flat_map(|secret| state.bound_by(BoundTo::Secret(*secret)));
-            consumers.extend(bound.map(|(consumer, _)| consumer).take(CONSUMERS_MAX));
+            // One more than is checked shows that there are more.
+            let list = |secret: &SecretId| state.bound_by_after(BoundTo::Secret(*secret), None, usize::MAX);
+            for (consumer, _) in secrets.iter().flatten().flat_map(list) {
+                if consumers.len() > CONSUMERS_MAX {
+                    break;
+                }
+                consumers.insert(consumer);
+            }
         }
 
         if consumers.is_empty() {

@@ -115,6 +115,7 @@ fn show_authorities(state: &State, is_admin: bool) -> Result<v1::ShowAuthorityRe
 
     let mut behind =
         if is_admin { nodes_behind(state, trust.issuing)? } else { RenewalProgress { all: 0, names: Vec::new() } };
+    let behind_left_out = behind.names.len().saturating_sub(NAMED_MAX) as u32;
     behind.names.truncate(NAMED_MAX);
 
     Ok(v1::ShowAuthorityReply {
@@ -122,6 +123,7 @@ fn show_authorities(state: &State, is_admin: bool) -> Result<v1::ShowAuthorityRe
         authorities,
         exposed: trust.exposed.is_some(),
         behind: behind.names,
+        behind_left_out,
         nodes: behind.all,
     })
 }

@@ -112,7 +112,11 @@ async fn commit(
         };
         receipt = Some(result?.position.into());
         // The warnings of many batches would not fit into the response's header.
-        call.lock_trace().warnings.truncate(5);
+        let warnings = &mut call.lock_trace().warnings;
+        if warnings.len() > 5 {
+            warnings.truncate(5);
+            warnings.push("further warnings are not shown: see `cinnabar app show`".to_owned());
+        }
     }
     Ok(receipt)
 }
