@@ -13,6 +13,7 @@ pub(crate) mod issuers;
 pub(crate) mod live;
 pub(crate) mod lost_history;
 pub(crate) mod membership;
+pub(crate) mod node_labels;
 pub(crate) mod peers;
 pub(crate) mod progress;
 pub(crate) mod quorum;

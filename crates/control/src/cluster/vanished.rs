@@ -231,8 +231,9 @@ impl NodeTracker {
     ) -> Result<(), ApiError> {
         let Some(cluster) = KubernetesCluster::find(&self.core, &issuer)? else { return Ok(()) };
         let nodes = cluster.list_nodes().await?;
-        let by_uid: BTreeMap<_, _> = nodes.iter().map(|(uid, name)| (hash_text(uid), name)).collect();
-        let by_edge_name: BTreeMap<_, _> = nodes.values().map(|name| (derive_edge_name(name), name)).collect();
+        let by_uid: BTreeMap<_, _> = nodes.iter().map(|node| (hash_text(&node.uid), &node.name)).collect();
+        let by_edge_name: BTreeMap<_, _> =
+            nodes.iter().map(|node| (derive_edge_name(&node.name), &node.name)).collect();
 
         let find_node = |edge: &UntrackedEdge| {
             let name = by_uid.get(&edge.machine).or_else(|| by_edge_name.get(edge.live_name.as_ref()?))?;

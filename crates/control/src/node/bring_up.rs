@@ -204,6 +204,7 @@ fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     housekeeping::start_jobs(core);
     issuers::start_jobs(core, config);
     crate::cluster::vanished::start_jobs(core);
+    crate::cluster::node_labels::start_jobs(core);
     rollouts::start_jobs(core);
     former::start_jobs(core);
     integrity::start_jobs(core, config);

@@ -92,6 +92,12 @@ pub struct KeySource {
     /// Example: `"/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
+    /// The labels that edges take from their Kubernetes Nodes, for rollout plans. A kubelet can set any label of its own
+    /// Node that does not begin with `node-restriction.kubernetes.io/`.
+    ///
+    /// Example: `["topology.kubernetes.io/zone"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_labels: Vec<String>,
 }
 
 /// Set `lookups.unix` or `lookups.grpc` to serve lookups from this control node. If the node loses contact with the

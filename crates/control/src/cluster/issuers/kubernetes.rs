@@ -33,9 +33,11 @@ struct Node {
 }
 
 #[derive(Deserialize)]
-struct NodeMetadata {
-    name: String,
-    uid: String,
+pub(crate) struct NodeMetadata {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    #[serde(default)]
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -80,19 +82,18 @@ impl KubernetesCluster {
         }
     }
 
-    /// Returns the names of all Nodes, by uid.
-    pub(crate) async fn list_nodes(&self) -> Result<BTreeMap<String, String>, ApiError> {
-        let mut names = BTreeMap::new();
+    pub(crate) async fn list_nodes(&self) -> Result<Vec<NodeMetadata>, ApiError> {
+        let mut nodes = Vec::new();
         let mut page = String::new();
         loop {
             let path = format!("/api/v1/nodes?limit={NODES_PER_PAGE}&continue={}", encode(&page));
             let list = self.api.get_as::<NodeList>(&path, METADATA_LIST).await;
             let list = list.map_err(|error| self.explain("Nodes", &error))?;
-            names.extend(list.items.into_iter().map(|node| (node.metadata.uid, node.metadata.name)));
+            nodes.extend(list.items.into_iter().map(|node| node.metadata));
 
             page = list.metadata.next_page;
             if page.is_empty() {
-                return Ok(names);
+                return Ok(nodes);
             }
         }
     }
