@@ -200,6 +200,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              STORE/NAME`",
         FindingKind::AppStoreDeleted =>
             "Run `cinnabar store undelete STORE`, or delete the app too: `cinnabar app delete APP`",
+        FindingKind::ReaderFailing => "Its log has the cause. If a new value is to blame, run `cinnabar secret rollback`",
         FindingKind::RestartBlocked => "Its log has the cause. Restore the secret, or change the options and restart it",
         FindingKind::SecretsExposed =>
             "List the secrets with `cinnabar node exposure NODE`, and rotate each with `cinnabar secret set \

@@ -20,6 +20,7 @@ mod edits;
 mod error;
 pub mod frames;
 mod generated;
+mod holders;
 mod kind;
 mod limits;
 pub mod local;
@@ -37,6 +38,7 @@ pub use error::{
     WARNING_METADATA, add_error_details,
 };
 pub use generated::{Change, DESCRIPTORS, describe_public_api, internal, v1};
+pub use holders::DENIALS_KEPT;
 pub use kind::ErrorKind;
 pub use limits::{
     FEED_MESSAGE_BYTES_MAX, GET_MANY_MAX, LOOKUP_REPLY_BYTES_MAX, PAGE_MAX, PAGE_USUAL, REQUEST_BYTES_MAX,

@@ -4,6 +4,8 @@ use client::Client;
 use display::{format_consumer, format_time};
 use wire::v1;
 
+const EDGES_IN_STATUS_MAX: usize = 10_000;
+
 /// Fetches a secret's readers for use in a warning. The reply is empty if the caller lacks permission to list them.
 pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {
     client.list_readers(v1::ListReadersRequest { secret: Some(secret.clone()) }).await.unwrap_or_default()
@@ -14,6 +16,9 @@ pub(super) async fn describe_disconnected_edges(client: &Client) -> Option<Strin
     let status = client.status(v1::ShowStatusRequest {}).await.ok()?;
     let disconnected: Vec<&str> =
         status.edges.iter().filter(|edge| !edge.connected).map(|edge| edge.node_name.as_str()).collect();
+    if disconnected.is_empty() && status.edges.len() >= EDGES_IN_STATUS_MAX {
+        return Some("Disconnected edges, if any, may have unreported reads: see `cinnabar node list`".to_owned());
+    }
     if disconnected.is_empty() {
         return None;
     }
@@ -31,6 +36,7 @@ pub(super) fn describe_last_read(reply: &v1::ListReadersReply) -> Option<String>
             let others = match others.len() {
                 0 => String::new(),
                 1 => ", and 1 other consumer read it recently".to_owned(),
+                more if reply.incomplete => format!(", and at least {more} other consumers read it recently"),
                 more => format!(", and {more} other consumers read it recently"),
             };
             Some(format!(
@@ -58,10 +64,11 @@ mod tests {
             consumer_kind: v1::ConsumerKind::Worker.into(),
             consumer_name: name.into(),
             last_read_ms: day * DAY_MS,
-            nodes: Vec::new(),
+            ..Default::default()
         };
-        let reply =
-            |readers: Vec<v1::SecretReader>, since_ms| describe_last_read(&v1::ListReadersReply { readers, since_ms });
+        let reply = |readers: Vec<v1::SecretReader>, since_ms| {
+            describe_last_read(&v1::ListReadersReply { readers, since_ms, incomplete: false })
+        };
 
         assert_eq!(reply(Vec::new(), 0), None);
         assert_eq!(

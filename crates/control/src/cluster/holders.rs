@@ -1,189 +1,328 @@
-//! Combines the nodes' reports into a list of a secret's holders, and of the nodes whose reports may be incomplete.
+//! Combines the nodes' reports into the holders of a secret or consumer, and the nodes that may have more.
+//!
+//! A report names an instance's old versions one by one, but its current ones by store. So a secret's holders come
+//! from the report together with the secret's record, as it was at the report's position.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+mod report;
+mod verdict;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::Arc,
+    time::Duration,
+};
 
 use state::{
     RecordError, State,
-    record::{NodeRecord, NodeRole, SecretRecord},
+    record::{NodeRecord, NodeRole, SecretRecord, VersionEntry},
 };
-use types::{ConsumerRef, Position, SecretId, UnixMillis, roughly};
-use wire::{PAGE_MAX, internal::HoldersReport, v1};
+use types::{ConsumerRef, KeyDomain, NodeId, Position, SecretId, StoreId, UnixMillis, Version, roughly};
+use wire::{DENIALS_KEPT, PAGE_MAX, v1};
 
+use self::report::{Cut, Instance, ListedVersion};
+pub(crate) use self::{
+    report::NodeHolders,
+    verdict::{HeldSecrets, Use},
+};
 use super::usage_reports::Received;
-use crate::core::Core;
+use crate::{core::Core, node::recent::RecentChanges};
 
-/// Lists a secret's holders, and the nodes whose reports may be incomplete. If `domain` is set, the second list has
-/// only nodes in that key domain.
-pub(crate) fn collect_holders(
-    core: &Core,
-    state: &State,
-    secret: SecretId,
-    record: &SecretRecord,
-    domain: Option<types::KeyDomain>,
-    request: &v1::ListHoldersRequest,
-) -> Result<v1::ListHoldersReply, RecordError> {
-    let reports = core.usage.holders.list();
-    let is_wanted = |holder: &v1::SecretHolder| {
-        holder.error.is_empty() != request.denied && [0, holder.version].contains(&request.version)
+/// The last report of each node that serves lookups.
+pub(crate) struct HolderSurvey {
+    recent: Arc<RecentChanges>,
+    nodes: Vec<SurveyedNode>,
+    /// By the monotonic clock.
+    now: Duration,
+}
+
+struct SurveyedNode {
+    id: NodeId,
+    name: String,
+    created: UnixMillis,
+    report: Option<Arc<Received<NodeHolders>>>,
+    is_fresh: bool,
+}
+
+/// The versions that a question is about.
+#[derive(Clone, Copy)]
+pub(crate) enum Versions {
+    All,
+    Exactly(Version),
+    UpTo(Version),
+}
+
+impl Versions {
+    pub(crate) fn contains(self, version: u64) -> bool {
+        match self {
+            Self::All => true,
+            Self::Exactly(wanted) => version == wanted.get(),
+            Self::UpTo(last) => version <= last.get(),
+        }
+    }
+}
+
+/// An instance of a consumer, and all that it holds.
+pub(crate) struct ConsumerInstance {
+    /// Without a version.
+    pub(crate) holder: v1::SecretHolder,
+    pub(crate) held: Vec<(SecretId, v1::SecretHolder)>,
+    /// See [`v1::ReportUseRequest`].
+    pub(crate) variables_left_out: Option<u32>,
+}
+
+impl HolderSurvey {
+    pub(crate) fn take(core: &Core, state: &State) -> Result<Self, RecordError> {
+        let mut reports = core.usage.holders.list();
+        let now = core.clock.monotonic();
+
+        let mut nodes = Vec::new();
+        for found in state.each_node() {
+            let (id, node) = found?;
+            if serves_lookups(&node) {
+                let report = reports.remove(&id);
+                let is_fresh = report.as_ref().is_some_and(|report| now < report.expires);
+                nodes.push(SurveyedNode { id, name: node.name.to_string(), created: node.created, report, is_fresh });
+            }
+        }
+        Ok(Self { recent: core.recent.clone(), nodes, now })
+    }
+
+    fn each_instance(&self) -> impl Iterator<Item = (&SurveyedNode, &Instance)> {
+        self.nodes.iter().flat_map(|node| node.list_instances().iter().map(move |instance| (node, instance)))
+    }
+
+    /// Lists the holders of all versions of a secret.
+    pub(crate) fn list_holders(&self, secret: SecretId, record: &SecretRecord) -> Vec<v1::SecretHolder> {
+        let mut holders = Vec::new();
+        for (node, instance) in self.each_instance() {
+            let listed = instance.versions.iter().filter(|held| held.secret == secret);
+            holders.extend(listed.map(|held| node.describe_holding(instance, held)));
+            let in_store = node.find_in_store(&self.recent, instance, secret, record);
+            holders.extend(in_store.map(|held| node.describe_holding(instance, &held)));
+        }
+
+        for holder in &mut holders {
+            holder.lost = is_lost(record, holder);
+        }
+        holders
+    }
+
+    pub(crate) fn list_denials(&self, secret: SecretId) -> Vec<v1::SecretHolder> {
+        let mut denials = Vec::new();
+        for node in &self.nodes {
+            let all = node.report.iter().flat_map(|report| &report.content.denials);
+            let own = all.filter(|(denied, _)| *denied == secret);
+            denials.extend(own.map(|(_, denial)| v1::SecretHolder { node: node.name.clone(), ..denial.clone() }));
+        }
+        denials
+    }
+
+    /// Lists the nodes that have had to forget earlier denials.
+    pub(crate) fn list_denial_gaps(&self) -> impl Iterator<Item = v1::UnreportedNode> {
+        let is_full =
+            |node: &&SurveyedNode| node.report.iter().any(|report| report.content.denials.len() >= DENIALS_KEPT);
+        self.nodes.iter().filter(is_full).map(|node| v1::UnreportedNode {
+            node: node.name.clone(),
+            reason: format!("it keeps only its last {DENIALS_KEPT} denials"),
+        })
+    }
+
+    /// Lists the nodes that may have further holders of these versions. With `domain`, only its nodes count.
+    pub(crate) fn list_gaps(
+        &self,
+        state: &State,
+        secret: SecretId,
+        record: &SecretRecord,
+        versions: Versions,
+        domain: Option<&KeyDomain>,
+    ) -> impl Iterator<Item = Result<v1::UnreportedNode, RecordError>> {
+        let changed_at = self.recent.changed_at(secret);
+        self.nodes.iter().filter_map(move |node| {
+            let reason = node.explain_gap(self.now, changed_at, record, versions)?;
+            match state.domains_of_node(node.id) {
+                Ok(domains) if domain.is_some_and(|domain| !domains.contains(domain)) => None,
+                Ok(_) => Some(Ok(v1::UnreportedNode { node: node.name.clone(), reason })),
+                Err(error) => Some(Err(error)),
+            }
+        })
+    }
+
+    pub(crate) fn list_instances_of(
+        &self,
+        state: &State,
+        consumer: &ConsumerRef,
+    ) -> Result<Vec<ConsumerInstance>, RecordError> {
+        let name = consumer.to_string();
+        let mut stores = BTreeMap::new();
+        let mut found = Vec::new();
+
+        for (node, instance) in self.each_instance().filter(|(_, instance)| instance.holder.consumer == name) {
+            let describe = |held: &ListedVersion| (held.secret, node.describe_holding(instance, held));
+            let mut held: Vec<_> = instance.versions.iter().map(describe).collect();
+
+            for store in &instance.stores {
+                let secrets = match stores.entry(store.id) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => new.insert(read_secrets(state, store.id)?),
+                };
+                let find =
+                    |(id, record): &(SecretId, SecretRecord)| node.find_in_store(&self.recent, instance, *id, record);
+                held.extend(secrets.iter().filter_map(find).map(|held| describe(&held)));
+            }
+
+            let variables_left_out = instance.variables_left_out;
+            found.push(ConsumerInstance { holder: node.describe_instance(instance), held, variables_left_out });
+        }
+        Ok(found)
+    }
+
+    /// Names the nodes on which the consumer has an instance.
+    pub(crate) fn list_nodes_of(&self, consumer: &ConsumerRef) -> BTreeSet<String> {
+        let name = consumer.to_string();
+        let instances = self.each_instance().filter(|(_, instance)| instance.holder.consumer == name);
+        instances.map(|(node, _)| node.name.clone()).collect()
+    }
+
+    /// Names the nodes without a complete, unexpired report.
+    pub(crate) fn list_unreported(&self) -> Vec<String> {
+        let is_cut = |node: &SurveyedNode| node.report.iter().any(|report| report.content.cut != Cut::Nothing);
+        self.nodes.iter().filter(|node| !node.is_fresh || is_cut(node)).map(|node| node.name.clone()).collect()
+    }
+
+    /// Lists the instances that have reported a problem. On a node that has gone silent, the last report still counts.
+    pub(crate) fn list_failing(&self) -> impl Iterator<Item = v1::SecretHolder> {
+        let failing = self.each_instance().filter(|(_, instance)| instance.holder.is_failing());
+        failing.map(|(node, instance)| node.describe_instance(instance))
+    }
+
+    /// Finds a failing instance of the holder's consumer on the same node. It may have replaced the holder's process.
+    pub(crate) fn find_failing_beside(&self, holder: &v1::SecretHolder) -> Option<v1::SecretHolder> {
+        let node = self.nodes.iter().find(|node| node.name == holder.node)?;
+        let is_wanted = |other: &&Instance| other.holder.is_failing() && other.holder.consumer == holder.consumer;
+        node.list_instances().iter().find(is_wanted).map(|instance| node.describe_instance(instance))
+    }
+
+    /// Names the nodes that had joined by `joined_by` and have been silent for less than `time`. A node that has never
+    /// reported to this process counts as silent since the process started.
+    pub(crate) fn list_newly_silent(&self, joined_by: UnixMillis, time: Duration) -> Vec<String> {
+        let is_newly_silent = |node: &&SurveyedNode| {
+            let silent_since = node.report.as_ref().map_or(Duration::ZERO, |report| report.expires);
+            node.created <= joined_by && self.now.checked_sub(silent_since).is_some_and(|silence| silence < time)
+        };
+        self.nodes.iter().filter(is_newly_silent).map(|node| node.name.clone()).collect()
+    }
+}
+
+impl SurveyedNode {
+    fn list_instances(&self) -> &[Instance] {
+        self.report.as_ref().map_or(&[], |report| &report.content.instances)
+    }
+
+    /// The instances of an expired report are uncertain, because they may have exited since.
+    fn describe_instance(&self, instance: &Instance) -> v1::SecretHolder {
+        let certain = instance.holder.certain && self.is_fresh;
+        v1::SecretHolder { node: self.name.clone(), certain, ..instance.holder.clone() }
+    }
+
+    fn describe_holding(&self, instance: &Instance, held: &ListedVersion) -> v1::SecretHolder {
+        let ListedVersion { version, tag, is_certain, last_seen_ms, .. } = *held;
+        let certain = is_certain && self.is_fresh;
+        v1::SecretHolder { version, tag, certain, last_seen_ms, ..self.describe_instance(instance) }
+    }
+
+    /// Returns the version that an instance holds because it holds the secret's whole store.
+    fn find_in_store(
+        &self,
+        recent: &RecentChanges,
+        instance: &Instance,
+        secret: SecretId,
+        record: &SecretRecord,
+    ) -> Option<ListedVersion> {
+        let report = &self.report.as_ref()?.content;
+        let position = report.position?;
+        let is_covered = instance.stores.iter().any(|store| store.id == record.store && store.includes(secret));
+        if !is_covered || record.created > report.time {
+            return None;
+        }
+
+        let changed_at = recent.changed_at(secret);
+        let is_unchanged =
+            changed_at <= position || (changed_at.generation == position.generation && record.modified < report.time);
+        let (entry, is_known) =
+            if is_unchanged { (record.current_entry()?, true) } else { infer_earlier_version(record, report.time)? };
+
+        Some(ListedVersion {
+            secret,
+            version: entry.version.get(),
+            tag: entry.value_id.tag(),
+            is_certain: instance.holder.certain && is_known,
+            last_seen_ms: instance.holder.last_seen_ms,
+        })
+    }
+
+    /// Explains why the node may have holders that are missing from its report.
+    fn explain_gap(
+        &self,
+        now: Duration,
+        changed_at: Position,
+        record: &SecretRecord,
+        versions: Versions,
+    ) -> Option<String> {
+        let Some(Received { content, at, .. }) = self.report.as_deref() else {
+            return Some("no report (down, not upgraded, or not heard from yet)".to_owned());
+        };
+        let position = content.position?;
+
+        let is_cut = match content.cut {
+            Cut::Nothing => false,
+            Cut::CurrentVersions => versions.contains(record.current.get()),
+            Cut::AnyVersions => true,
+        };
+        let created = match versions {
+            Versions::Exactly(version) => record.version(version).map_or(record.created, |entry| entry.created),
+            Versions::All | Versions::UpTo(_) => record.created,
+        };
+
+        if !self.is_fresh {
+            Some(format!("no report for {}", roughly(now.saturating_sub(*at))))
+        } else if position < changed_at {
+            Some("no report since the secret last changed".to_owned())
+        } else if is_cut {
+            Some("too many holders to report all".to_owned())
+        } else if created <= content.incomplete_until {
+            Some("earlier reads were lost in an upgrade, a crash or an overflow".to_owned())
+        } else {
+            None
+        }
+    }
+}
+
+/// Returns the version that was current at `time`, for a secret that has changed since, and whether that is certain.
+/// A record does not tell a rollback from an edit of its comment, so this errs towards an old version.
+fn infer_earlier_version(record: &SecretRecord, time: UnixMillis) -> Option<(&VersionEntry, bool)> {
+    let current = record.current_entry()?;
+    let Some(previous) = record.previous.and_then(|previous| record.version(previous)) else {
+        return Some((current, record.newest == Version::new(1)));
     };
-
-    let mut holders = Vec::new();
-    let mut unreported = Vec::new();
-    for found in state.each_node() {
-        let (id, node) = found?;
-        if !serves_lookups(&node) {
-            continue;
-        }
-
-        let report = reports.get(&id).map(Arc::as_ref);
-        let entries = report
-            .iter()
-            .flat_map(|report| &report.content.holders)
-            .filter(|entry| entry.secret_id == secret.as_bytes()[..]);
-        let entries = entries.filter_map(|entry| entry.holder.clone()).filter(is_wanted);
-
-        // If the node's report has expired, mark its holders as uncertain, because they may have exited since.
-        let is_fresh = report.is_some_and(|report| core.clock.monotonic() < report.expires);
-        holders.extend(entries.map(|holder| v1::SecretHolder {
-            node: node.name.to_string(),
-            certain: holder.certain && is_fresh,
-            ..holder
-        }));
-
-        let domains = state.domains_of_node(id)?;
-        if let Some(reason) = explain_gap(core, secret, record, request.version, report)
-            && domain.as_ref().is_none_or(|domain| domains.contains(domain))
-        {
-            unreported.push(v1::UnreportedNode { node: node.name.to_string(), reason });
-        }
+    if previous.created <= time {
+        let is_one_write = current.created > time && previous.version.get() + 1 == current.version.get();
+        return Some((previous, is_one_write));
     }
 
-    let current_version = record.current.get();
-    for holder in &mut holders {
-        holder.lost = is_lost(record, holder);
-    }
+    let earlier = record.versions.iter().rfind(|entry| entry.created <= time);
+    Some((earlier.unwrap_or(previous), false))
+}
 
-    // List outdated holders first, so that they survive truncation.
-    holders.sort_by_key(|holder| (holder.version == current_version && !holder.lost, holder.version, !holder.certain));
-    let left_out = holders.drain(holders.len().min(PAGE_MAX)..).count() as u32;
-    let unreported_left_out = unreported.drain(unreported.len().min(PAGE_MAX)..).count() as u32;
-    Ok(v1::ListHoldersReply { holders, left_out, unreported, unreported_left_out, current_version })
+fn read_secrets(state: &State, store: StoreId) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
+    state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)).collect()
 }
 
 /// Whether the held value was written after the backup from which the cluster was restored.
 pub(crate) fn is_lost(record: &SecretRecord, holder: &v1::SecretHolder) -> bool {
-    let version = types::Version::new(holder.version);
+    let version = Version::new(holder.version);
     record.version(version).map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag)
-}
-
-/// Everything that the instances of one consumer hold.
-#[derive(Default)]
-pub(crate) struct ConsumerHolders {
-    pub(crate) held: Vec<(SecretId, v1::SecretHolder)>,
-    /// The nodes without a complete, unexpired report.
-    pub(crate) unreported: Vec<String>,
-}
-
-pub(crate) fn collect_consumer_holders(
-    core: &Core,
-    state: &State,
-    consumer: &ConsumerRef,
-) -> Result<ConsumerHolders, RecordError> {
-    let reports = core.usage.holders.list();
-    let consumer = consumer.to_string();
-
-    let mut found = ConsumerHolders::default();
-    for node in state.each_node() {
-        let (id, node) = node?;
-        if !serves_lookups(&node) {
-            continue;
-        }
-
-        let report = reports.get(&id);
-        let is_fresh = report.is_some_and(|report| core.clock.monotonic() < report.expires);
-        if !is_fresh || report.is_some_and(|report| report.content.truncated) {
-            found.unreported.push(node.name.to_string());
-        }
-
-        for (secret, holder) in report.iter().flat_map(|report| list_holdings(&report.content)) {
-            if holder.consumer == consumer {
-                let certain = holder.certain && is_fresh;
-                found.held.push((secret, v1::SecretHolder { node: node.name.to_string(), certain, ..holder.clone() }));
-            }
-        }
-    }
-
-    found.unreported.truncate(PAGE_MAX);
-    Ok(found)
-}
-
-/// Lists the secrets that have a holder, certain or not, on any node.
-pub(crate) fn list_held_secrets(core: &Core) -> BTreeSet<SecretId> {
-    let reports = core.usage.holders.list();
-    reports.values().flat_map(|report| list_holdings(&report.content)).map(|(secret, _)| secret).collect()
-}
-
-/// Lists a report's entries without its denials.
-fn list_holdings(report: &HoldersReport) -> impl Iterator<Item = (SecretId, &v1::SecretHolder)> {
-    report.holders.iter().filter_map(|entry| {
-        let secret = SecretId::from_bytes(entry.secret_id[..].try_into().ok()?);
-        Some((secret, entry.holder.as_ref().filter(|holder| holder.error.is_empty())?))
-    })
 }
 
 fn serves_lookups(node: &NodeRecord) -> bool {
     node.revoked.is_none() && matches!(node.role, NodeRole::Edge | NodeRole::Control)
-}
-
-/// Returns the names of the nodes that had joined by `joined_by` and have been silent for less than `time`. A node that
-/// has never reported to this process counts as silent since the process started.
-pub(crate) fn list_newly_silent(
-    core: &Core,
-    state: &State,
-    joined_by: UnixMillis,
-    time: Duration,
-) -> Result<Vec<String>, RecordError> {
-    let reports = core.usage.holders.list();
-    let now = core.clock.monotonic();
-
-    let mut names = Vec::new();
-    for found in state.each_node() {
-        let (id, node) = found?;
-        let silent_since = reports.get(&id).map_or(Duration::ZERO, |report| report.expires);
-        if serves_lookups(&node)
-            && node.created <= joined_by
-            && now.checked_sub(silent_since).is_some_and(|silence| silence < time)
-        {
-            names.push(node.name.to_string());
-        }
-    }
-    Ok(names)
-}
-
-/// Explains why a node may have holders that are missing from its report.
-fn explain_gap(
-    core: &Core,
-    secret: SecretId,
-    record: &SecretRecord,
-    version: u64,
-    report: Option<&Received<HoldersReport>>,
-) -> Option<String> {
-    let Some(Received { content, at, expires, .. }) = report else {
-        return Some("no report (down, not upgraded, or not heard from yet)".to_owned());
-    };
-    let position = Position::from(content.position?);
-    let now = core.clock.monotonic();
-    let created = record.version(types::Version::new(version)).map_or(record.created, |entry| entry.created);
-
-    if now >= *expires {
-        Some(format!("no report for {}", roughly(now.saturating_sub(*at))))
-    } else if position < core.recent.changed_at(secret) {
-        Some("no report since the secret last changed".to_owned())
-    } else if content.truncated {
-        Some("too many holders to report all".to_owned())
-    } else if created.get() <= content.incomplete_until_ms {
-        Some("earlier reads were lost in an upgrade, a crash or an overflow".to_owned())
-    } else {
-        None
-    }
 }

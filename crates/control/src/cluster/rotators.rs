@@ -2,29 +2,31 @@
 //! are shown to operators and enforced for a rotator's steps. The rules that need only the replicated state are in
 //! [`RotatorRules`]. This module adds the holders.
 //!
-//! A running holder always keeps a user. Holders that may have exited, and silent or departed nodes, matter only if the
+//! A running holder always keeps a user, and so does a failing reader that last worked with it. Holders that may have exited, and silent or departed nodes, matter only if the
 //! database's sessions are not watched, or if the schedule asks for it. They then keep the user until the deadline, if
 //! there is one. For a node, the deadline counts from when it went silent or left, because it may have had a running
 //! holder until then.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{cell::OnceCell, collections::BTreeSet, time::Duration};
 
 use state::{
     Feature, RecordError, State,
     record::{
-        LostHolders, RecipeEvidence, RotatedUser, RotatorDetails, RotatorRecord, RotatorRules, RotatorSchedule,
-        SecretRecord, Urgency, UserState, UserWait,
+        LostHolders, ReaderRecord, RecipeEvidence, RotatedUser, RotatorDetails, RotatorRecord, RotatorRules,
+        RotatorSchedule, SecretRecord, Urgency, UserState, UserWait,
     },
 };
 use types::{ORIGINAL_USER, SecretId, StoreId, UnixMillis, roughly, to_millis};
 use wire::{v1, v1::FindingKind};
 
-use super::holders::{collect_holders, list_newly_silent};
+use super::holders::{HolderSurvey, Versions};
 use crate::core::Core;
 
 const OVERDUE_AFTER: Duration = Duration::from_secs(15 * 60);
 /// A running rotator revokes a retired user within this time.
 const REVOKED_WITHIN: Duration = Duration::from_secs(60);
+/// A read is recorded at the start of its day.
+const DAY: Duration = Duration::from_hours(24);
 const REASONS_MAX: usize = 10;
 
 /// Descriptions, for operators, of the consumers and nodes that may still use a rotated user's old credentials, and so
@@ -33,6 +35,8 @@ const REASONS_MAX: usize = 10;
 struct Blockers {
     /// The holders that are known to be running. They block the retirement even after the deadline.
     certain: BTreeSet<String>,
+    /// The failing readers that may need the user again. That is inferred, so they bring back no locked user.
+    failing: BTreeSet<String>,
     uncertain: BTreeSet<String>,
 }
 
@@ -49,6 +53,8 @@ pub(crate) struct Rotation<'a> {
     core: &'a Core,
     state: &'a State,
     now: UnixMillis,
+    /// Taken when the first old user needs it.
+    survey: OnceCell<HolderSurvey>,
     pub(crate) record: RotatorRecord,
     details: RotatorDetails,
     /// The rotated secrets, in the order of `record.secrets`. Never empty.
@@ -66,7 +72,16 @@ impl<'a> Rotation<'a> {
         let secrets: Option<Vec<_>> =
             record.secrets.iter().map(|secret| state.secret(store, *secret)).collect::<Result<_, _>>()?;
         let details = state.rotator_details(&record)?;
-        Ok(secrets.map(|secrets| Self { core, state, now: crate::keys::now(core, state), record, details, secrets }))
+        let now = crate::keys::now(core, state);
+        Ok(secrets.map(|secrets| Self { core, state, now, survey: OnceCell::new(), record, details, secrets }))
+    }
+
+    fn survey(&self) -> Result<&HolderSurvey, RecordError> {
+        if let Some(survey) = self.survey.get() {
+            return Ok(survey);
+        }
+        let survey = HolderSurvey::take(self.core, self.state)?;
+        Ok(self.survey.get_or_init(|| survey))
     }
 
     pub(crate) fn rules(&self) -> RotatorRules<'_> {
@@ -197,14 +212,23 @@ impl<'a> Rotation<'a> {
     /// Lists everything that keeps an old user from being locked or, after that, retired.
     pub(crate) fn list_waits(&self, user: &RotatedUser) -> Result<Waits, RecordError> {
         let waits = self.rules().list_waits(user, self.now);
-        let Blockers { certain, uncertain } = self.find_blockers(user)?;
+        let Blockers { mut certain, mut failing, uncertain } = self.find_blockers(user)?;
+        certain.append(&mut failing);
         let mut reasons: Vec<_> = waits.iter().map(|wait| self.describe_wait(user, *wait)).collect();
+
+        let lacks_first_session = self.lacks_first_session(user)?;
+        if lacks_first_session {
+            reasons.push("a first session of any user (the value is read, so is this the right server?)".to_owned());
+        }
 
         // Fall back to the secret's modification time if the rotator stopped before it recorded `old_since`.
         let old_since = user.old_since.unwrap_or(self.secrets[0].modified);
         let is_held = !certain.is_empty() || (!uncertain.is_empty() && self.record.schedule.deadline_ms.is_none());
         let patience_end = old_since.plus(self.compute_patience());
-        let is_stuck = is_held || waits.contains(&UserWait::Successor) || self.is_still_in_use(user, patience_end);
+        let is_stuck = is_held
+            || lacks_first_session
+            || waits.contains(&UserWait::Successor)
+            || self.is_still_in_use(user, patience_end);
         let mut needs_person = is_stuck && self.now >= patience_end && !self.details.is_paused;
 
         if let Some(absence) = self.find_rotator_absence(&waits, old_since) {
@@ -250,6 +274,35 @@ impl<'a> Rotation<'a> {
         }
     }
 
+    /// Whether services read the value, although the database has never shown a session of any of the group's users.
+    /// Its silence about this user then proves nothing.
+    fn lacks_first_session(&self, user: &RotatedUser) -> Result<bool, RecordError> {
+        let rules = self.rules();
+        let has_shown_session = self.details.activity.values().any(|activity| activity.last_seen.is_some());
+        if has_shown_session
+            || !rules.is_watched(user)
+            || rules.is_unused(user)
+            || self.find_passed_deadline(user).is_some()
+        {
+            return Ok(false);
+        }
+
+        for (&secret, record) in self.record.secrets.iter().zip(&self.secrets) {
+            let is_since_creation = |reader: &ReaderRecord| reader.last_read().plus(DAY) > user.created;
+            let was_read = self.state.readers(record.store, secret)?.iter().any(is_since_creation);
+            if was_read || !self.survey()?.list_holders(secret, record).is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the operator's deadline, if the user has been old for that long.
+    fn find_passed_deadline(&self, user: &RotatedUser) -> Option<Duration> {
+        let age = user.old_since.map(|since| self.now.since(since));
+        self.record.schedule.deadline_ms.map(Duration::from_millis).filter(|deadline| age >= Some(*deadline))
+    }
+
     /// How long readers have to switch by themselves, for example at their next deployment.
     fn compute_patience(&self) -> Duration {
         let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = self.record.schedule;
@@ -285,9 +338,8 @@ impl<'a> Rotation<'a> {
     }
 
     fn find_blockers(&self, user: &RotatedUser) -> Result<Blockers, RecordError> {
-        let age = user.old_since.map(|since| self.now.since(since));
-        let deadline = self.record.schedule.deadline_ms.map(Duration::from_millis);
-        let passed_deadline = deadline.filter(|deadline| age >= Some(*deadline));
+        let deadline = self.record.schedule.deadline_ms;
+        let passed_deadline = self.find_passed_deadline(user);
 
         let mut blockers = self.find_holders(user, passed_deadline)?;
         self.add_lost_holders(user, passed_deadline, &mut blockers);
@@ -297,15 +349,19 @@ impl<'a> Rotation<'a> {
         if is_database_enough || self.rules().is_unused(user) {
             blockers.uncertain.clear();
         }
+        if self.rules().is_unused(user) {
+            blockers.failing.clear();
+        }
         Ok(blockers)
     }
 
     /// Finds the holders of the user's credentials on registered nodes, and the nodes with incomplete reports.
     fn find_holders(&self, user: &RotatedUser, passed_deadline: Option<Duration>) -> Result<Blockers, RecordError> {
+        let survey = self.survey()?;
         // After the operator's deadline, a holder that might have exited blocks the retirement only if its node went
         // silent recently.
         let newly_silent = match (user.old_since, passed_deadline) {
-            (Some(since), Some(deadline)) => Some(list_newly_silent(self.core, self.state, since, deadline)?),
+            (Some(since), Some(deadline)) => Some(survey.list_newly_silent(since, deadline)),
             _ => None,
         };
         let is_awaited = |node: &String| newly_silent.as_ref().is_none_or(|nodes| nodes.contains(node));
@@ -314,28 +370,43 @@ impl<'a> Rotation<'a> {
         for ((&secret, record), version) in self.record.secrets.iter().zip(&self.secrets).zip(&user.versions) {
             // Search all versions for the original user, because any version from before the first rotation can contain
             // its credentials.
-            let request = v1::ListHoldersRequest {
-                version: if user.name == ORIGINAL_USER { 0 } else { version.get() },
-                ..Default::default()
-            };
-            // Include the edges of all key domains, because a silent edge may not know that the store has left its
-            // domain.
-            let found = collect_holders(self.core, self.state, secret, record, None, &request)?;
+            let versions =
+                if user.name == ORIGINAL_USER { Versions::UpTo(*version) } else { Versions::Exactly(*version) };
 
-            let holders = found.holders.into_iter().filter(|holder| holder.version <= version.get());
-            for v1::SecretHolder { consumer, node, certain: is_running, .. } in holders {
-                if is_running {
+            for holder in survey.list_holders(secret, record) {
+                let v1::SecretHolder { consumer, node, .. } = &holder;
+                if !versions.contains(holder.version) {
+                    // A supervisor that has restarted does not know with which value its service last worked.
+                    if holder.is_failing() && self.is_predecessor(user, secret, holder.version) {
+                        blockers.failing.insert(describe_failing(&holder));
+                    }
+                } else if let Some(failing) = survey.find_failing_beside(&holder) {
+                    let kept = if holder.certain { &mut blockers.certain } else { &mut blockers.failing };
+                    kept.insert(describe_failing(&failing));
+                } else if holder.certain {
                     blockers.certain.insert(format!("{consumer} on {node} (running)"));
-                } else if is_awaited(&node) {
+                } else if is_awaited(node) {
                     blockers.uncertain.insert(format!("{consumer} on {node} (may still hold it)"));
                 }
             }
 
-            for gap in found.unreported.iter().filter(|gap| is_awaited(&gap.node)) {
-                blockers.uncertain.insert(format!("{}: {}", gap.node, gap.reason));
+            // Include the edges of all key domains, because a silent edge may not know that the store has left its
+            // domain.
+            for gap in survey.list_gaps(self.state, secret, record, versions, None) {
+                let v1::UnreportedNode { node, reason } = gap?;
+                if is_awaited(&node) {
+                    blockers.uncertain.insert(format!("{node}: {reason}"));
+                }
             }
         }
         Ok(blockers)
+    }
+
+    /// Whether `user` has the last version of this secret before `version`.
+    fn is_predecessor(&self, user: &RotatedUser, secret: SecretId, version: u64) -> bool {
+        let Some(index) = self.record.secrets.iter().position(|other| *other == secret) else { return false };
+        let is_earlier = |other: &&RotatedUser| other.versions.get(index).is_some_and(|own| own.get() < version);
+        self.record.users.iter().rfind(is_earlier).is_some_and(|last| last.name == user.name)
     }
 
     /// Adds possible holders on nodes that have left, or that a restore has dropped from the registry.
@@ -355,6 +426,10 @@ impl<'a> Rotation<'a> {
             blockers.certain.insert(format!("node {}, which a restore has forgotten, to rejoin or stop", node.node_id));
         }
     }
+}
+
+fn describe_failing(reader: &v1::SecretHolder) -> String {
+    format!("{} on {} ({})", reader.consumer, reader.node, reader.describe_problem())
 }
 
 /// Lists the failed rotations and blocked retirements, for `cinnabar doctor`.

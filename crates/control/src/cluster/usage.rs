@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use prost::Message;
 use runtime::jobs::{Job, step};
 use state::{EdgeEvidence, Evidence, ReaderState, RecordError, RolloutEvaluation, State, record::RolloutRecord};
 use types::{NodeId, Position, SecretId, UnixMillis};
@@ -16,7 +15,10 @@ use wire::{
     parse::{self, FieldError},
 };
 
-use super::usage_reports::{EXPIRY_MARGIN, EvidenceStreak};
+use super::{
+    holders::NodeHolders,
+    usage_reports::{EXPIRY_MARGIN, EvidenceStreak},
+};
 use crate::{core::Core, error::ApiError};
 
 /// The memory budget for holder reports, divided among the nodes.
@@ -75,25 +77,11 @@ pub(crate) fn store_locally(core: &Core, mut report: UsageReport) -> Result<(), 
         *streak = Some(EvidenceStreak { since, last: now });
     }
 
-    if let Some(mut holders) = report.holders.take() {
+    if let Some(holders) = report.holders.take() {
         let budget = HOLDER_BYTES_MAX / (usage.holders.0.lock().len() + 1);
-        truncate_holders(&mut holders, budget);
-        usage.holders.insert(&report, holders, now);
+        usage.holders.insert(&report, NodeHolders::parse(holders, budget)?, now);
     }
     Ok(())
-}
-
-/// Drops the holders that do not fit into `bytes_left`.
-fn truncate_holders(report: &mut HoldersReport, mut bytes_left: usize) {
-    report.holders.retain_mut(|entry| {
-        // Copy the id, which would otherwise keep the whole request buffer in memory.
-        entry.secret_id = entry.secret_id.to_vec().into();
-        bytes_left = bytes_left.saturating_sub(entry.encoded_len() + size_of_val(entry));
-        bytes_left > 0
-    });
-
-    report.holders.shrink_to_fit();
-    report.truncated |= bytes_left == 0;
 }
 
 fn parse_evidence(report: EvidenceReport) -> Result<BTreeMap<Position, EdgeEvidence>, FieldError> {

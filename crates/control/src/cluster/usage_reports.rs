@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use state::EdgeEvidence;
 use types::{NodeId, Position};
-use wire::internal::{HoldersReport, UsageReport};
+use wire::internal::UsageReport;
+
+use super::holders::NodeHolders;
 
 /// A report expires after twice its sender's reporting interval, plus this margin. The margin gives an edge time to
 /// fail over to another upstream.
@@ -13,7 +15,7 @@ pub(super) const EXPIRY_MARGIN: Duration = Duration::from_secs(12);
 
 #[derive(Default)]
 pub(crate) struct UsageReports {
-    pub(crate) holders: Reports<HoldersReport>,
+    pub(crate) holders: Reports<NodeHolders>,
     pub(super) evidence: Reports<BTreeMap<Position, EdgeEvidence>>,
     pub(super) streak: Mutex<Option<EvidenceStreak>>,
 }

@@ -25,7 +25,6 @@ use crate::{
         call::Call,
         operation::{Need, Operation},
     },
-    cluster::holders::list_held_secrets,
     core::Core,
     error::ApiError,
 };
@@ -63,9 +62,7 @@ impl Conditions {
 
         Ok(Self {
             search: Search::new(&search),
-            unused: unused_for_ms
-                .map(|ms| UnusedSince::new(state, core.now(), ms, list_held_secrets(core)))
-                .transpose()?,
+            unused: unused_for_ms.map(|ms| UnusedSince::new(core, state, ms)).transpose()?,
             due_by: message.due_within_ms.map(|ms| UnixMillis::new(core.now().get().saturating_add(ms))),
             // A malformed name is not an error here. It simply matches no secret.
             names: if message.names.is_empty() {
@@ -74,6 +71,10 @@ impl Conditions {
                 Some(message.names.iter().filter_map(|name| name.parse().ok()).collect())
             },
         })
+    }
+
+    fn describe_unknown(&self) -> Option<v1::UnknownUse> {
+        self.unused.as_ref()?.describe_unknown()
     }
 
     fn matches_all(&self) -> bool {
@@ -116,20 +117,23 @@ async fn browse(
 
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
-    let conditions = Conditions::parse(&core, &state, message)?;
+    let conditions = Arc::new(Conditions::parse(&core, &state, message)?);
     core.refresh_receipts(state.position()).await;
     let readers_since_ms = state.readers_since()?.map_or(0, UnixMillis::get);
 
     let page = if deleted {
+        let conditions = conditions.clone();
         lists::run_scan(move || select_deleted(&state, store, &conditions, &window)).await?
     } else if conditions.matches_all() {
         lists::select_by_name(&core, &state, store, &window)?
     } else if conditions.names.is_some() {
         select_matching(&core, &state, store, &conditions, &window)?
     } else {
+        let conditions = conditions.clone();
         lists::run_scan(move || select_matching(&core, &state, store, &conditions, &window)).await?
     };
-    Ok(v1::BrowseSecretsReply { secrets: page.items, total: page.total, readers_since_ms })
+    let unknown_use = conditions.describe_unknown();
+    Ok(v1::BrowseSecretsReply { secrets: page.items, total: page.total, readers_since_ms, unknown_use })
 }
 
 async fn search_account(
@@ -161,7 +165,7 @@ async fn search_account(
             reply.secrets.extend(page.items);
             reply.total += page.total;
         }
-        Ok(reply)
+        Ok(v1::BrowseSecretsReply { unknown_use: conditions.describe_unknown(), ..reply })
     })
     .await
 }

@@ -1,12 +1,23 @@
 //! Filters for secret lists: by search text, and by time since last use.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use state::{RecordError, State, record::SecretRecord};
+use parking_lot::Mutex;
+use state::{
+    RecordError, State,
+    record::{ReaderRecord, SecretRecord},
+};
 use types::{SecretId, UnixMillis};
-use wire::ErrorKind;
+use wire::{ErrorKind, v1};
 
-use crate::error::ApiError;
+use crate::{
+    cluster::holders::{HeldSecrets, HolderSurvey, Use},
+    core::Core,
+    error::ApiError,
+};
+
+const UNKNOWN_NAMED_MAX: usize = 100;
+const REASONS_MAX: usize = 20;
 
 /// Matches secrets whose name or comment contains a string, ignoring case. An empty string matches all.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,21 +42,21 @@ impl Search {
 pub(super) struct UnusedSince {
     time: UnixMillis,
     /// A service may read a value once, and then use it for months.
-    held: BTreeSet<SecretId>,
+    held: HeldSecrets,
+    /// The secrets that did not match only for lack of evidence.
+    unknown: Mutex<v1::UnknownUse>,
 }
 
 impl UnusedSince {
     /// Creates the filter. Fails if reads have been recorded for less than `unused_for_ms`, because secrets in use
     /// could then be listed as unused, and an operator might delete them.
-    pub(super) fn new(
-        state: &State,
-        now: UnixMillis,
-        unused_for_ms: u64,
-        held: BTreeSet<SecretId>,
-    ) -> Result<Self, ApiError> {
-        let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
+    pub(super) fn new(core: &Core, state: &State, unused_for_ms: u64) -> Result<Self, ApiError> {
+        let time = UnixMillis::new(core.now().get().saturating_sub(unused_for_ms));
         let message = match state.readers_since()? {
-            Some(since) if since <= time => return Ok(Self { time, held }),
+            Some(since) if since <= time => {
+                let held = HeldSecrets::new(HolderSurvey::take(core, state)?);
+                return Ok(Self { time, held, unknown: Mutex::default() });
+            }
             Some(since) => format!(
                 "this cluster has recorded reads only since {}: specify a shorter period",
                 runtime::date(since.get())
@@ -58,8 +69,34 @@ impl UnusedSince {
     pub(super) fn matches(&self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
         // The cluster records only the day of a read, so assume that the read happened at the end of that day.
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-        Ok(record.modified < self.time
-            && !self.held.contains(&id)
-            && state.readers(record.store, id)?.iter().all(|reader| reader.last_read().plus(DAY) < self.time))
+        let is_recent = |reader: &ReaderRecord| reader.last_read().plus(DAY) >= self.time;
+        if record.modified >= self.time || state.readers(record.store, id)?.iter().any(is_recent) {
+            return Ok(false);
+        }
+
+        match self.held.judge(state, id, record)? {
+            Use::Used(_) => Ok(false),
+            Use::Unused => Ok(true),
+            Use::Unknown(reason) => self.note_unknown(state, record, reason).map(|()| false),
+        }
+    }
+
+    fn note_unknown(&self, state: &State, record: &SecretRecord, reason: String) -> Result<(), RecordError> {
+        let mut unknown = self.unknown.lock();
+        unknown.count += 1;
+        if unknown.secrets.len() < UNKNOWN_NAMED_MAX
+            && let Some(store) = state.store(record.store)?
+        {
+            unknown.secrets.push(format!("{}/{}", store.name, record.name));
+        }
+        if unknown.reasons.len() < REASONS_MAX && !unknown.reasons.contains(&reason) {
+            unknown.reasons.push(reason);
+        }
+        Ok(())
+    }
+
+    /// Describes the secrets that [`Self::matches`] has rejected for lack of evidence, if there are any.
+    pub(super) fn describe_unknown(&self) -> Option<v1::UnknownUse> {
+        Some(self.unknown.lock().clone()).filter(|unknown| unknown.count > 0)
     }
 }

@@ -56,7 +56,6 @@ use crate::{
         caller::Caller,
         operation::{KeyUse, Need, Operation},
     },
-    cluster::holders::list_held_secrets,
     core::Core,
     error::{ApiError, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
@@ -502,8 +501,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let search = Search::new(&search);
-    let unused =
-        unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms, list_held_secrets(&core))).transpose()?;
+    let unused = unused_for_ms.map(|ms| UnusedSince::new(&core, &state, ms)).transpose()?;
     core.refresh_receipts(state.position()).await;
 
     // A filter may have to scan the whole store to fill one page.
@@ -521,6 +519,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
             history: identify_history(state.chain_hash()),
             filter: message.filter,
             position: Some(state.position().into()),
+            unknown_use: unused.as_ref().and_then(UnusedSince::describe_unknown),
         })
     };
     if reads_one_page { list() } else { lists::run_scan(list).await }
@@ -566,8 +565,9 @@ async fn readers(
     let secret = resolve::secret(state, caller, &target)?;
 
     let readers = state.readers(secret.store.id, secret.id)?;
+    let incomplete = readers.len() >= state::limits::READERS_MAX;
     let readers = readers.iter().map(|reader| show::reader(state, reader)).collect::<Result<_, _>>()?;
-    Ok(v1::ListReadersReply { readers, since_ms: state.readers_since()?.map_or(0, UnixMillis::get) })
+    Ok(v1::ListReadersReply { readers, incomplete, since_ms: state.readers_since()?.map_or(0, UnixMillis::get) })
 }
 
 pub(crate) static DELETE: Operation<v1::DeleteSecretsRequest, v1::DeleteSecretsReply> =

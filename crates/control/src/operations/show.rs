@@ -331,6 +331,7 @@ pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretR
         consumer_name: reader.name.to_string(),
         last_read_ms: reader.last_read().get(),
         nodes,
+        nodes_incomplete: reader.may_have_more_nodes(),
     })
 }
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
     Right, State, TypedKey,
-    limits::PAGE_MAX,
+    limits::{PAGE_MAX, READERS_MAX},
     record::{BoundTo, SecretRecord},
 };
 use types::{BindingName, ConsumerKind, ConsumerRef, Scope, ScopeSet, SecretId, SecretScopes, StoreId};
@@ -70,6 +70,7 @@ fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Boun
     let ConsumerRef { kind, name, .. } = &bound.consumer;
     let readers = state.readers(record.store, secret)?;
     let read = readers.iter().find(|reader| reader.kind == *kind && reader.name == *name);
+    let last_read_unknown = read.is_none() && readers.len() >= READERS_MAX;
     let read = read.map(|reader| show::reader(state, reader)).transpose()?.unwrap_or_default();
 
     Ok(v1::SecretUse {
@@ -82,6 +83,8 @@ fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Boun
         allowed: state.scopes_of(record)?.admits(*kind),
         last_read_ms: read.last_read_ms,
         nodes: read.nodes,
+        last_read_unknown,
+        nodes_incomplete: read.nodes_incomplete,
     })
 }
 

@@ -29,6 +29,7 @@ struct HolderRow {
     certain: bool,
     lost: bool,
     restart_blocked: bool,
+    problem: Option<&'static str>,
     last_seen: String,
     instance: Option<String>,
     error: Option<String>,
@@ -60,6 +61,8 @@ pub(super) async fn print(
     };
 
     let gaps = display::holders::describe_missing_holders(&reply);
+    let failing = reply.holders.iter().filter(|holder| holder.is_failing());
+    let failing: BTreeSet<_> = failing.map(v1::SecretHolder::describe_failing).collect();
     let current_version = reply.current_version;
     let unreported = reply
         .unreported
@@ -101,11 +104,8 @@ pub(super) async fn print(
         )?;
     }
 
-    for row in list.holders.iter().filter(|row| row.restart_blocked) {
-        session.out.warn(&format!(
-            "{} on {} cannot restart its command, so it gets no new values: see its log",
-            row.consumer, row.node
-        ));
+    for reader in failing {
+        session.out.warn(&format!("{reader}: see its log"));
     }
     for gap in &gaps {
         session.out.warn(gap);
@@ -130,6 +130,7 @@ pub(crate) async fn describe_running(client: &Client, secret: v1::SecretRef) -> 
 }
 
 fn make_row(holder: v1::SecretHolder) -> HolderRow {
+    let problem = holder.is_failing().then(|| holder.describe_problem());
     let v1::SecretHolder {
         node,
         consumer,
@@ -141,6 +142,7 @@ fn make_row(holder: v1::SecretHolder) -> HolderRow {
         instance,
         error,
         restart_blocked,
+        ..
     } = holder;
     let (version, tag) = error.is_empty().then(|| (version, format!("{tag:016x}"))).unzip();
 
@@ -152,6 +154,7 @@ fn make_row(holder: v1::SecretHolder) -> HolderRow {
         certain,
         lost,
         restart_blocked,
+        problem,
         last_seen: format_time(last_seen_ms),
         instance: non_empty(instance),
         error: non_empty(error),

@@ -1,4 +1,4 @@
-//! Finds apps that do not get all their variables, and supervisors that cannot restart their commands.
+//! Finds apps that do not get all their variables, and readers that report a problem.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,9 @@ use types::{
     join_first,
     variables::{Status, Variable},
 };
-use wire::v1::FindingKind;
+use wire::v1::{FindingKind, ReaderProblem, SecretHolder};
 
-use crate::core::Core;
+use crate::{cluster::holders::HolderSurvey, core::Core};
 
 const NAMED_MAX: usize = 5;
 
@@ -39,22 +39,15 @@ pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
         }
     }
 
-    cases.extend(list_blocked_restarts(core, state)?.into_iter().map(|seen| (FindingKind::RestartBlocked, seen)));
+    cases.extend(list_failing_readers(core, state)?);
     Ok(cases)
 }
 
-fn list_blocked_restarts(core: &Core, state: &State) -> Result<BTreeSet<String>, RecordError> {
-    let mut blocked = BTreeSet::new();
-    for (node, report) in core.usage.holders.list() {
-        let Some(node) = state.node(node)? else { continue };
-        if core.clock.monotonic() >= report.expires {
-            continue;
-        }
-
-        let holders = report.content.holders.iter().filter_map(|entry| entry.holder.as_ref());
-        for holder in holders.filter(|holder| holder.restart_blocked) {
-            blocked.insert(format!("{} on {} keeps its old values", holder.consumer, node.name));
-        }
-    }
-    Ok(blocked)
+fn list_failing_readers(core: &Core, state: &State) -> Result<BTreeSet<(FindingKind, String)>, RecordError> {
+    let describe = |reader: SecretHolder| {
+        let is_blocked = reader.problem() == ReaderProblem::RestartBlocked;
+        let kind = if is_blocked { FindingKind::RestartBlocked } else { FindingKind::ReaderFailing };
+        (kind, reader.describe_failing())
+    };
+    Ok(HolderSurvey::take(core, state)?.list_failing().map(describe).collect())
 }

@@ -212,6 +212,9 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::RestartBlocked,
         "A secret that `exec --only` or `--map` names is missing or unusable, or the program is gone. The command \
          keeps running, and gets no new values."),
+    warning(FindingKind::ReaderFailing,
+        "A service fails its health check, or `render` cannot write or reload its values. A recent change may be the \
+         cause."),
     warning(FindingKind::RotatorFailed,
         "An automatic rotation has failed, stopped or is overdue."),
     warning(FindingKind::OldUserWaiting,

@@ -25,7 +25,7 @@ use crate::{
         call::Call,
         operation::{Need, Operation},
     },
-    cluster::holders::{ConsumerHolders, collect_consumer_holders, is_lost},
+    cluster::holders::{ConsumerInstance, HolderSurvey, is_lost},
     core::Core,
     error::ApiError,
     operations::{
@@ -106,24 +106,36 @@ struct AppView<'a> {
 impl AppView<'_> {
     fn show(&self, core: &Core) -> Result<v1::ShowAppReply, RecordError> {
         let ResolvedApp { consumer, record } = self.app;
-        let mut variables = self.state.variables(consumer)?;
-        let app = show_app(self.state, consumer, record, &variables)?;
+        let all_variables = self.state.variables(consumer)?;
+        let app = show_app(self.state, consumer, record, &all_variables)?;
 
         // A name is visible if one of the secrets that have it is.
-        let total = variables.len();
-        variables.retain(|variable| {
+        let is_visible = |variable: &&Variable<BoundSecret>| {
             variable.contenders().chain(&variable.hidden).any(|source| self.sources.sees_source(source))
-        });
-        variables.truncate(VARIABLES_MAX);
+        };
+        let variables: Vec<_> = all_variables.iter().filter(is_visible).take(VARIABLES_MAX).collect();
 
-        let holders = collect_consumer_holders(core, self.state, consumer)?;
+        let survey = HolderSurvey::take(core, self.state)?;
+        let instances = survey.list_instances_of(self.state, consumer)?;
+        let mut outdated = self.list_outdated(&variables, &instances)?;
+        outdated.append(&mut self.list_lacking(&all_variables, &instances)?);
+        outdated.sort_by_key(|entry| !entry.holder.as_ref().is_some_and(|holder| holder.certain));
+
+        let failing = instances.iter().filter(|instance| instance.holder.is_failing());
+        let mut failing: Vec<_> = failing.map(|instance| self.show_holder(&instance.holder, record.store)).collect();
+        let instances_left_out = outdated.len().saturating_sub(PAGE_MAX) + failing.len().saturating_sub(PAGE_MAX);
+        outdated.truncate(PAGE_MAX);
+        failing.truncate(PAGE_MAX);
+
         let mut reply = v1::ShowAppReply {
             app: Some(app),
             variables: variables.iter().map(|variable| self.show_variable(variable)).collect::<Result<_, _>>()?,
-            left_out: (total - variables.len()) as u32,
-            outdated: self.list_outdated(&variables, &holders)?,
-            nodes: Vec::from_iter(BTreeSet::from_iter(holders.held.iter().map(|(_, holder)| holder.node.clone()))),
-            unreported: holders.unreported,
+            left_out: (all_variables.len() - variables.len()) as u32,
+            outdated,
+            failing,
+            instances_left_out: instances_left_out as u32,
+            nodes: Vec::from_iter(survey.list_nodes_of(consumer)),
+            unreported: survey.list_unreported(),
             store_is_shared: self.state.is_bound_by_others(record.store, consumer),
             ..Default::default()
         };
@@ -173,8 +185,8 @@ impl AppView<'_> {
     /// Lists the instances that hold an old version, or a secret that has since been hidden or removed.
     fn list_outdated(
         &self,
-        variables: &[Variable<BoundSecret>],
-        holders: &ConsumerHolders,
+        variables: &[&Variable<BoundSecret>],
+        instances: &[ConsumerInstance],
     ) -> Result<Vec<v1::OutdatedHolder>, RecordError> {
         let mut by_secret: BTreeMap<SecretId, (&str, &Source<BoundSecret>)> = BTreeMap::new();
         let mut in_use = BTreeSet::new();
@@ -189,7 +201,7 @@ impl AppView<'_> {
         let stores: BTreeSet<StoreId> = targets.iter().map(|(_, target)| target.store()).collect();
 
         let mut outdated = Vec::new();
-        for (secret, holder) in &holders.held {
+        for (secret, holder) in instances.iter().flat_map(|instance| &instance.held) {
             let Some((variable, source)) = by_secret.get(secret) else {
                 if holder.certain {
                     outdated.extend(self.show_removed(*secret, holder, &stores)?);
@@ -212,10 +224,44 @@ impl AppView<'_> {
                 current_version: record.current.get(),
             });
         }
-
-        outdated.sort_by_key(|entry| !entry.holder.as_ref().is_some_and(|holder| holder.certain));
-        outdated.truncate(PAGE_MAX);
         Ok(outdated)
+    }
+
+    /// Lists the variables that were added after a running instance had started.
+    fn list_lacking(
+        &self,
+        variables: &[Variable<BoundSecret>],
+        instances: &[ConsumerInstance],
+    ) -> Result<Vec<v1::OutdatedHolder>, RecordError> {
+        let mut entries = Vec::new();
+        for instance in instances.iter().filter(|instance| instance.holder.certain) {
+            let Some(left_out) = instance.variables_left_out else { continue };
+            let held: BTreeSet<_> = instance.held.iter().map(|(secret, _)| *secret).collect();
+            let passed = variables.iter().filter(|variable| variable.status == Status::Passed);
+            let mut lacking: Vec<_> = passed.filter(|variable| !held.contains(&variable.source.secret.id)).collect();
+            if lacking.len() <= left_out as usize {
+                continue;
+            }
+
+            // The report does not say which ones were left out on purpose. Take the oldest for those.
+            lacking.sort_by_key(|variable| variable.source.secret.record.created);
+            for variable in &lacking[left_out as usize..] {
+                // An instance with a hidden secret is listed for that already.
+                let has_other_source = variable.hidden.iter().any(|source| held.contains(&source.secret.id));
+                if has_other_source || !self.sources.sees_source(&variable.source) {
+                    continue;
+                }
+
+                let record = &variable.source.secret.record;
+                entries.push(v1::OutdatedHolder {
+                    variable: variable.name.clone(),
+                    source: Some(self.sources.show_source(&variable.source)?),
+                    holder: Some(self.show_holder(&instance.holder, record.store)),
+                    current_version: record.current.get(),
+                });
+            }
+        }
+        Ok(entries)
     }
 
     /// Describes an instance that holds a secret which was deleted, unbound or has lost the app's scope. The secret is

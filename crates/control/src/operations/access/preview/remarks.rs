@@ -10,7 +10,11 @@ use types::IssuerName;
 use wire::v1;
 
 use super::{TriedStep, outcome::Outcome, usage};
-use crate::{cluster::issuers::overlaps::describe_overlap, error::ApiError, operations::access::left_behind::Removed};
+use crate::{
+    cluster::{holders::Use, issuers::overlaps::describe_overlap},
+    error::ApiError,
+    operations::access::left_behind::Removed,
+};
 
 /// Beyond this, a warning is replaced by a short one, so that the reply stays within the size that clients accept.
 const WARNINGS_BYTES_MAX: usize = 256 << 10;
@@ -27,7 +31,10 @@ pub(super) fn complete_previews(
         if let Some(CommandBody::DeleteConsumer { consumer }) = &command
             && consumer.account == outcome.account
         {
-            preview.in_use = usage::explain_use(outcome, consumer)?.unwrap_or_default();
+            preview.in_use = match usage::judge_use(outcome, consumer)? {
+                Use::Used(reason) | Use::Unknown(reason) => reason,
+                Use::Unused => String::new(),
+            };
         }
         if let Some(command) = &command
             && let Some(warning) = warner.find_warning(command)?

@@ -1,4 +1,4 @@
-//! Finds out whether and where a consumer runs. Missing evidence counts as use.
+//! Finds out whether and where a consumer runs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,65 +10,77 @@ use state::{
 use types::{ConsumerRef, NodeId, UnixMillis, variables::Variable};
 
 use super::outcome::{Outcome, list_rules};
-use crate::{cluster::holders::collect_consumer_holders, error::ApiError};
+use crate::{
+    cluster::holders::{HolderSurvey, Use},
+    error::ApiError,
+};
 
 /// Long enough for a monthly job.
 const RECENT_DAYS: u64 = 35;
 
-/// Says why a consumer must not be pruned, if it has secrets and is or may be in use.
-pub(super) fn explain_use(outcome: &Outcome<'_>, consumer: &ConsumerRef) -> Result<Option<String>, ApiError> {
+/// A consumer without secrets counts as unused, because pruning it takes nothing away.
+pub(super) fn judge_use(outcome: &Outcome<'_>, consumer: &ConsumerRef) -> Result<Use, ApiError> {
     let Outcome { core, before: state, now, .. } = *outcome;
     let variables = state.variables(consumer)?;
     if variables.is_empty() {
-        return Ok(None);
+        return Ok(Use::Unused);
     }
 
     if state.consumer_tokens(consumer)?.iter().any(|token| token.expires.is_none_or(|expires| now < expires)) {
-        return Ok(Some("it has a token".to_owned()));
+        return Ok(Use::Used("it has a token".to_owned()));
     }
     if !list_rules(state, |result| matches!(result, RuleResult::Consumer(given) if given == consumer))?.is_empty() {
-        return Ok(Some("an issuer rule leads to it".to_owned()));
+        return Ok(Use::Used("an issuer rule leads to it".to_owned()));
     }
 
-    let holders = collect_consumer_holders(core, state, consumer)?;
-    if let Some((_, holder)) = holders.held.first() {
-        return Ok(Some(format!("it has read its values on {}", holder.node)));
+    let survey = HolderSurvey::take(core, state)?;
+    if let Some(node) = survey.list_nodes_of(consumer).first() {
+        return Ok(Use::Used(format!("it has read its values on {node}")));
     }
     let reads = RecentReads::collect(state, consumer, &variables, now)?;
     if !reads.nodes.is_empty() {
-        return Ok(Some(format!("it has read its values in the last {RECENT_DAYS} days")));
+        return Ok(Use::Used(format!("it has read its values in the last {RECENT_DAYS} days")));
     }
 
     if !reads.is_complete {
-        return Ok(Some("its secrets have too many readers to tell whether it is one".to_owned()));
+        return Ok(Use::Unknown("its secrets have too many readers to tell whether it is one".to_owned()));
     }
-    Ok(holders.unreported.first().map(|node| format!("{node} has not reported whether it runs there")))
+    Ok(match survey.list_unreported().first() {
+        Some(node) => Use::Unknown(format!("{node} has not reported whether it runs there")),
+        None => Use::Unused,
+    })
 }
 
-/// Lists the nodes on which a consumer is known to read.
+/// The nodes on which a consumer is known to read.
+pub(super) struct KnownNodes {
+    pub(super) nodes: BTreeSet<NodeId>,
+    /// The record of its reads had no room for more nodes.
+    pub(super) is_cut: bool,
+}
+
 pub(super) fn list_nodes(
     outcome: &Outcome<'_>,
     consumer: &ConsumerRef,
     variables: &[Variable<BoundSecret>],
-) -> Result<BTreeSet<NodeId>, RecordError> {
+) -> Result<KnownNodes, RecordError> {
     let Outcome { core, before: state, now, .. } = *outcome;
-    let holders = collect_consumer_holders(core, state, consumer)?;
-    let names: BTreeSet<&str> = holders.held.iter().map(|(_, holder)| holder.node.as_str()).collect();
-    let readers = RecentReads::collect(state, consumer, variables, now)?.nodes;
+    let names = HolderSurvey::take(core, state)?.list_nodes_of(consumer);
+    let reads = RecentReads::collect(state, consumer, variables, now)?;
 
     let mut nodes = BTreeSet::new();
     for node in state.each_node() {
         let (id, record) = node?;
-        if record.revoked.is_none() && (readers.contains(&id) || names.contains(record.name.as_str())) {
+        if record.revoked.is_none() && (reads.nodes.contains(&id) || names.contains(record.name.as_str())) {
             nodes.insert(id);
         }
     }
-    Ok(nodes)
+    Ok(KnownNodes { nodes, is_cut: reads.has_more_nodes })
 }
 
 struct RecentReads {
     nodes: BTreeSet<NodeId>,
-    /// Whether at least one secret has had room for all its recent readers.
+    has_more_nodes: bool,
+    /// Whether every secret has had room for all its recent readers.
     is_complete: bool,
 }
 
@@ -83,14 +95,18 @@ impl RecentReads {
         let is_recent =
             |reader: &ReaderRecord| now.since(reader.last_read()) < Duration::from_hours(24 * (RECENT_DAYS + 1));
 
-        let mut reads = Self { nodes: BTreeSet::new(), is_complete: false };
+        let mut reads = Self { nodes: BTreeSet::new(), has_more_nodes: false, is_complete: true };
         for source in variables.iter().flat_map(|variable| variable.contenders().chain(&variable.hidden)) {
             let mut readers = state.readers(source.secret.record.store, source.secret.id)?;
             readers.retain(is_recent);
-            reads.is_complete |= readers.len() < READERS_MAX;
+            reads.is_complete &= readers.len() < READERS_MAX;
 
-            let own = readers.into_iter().filter(|reader| reader.kind == consumer.kind && reader.name == consumer.name);
-            reads.nodes.extend(own.flat_map(|reader| reader.nodes));
+            if let Some(own) =
+                readers.iter().find(|reader| reader.kind == consumer.kind && reader.name == consumer.name)
+            {
+                reads.has_more_nodes |= own.may_have_more_nodes();
+                reads.nodes.extend(&own.nodes);
+            }
         }
         Ok(reads)
     }

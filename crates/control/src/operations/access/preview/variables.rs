@@ -148,7 +148,8 @@ impl Comparison<'_> {
     }
 
     /// Lists the key domains that the consumer begins to need, although it runs on an edge without them. `exec` does
-    /// not start there. If nobody knows where it runs, any edge that can serve it today will do.
+    /// not start there. If nobody knows where it runs, any edge that can serve it today will do. If it runs on more
+    /// nodes than are recorded, all of those count.
     fn find_foreign_domains(&self, old: &[BoundVariable]) -> Result<DomainSet, RecordError> {
         let Outcome { before, after, .. } = *self.outcome;
         let old_domains = list_domains(before, old)?;
@@ -157,7 +158,7 @@ impl Comparison<'_> {
             return Ok(DomainSet::new());
         }
 
-        let known_nodes = usage::list_nodes(self.outcome, self.consumer, old)?;
+        let usage::KnownNodes { nodes: known_nodes, is_cut } = usage::list_nodes(self.outcome, self.consumer, old)?;
         let mut missing = DomainSet::new();
         for node in before.each_node() {
             let (id, record) = node?;
@@ -167,7 +168,7 @@ impl Comparison<'_> {
             if known_nodes.is_empty() && could_serve && held.is_superset(&added) {
                 return Ok(DomainSet::new());
             }
-            if known_nodes.contains(&id) || (known_nodes.is_empty() && could_serve) {
+            if known_nodes.contains(&id) || ((known_nodes.is_empty() || is_cut) && could_serve) {
                 missing.extend(&added - &held);
             }
         }
@@ -185,7 +186,14 @@ impl Comparison<'_> {
             VariableChangeKind::Replaced => 1,
             VariableChangeKind::Lost | VariableChangeKind::ForeignDomain | VariableChangeKind::Unspecified => 0,
         };
-        list_competitors(variable).take(count).map(|source| self.name_source(self.outcome.after, source)).collect()
+        let named = list_competitors(variable).take(count).map(|source| self.name_source(self.outcome.after, source));
+        let mut names: Vec<_> = named.collect::<Result<_, _>>()?;
+
+        let more = list_competitors(variable).count() - names.len();
+        if kind == VariableChangeKind::Conflict && more > 0 {
+            names.push(format!("{more} more"));
+        }
+        Ok(names)
     }
 
     fn name_source(&self, state: &State, source: &Source<BoundSecret>) -> Result<String, RecordError> {

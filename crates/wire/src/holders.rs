@@ -1,0 +1,181 @@
+//! Describes holders, and keeps a report of them within a size. Edges and control nodes cut it in the same way, and the
+//! report says what is missing.
+
+use prost::Message;
+
+use crate::{
+    internal::{HeldVersion, HoldersReport, ReportedHolder, ReportedInstance},
+    v1::{ReaderProblem, SecretHolder},
+};
+
+/// A node remembers this many denied lookups.
+pub const DENIALS_KEPT: usize = 100;
+
+impl SecretHolder {
+    /// Whether the instance has reported a problem. A node of version 0.3 sets only `restart_blocked`.
+    pub fn is_failing(&self) -> bool {
+        self.problem != 0 || self.restart_blocked
+    }
+
+    /// Says what the problem of a failing instance is, as in `fails its health check`.
+    pub fn describe_problem(&self) -> &'static str {
+        match self.problem() {
+            ReaderProblem::Unspecified if !self.restart_blocked => "reports a problem",
+            ReaderProblem::Unspecified | ReaderProblem::RestartBlocked => "cannot restart, and keeps its old values",
+            ReaderProblem::CheckFailing => "fails its health check",
+            ReaderProblem::WriteFailing => "cannot write a file or Kubernetes Secret",
+            ReaderProblem::ReloadFailing => "cannot reload, because its `on_change` command fails",
+        }
+    }
+
+    /// Names a failing instance with its problem.
+    pub fn describe_failing(&self) -> String {
+        format!("{} on {} {}", self.consumer, self.node, self.describe_problem())
+    }
+}
+
+impl ReportedInstance {
+    /// Whether the instance has reported a problem.
+    pub fn is_failing(&self) -> bool {
+        self.holder.as_ref().is_some_and(SecretHolder::is_failing)
+    }
+
+    /// Estimates the memory that it takes.
+    fn measure(&self) -> usize {
+        let versions = self.current.len() + self.old.len();
+        self.encoded_len() + size_of::<Self>() + versions * size_of::<HeldVersion>()
+    }
+}
+
+impl HoldersReport {
+    /// Drops what does not fit into about `bytes_max` of memory. Current versions go first, because most questions are
+    /// about old ones. Instances with a problem go last.
+    pub fn cut_to(&mut self, bytes_max: usize) {
+        let mut bytes: usize = self.instances.iter().map(ReportedInstance::measure).sum();
+        if bytes <= bytes_max {
+            return;
+        }
+        self.has_all_old_versions |= !self.truncated;
+        self.truncated = true;
+
+        self.instances.sort_by_key(|instance| (!instance.is_failing(), instance.old.is_empty()));
+        let mut kept = Vec::new();
+        while bytes > bytes_max
+            && let Some(mut instance) = self.instances.pop()
+        {
+            bytes -= instance.measure();
+            instance.stores = Vec::new();
+            instance.current = Vec::new();
+            instance.variables_left_out = None;
+            if instance.is_failing() || !instance.old.is_empty() {
+                bytes += instance.measure();
+                kept.push(instance);
+            }
+        }
+        self.instances.extend(kept.into_iter().rev());
+
+        while bytes > bytes_max
+            && let Some(instance) = self.instances.pop()
+        {
+            bytes -= instance.measure();
+            self.has_all_old_versions = false;
+        }
+    }
+
+    /// Converts the instances to the entries that control nodes read below feature level 11. They must have no `stores`.
+    pub fn flatten(&mut self, entries_max: usize) {
+        let instances = std::mem::take(&mut self.instances);
+        let old = instances.iter().flat_map(|instance| instance.old.iter().map(move |held| (instance, held)));
+        let current = instances.iter().flat_map(|instance| instance.current.iter().map(move |held| (instance, held)));
+        let old_count = old.clone().count();
+
+        let mut entries = old.chain(current).map(|(instance, held)| {
+            let HeldVersion { version, tag, certain, last_seen_ms, .. } = *held;
+            let holder = instance.holder.clone().unwrap_or_default();
+            ReportedHolder {
+                secret_id: held.secret_id.clone(),
+                holder: Some(SecretHolder { version, tag, certain, last_seen_ms, ..holder }),
+            }
+        });
+        self.holders.extend(entries.by_ref().take(entries_max));
+        self.truncated = entries.next().is_some();
+        self.has_all_old_versions = old_count <= entries_max;
+
+        // An instance that holds nothing has no entry that could carry its problem.
+        let is_empty = |instance: &&ReportedInstance| instance.old.is_empty() && instance.current.is_empty();
+        self.instances = instances.iter().filter(is_empty).take(entries_max).cloned().collect();
+    }
+
+    /// Undoes [`Self::flatten`]. An entry does not say whether its version is current, so all count as old.
+    pub fn unflatten(&mut self) {
+        let mut instances = std::collections::BTreeMap::new();
+        let is_holding = |entry: &mut ReportedHolder| entry.holder.as_ref().is_none_or(|it| it.error.is_empty());
+
+        for ReportedHolder { secret_id, holder } in self.holders.extract_if(.., is_holding) {
+            let Some(mut holder) = holder else { continue };
+            let SecretHolder { version, tag, certain, last_seen_ms, .. } = holder;
+            if holder.restart_blocked {
+                holder.set_problem(ReaderProblem::RestartBlocked);
+            }
+
+            let key = (holder.consumer.clone(), holder.instance.clone());
+            let holder = Some(SecretHolder { version: 0, tag: 0, ..holder });
+            let instance = instances.entry(key).or_insert(ReportedInstance { holder, ..Default::default() });
+            instance.old.push(HeldVersion { secret_id, version, tag, certain, last_seen_ms });
+        }
+        self.instances.extend(instances.into_values());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn make_report() -> HoldersReport {
+        let instance = |name: &str, current: u64, old: u64, problem: ReaderProblem| {
+            let list = |count| (1..=count).map(|version| HeldVersion { version, ..Default::default() }).collect();
+            let holder = SecretHolder { instance: name.to_owned(), problem: problem.into(), ..Default::default() };
+            ReportedInstance { holder: Some(holder), current: list(current), old: list(old), ..Default::default() }
+        };
+        let instances = vec![
+            instance("current", 10, 0, ReaderProblem::Unspecified),
+            instance("old", 10, 2, ReaderProblem::Unspecified),
+            instance("failing", 0, 0, ReaderProblem::WriteFailing),
+        ];
+        HoldersReport { instances, ..Default::default() }
+    }
+
+    fn count_old(report: &HoldersReport) -> usize {
+        report.instances.iter().map(|instance| instance.old.len()).sum()
+    }
+
+    #[test]
+    fn cut_report_says_what_it_lacks_at_every_size() {
+        let whole = make_report();
+        let mut kept_only_old = false;
+        for bytes_max in 0..3000 {
+            let mut report = whole.clone();
+            report.cut_to(bytes_max);
+
+            assert!(report.instances.iter().map(ReportedInstance::measure).sum::<usize>() <= bytes_max);
+            assert_eq!(report.truncated, report != whole);
+            assert_eq!(count_old(&report) == 2, !report.truncated || report.has_all_old_versions);
+            assert!(report.instances.is_empty() || report.instances.iter().any(ReportedInstance::is_failing));
+            kept_only_old |= report.truncated && report.has_all_old_versions;
+        }
+        assert!(kept_only_old);
+    }
+
+    #[test]
+    fn flat_report_says_what_it_lacks() {
+        for (entries_max, truncated, has_all_old_versions) in [(22, false, true), (2, true, true), (1, true, false)] {
+            let mut report = make_report();
+            report.flatten(entries_max);
+            report.unflatten();
+
+            assert_eq!((report.truncated, report.has_all_old_versions), (truncated, has_all_old_versions));
+            assert_eq!(count_old(&report), entries_max);
+            assert!(report.instances.iter().any(ReportedInstance::is_failing));
+        }
+    }
+}
