@@ -12,19 +12,20 @@
 pub(crate) mod holders;
 mod names;
 mod reader;
+mod report;
 pub(crate) mod table;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use parking_lot::MutexGuard;
-use state::{AccessItem, Propagated};
+use state::AccessItem;
 use types::{ConsumerRef, SecretId, StoreId, UnixMillis};
-use wire::{internal, v1};
+use wire::{DENIALS_KEPT, internal, v1};
 
 use self::{
     holders::{Holders, Moment},
     names::{KnownNames, NameFinder},
+    report::StoreContents,
     table::{AccessTable, Row},
 };
 pub use self::{
@@ -38,10 +39,8 @@ use crate::{Serving, interner::Interner};
 const ROW_IDLE_MAX: Duration = Duration::from_secs(60);
 /// How often repeated identical lookups update the list of holders.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-const REPORTED_HOLDERS_MAX: usize = 2000;
-const DENIALS_KEPT: usize = 100;
 /// The maximum number of (consumer, secret) pairs that are queued for the daily record of reads.
-const READERS_MAX: usize = 10_000;
+const READERS_MAX: usize = 100_000;
 
 /// One consumer that read one secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +96,10 @@ pub struct Accesses {
     denials: Vec<(SecretId, v1::SecretHolder)>,
     unreported: BTreeSet<SecretReader>,
     readers_left_out: u64,
+    /// A reader was dropped from the daily record of reads, and the holders do not say so yet.
+    has_lost_readers: bool,
     lost: u64,
+    stores: StoreContents,
 }
 
 struct TrackedRow {
@@ -157,7 +159,9 @@ impl Serving {
         let (lost_reads, lost_denials) = self.table.take_losses();
         accesses.lost += lost_reads + lost_denials;
         if let Some(state) = state {
-            accesses.holders.prune(state, lost_reads > 0, now);
+            let has_lost_readers = std::mem::take(&mut accesses.has_lost_readers);
+            let has_lost_reports = self.table.take_lost_reports();
+            accesses.holders.prune(state, lost_reads > 0 || has_lost_readers || has_lost_reports, now);
         }
         accesses
     }
@@ -254,26 +258,6 @@ impl Accesses {
         }
     }
 
-    fn build_report(&self, state: &Propagated, now: Duration) -> internal::HoldersReport {
-        // Holders of current versions come last, so truncation drops them first.
-        let entries = self
-            .holders
-            .list(state, now, false)
-            .chain(self.denials.iter().cloned())
-            .chain(self.holders.list(state, now, true));
-        let mut entries = entries.map(|(secret, holder)| internal::ReportedHolder {
-            secret_id: Bytes::copy_from_slice(secret.as_bytes()),
-            holder: Some(holder),
-        });
-
-        internal::HoldersReport {
-            position: Some(state.position().into()),
-            holders: entries.by_ref().take(REPORTED_HOLDERS_MAX).collect(),
-            truncated: entries.next().is_some(),
-            incomplete_until_ms: self.holders.incomplete_until.get(),
-        }
-    }
-
     /// Adds the readers seen since the last call to `waiting`. Returns how many were dropped at the size limit.
     pub fn queue_readers(&mut self, waiting: &mut Vec<SecretReader>) -> u64 {
         for tracked in &mut self.rows {
@@ -284,6 +268,8 @@ impl Accesses {
         waiting.extend(std::mem::take(&mut self.unreported));
 
         let dropped = waiting.drain(..waiting.len().saturating_sub(READERS_MAX)).count() as u64;
-        dropped + std::mem::take(&mut self.readers_left_out)
+        let left_out = dropped + std::mem::take(&mut self.readers_left_out);
+        self.has_lost_readers |= left_out > 0;
+        left_out
     }
 }

@@ -35,6 +35,8 @@ pub struct BoundName {
     /// The version that is current at this node.
     pub version: Version,
     pub tag: Tag,
+    /// See [`v1::Bound`].
+    pub settled_previous: Option<u64>,
 }
 
 /// A binding that cannot be read, and the reason.
@@ -112,7 +114,8 @@ impl Lookup {
             values,
             is_partial: report.partial,
             is_following: report.following,
-            is_blocked: report.restart_blocked,
+            problem: if report.restart_blocked { v1::ReaderProblem::RestartBlocked } else { report.problem() },
+            variables_left_out: report.variables_left_out,
             program: report.program,
         };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
@@ -221,7 +224,8 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         record: &SecretRecord,
     ) -> Result<bool, LookupError> {
         let Self { view, consumer, .. } = *self;
-        let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
+        let candidate = find_staged(view, id, record)?.map(|(candidate, _)| candidate);
+        let current = candidate.unwrap_or(record.current);
         let entry =
             record.version(current).ok_or_else(|| LookupError::corrupt("a secret's current version is missing"))?;
         if record.account != consumer.account || !view.state.scopes_of(record)?.admits(consumer.kind) {
@@ -246,6 +250,7 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         }
         (self.visit)(id, record);
         self.bound.push(BoundName {
+            settled_previous: candidate.map(|_| record.previous.map_or(0, Version::get)),
             binding: binding.clone(),
             secret,
             version: entry.version,

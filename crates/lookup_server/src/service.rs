@@ -380,6 +380,7 @@ impl Service {
 
 fn encode_bound(bound: BoundName) -> v1::Bound {
     v1::Bound {
+        settled_previous: bound.settled_previous,
         binding: bound.binding.to_string(),
         secret: bound.secret.map(|name| name.to_string()).unwrap_or_default(),
         version: bound.version.get(),

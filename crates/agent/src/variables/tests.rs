@@ -31,6 +31,7 @@ fn bound(names: &[(&str, &str)]) -> Vec<v1::Bound> {
         .iter()
         .zip(0..)
         .map(|((binding, secret), tag)| v1::Bound {
+            settled_previous: None,
             binding: (*binding).into(),
             secret: (*secret).into(),
             version: 1,

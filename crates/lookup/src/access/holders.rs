@@ -16,7 +16,10 @@ use seams::Clock;
 use serde::{Deserialize, Serialize};
 use state::{Basis, Propagated, RecordError, limits::VERSIONS_MAX};
 use types::{ConsumerRef, Position, SecretId, StoreId, UnixMillis, Version};
-use wire::{ReaderKind, v1};
+use wire::{
+    ReaderKind,
+    v1::{self, ReaderProblem},
+};
 
 use super::{Origin, Reader, ServedValue};
 use crate::VersionChoice;
@@ -26,6 +29,8 @@ const HOLDINGS_MAX: usize = 100_000;
 /// pods. Above this limit, the least recently seen are merged into one holder per credential.
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
+/// How long a problem stays listed after its reader has exited with it. This bridges the pauses of a crash loop.
+const LAST_PROBLEM_VALID_FOR: Duration = Duration::from_secs(600);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 const ENDED_RUNS_MAX: usize = 10_000;
 
@@ -50,7 +55,8 @@ pub(crate) struct UseReport {
 
     pub(crate) is_partial: bool,
     pub(crate) is_following: bool,
-    pub(crate) is_blocked: bool,
+    pub(crate) problem: ReaderProblem,
+    pub(crate) variables_left_out: Option<u32>,
     pub(crate) program: u64,
 }
 
@@ -111,9 +117,11 @@ pub(crate) struct Holder {
     pub(crate) has_reported: bool,
 
     is_following: bool,
-    /// True while a supervisor reports that it cannot restart its command.
     #[serde(skip)]
-    is_blocked: bool,
+    problem: Option<ReportedProblem>,
+    /// See [`v1::ReportUseRequest`]. It is saved separately, by [`Holders::list_variables_left_out`].
+    #[serde(skip)]
+    pub(super) variables_left_out: Option<u32>,
     /// The monotonic time of the instance's last report. It is zero after this node restarts, which gives the client
     /// time to report again.
     #[serde(skip)]
@@ -124,10 +132,17 @@ pub(crate) struct Holder {
     pub(crate) secrets: BTreeMap<SecretId, Vec<Holding>>,
 }
 
+#[derive(Clone, Copy)]
+struct ReportedProblem {
+    kind: ReaderProblem,
+    /// By the monotonic clock.
+    expires: Duration,
+}
+
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Holding {
-    store: StoreId,
-    version: Version,
+    pub(super) store: StoreId,
+    pub(super) version: Version,
     pub(crate) tag: u64,
     pub(crate) last_seen: UnixMillis,
     /// True if the client requested this version by number. It is then assumed to keep using the version even after it
@@ -195,7 +210,7 @@ impl Holding {
 
     /// Returns whether the held version is the secret's current one, or `None` if it was destroyed. The versions of a
     /// deleted secret do not count as destroyed, because the secret can be undeleted.
-    fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
+    pub(super) fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
         if let Some(known) = self.known.borrow().as_ref().filter(|known| state.is_unchanged_since(&known.basis)) {
             return known.is_current;
         }
@@ -231,9 +246,27 @@ impl Holder {
         key.origin.pid.is_some() || self.is_following(now)
     }
 
+    fn find_problem(&self, now: Duration) -> ReaderProblem {
+        self.problem.filter(|problem| now < problem.expires).map_or(ReaderProblem::Unspecified, |problem| problem.kind)
+    }
+
+    pub(super) fn list_holdings(&self) -> impl Iterator<Item = (SecretId, &Holding)> {
+        self.secrets.iter().flat_map(|(secret, held)| held.iter().map(move |holding| (*secret, holding)))
+    }
+
+    /// Describes the instance, without any version.
+    pub(super) fn describe(&self, key: &Reader, now: Duration) -> v1::SecretHolder {
+        let problem = self.find_problem(now);
+        v1::SecretHolder {
+            certain: self.is_certain(key, now),
+            restart_blocked: problem == ReaderProblem::RestartBlocked,
+            problem: problem.into(),
+            ..Reader { token: self.token.clone(), ..key.clone() }.describe(self.last_seen)
+        }
+    }
+
     fn list_runs<'a>(&'a self, key: &'a Reader, state: RunState, until: Duration) -> impl Iterator<Item = Run> + 'a {
-        let secrets = self.secrets.iter().filter(|_| self.program != 0);
-        let holdings = secrets.flat_map(|(secret, held)| held.iter().map(move |holding| (*secret, holding)));
+        let holdings = self.list_holdings().filter(|_| self.program != 0);
         holdings.filter_map(move |(secret, holding)| {
             let consumer = key.consumer.clone()?;
             let started = holding.reported.as_ref()?.since;
@@ -343,6 +376,11 @@ impl Holders {
         // processes.
         let replaces_exited = reader.origin.pid.is_some() && reader.origin.instance.is_some() && !report.is_partial;
         let mut has_changed = replaces_exited && self.instances.remove(&make_exited_key(reader)).is_some();
+        if reader.origin.pid.is_some()
+            && let Some(exited) = self.instances.get_mut(&make_exited_key(reader))
+        {
+            has_changed |= exited.problem.take().is_some();
+        }
 
         let holder = self.find_or_add(reader);
         let is_identified = reader.origin.is_identified();
@@ -364,7 +402,14 @@ impl Holders {
 
         holder.has_reported = is_identified;
         holder.is_following = report.is_following;
-        has_changed |= std::mem::replace(&mut holder.is_blocked, report.is_blocked) != report.is_blocked;
+        has_changed |= holder.find_problem(now.monotonic) != report.problem;
+        let valid_for = if report.is_following { REPORT_VALID_FOR } else { LAST_PROBLEM_VALID_FOR };
+        let problem = ReportedProblem { kind: report.problem, expires: now.monotonic + valid_for };
+        holder.problem = (report.problem != ReaderProblem::Unspecified).then_some(problem);
+
+        let left_out = if lists_all_values { report.variables_left_out } else { None };
+        has_changed |= std::mem::replace(&mut holder.variables_left_out, left_out) != left_out;
+        holder.last_seen = now.wall;
         holder.reported_at = now.monotonic;
         holder.program = if is_identified { report.program } else { 0 };
 
@@ -432,6 +477,8 @@ impl Holders {
 
     fn merge(&mut self, into: Reader, holder: Holder) {
         let merged = self.find_or_add(&Reader { token: holder.token, ..into });
+        merged.problem = holder.problem.or(merged.problem);
+        merged.last_seen = merged.last_seen.max(holder.last_seen);
         for (secret, held) in holder.secrets {
             for holding in held {
                 // Whether an evicted version is listed depends on its holder.
@@ -461,7 +508,10 @@ impl Holders {
                 let holder = self.instances.remove(&key).unwrap_or_default();
                 self.merge(Reader { origin: Origin::default(), ..key }, holder);
             }
-            self.instances.retain(|key, holder| !holder.secrets.is_empty() || holder.is_certain(key, now.monotonic));
+            self.instances.retain(|key, holder| {
+                let is_failing = holder.find_problem(now.monotonic) != ReaderProblem::Unspecified;
+                !holder.secrets.is_empty() || is_failing || holder.is_certain(key, now.monotonic)
+            });
 
             // While the list tracks more than `HOLDINGS_MAX` versions, clear the holder that has the most.
             let count = |holder: &Holder| holder.secrets.values().map(Vec::len).sum::<usize>();
@@ -480,28 +530,14 @@ impl Holders {
         }
     }
 
-    /// Lists the holders of current versions if `current` is true, and the holders of non-current versions otherwise.
-    pub(super) fn list(
-        &self,
-        state: &Propagated,
-        now: Duration,
-        current: bool,
-    ) -> impl Iterator<Item = (SecretId, v1::SecretHolder)> {
-        self.instances.iter().flat_map(move |(key, holder)| {
-            let all = holder.secrets.iter().flat_map(|(secret, held)| held.iter().map(|holding| (*secret, holding)));
-            all.filter_map(move |(secret, holding)| {
-                let certain = holder.is_certain(key, now) && !holding.is_pinned;
-                // List a destroyed version, as not current, only while its holder is still running or reporting.
-                let is_current = holding.is_current(state, key, secret).or(certain.then_some(false))?;
-                if is_current != current {
-                    return None;
-                }
+    /// Returns what the saved form of the instances lacks, in their order.
+    pub fn list_variables_left_out(&self) -> Vec<Option<u32>> {
+        self.instances.values().map(|holder| holder.variables_left_out).collect()
+    }
 
-                let shown = Reader { token: holder.token.clone(), ..key.clone() }.describe(holding.last_seen);
-                let version = holding.version.get();
-                let restart_blocked = holder.is_blocked && holder.is_following(now);
-                Some((secret, v1::SecretHolder { version, tag: holding.tag, certain, restart_blocked, ..shown }))
-            })
-        })
+    pub fn restore_variables_left_out(&mut self, counts: Vec<Option<u32>>) {
+        for (holder, count) in self.instances.values_mut().zip(counts) {
+            holder.variables_left_out = count;
+        }
     }
 }

@@ -133,6 +133,7 @@ pub(crate) struct AccessTable {
     pub(crate) readers: Interner<Reader>,
     lost_reads: AtomicU64,
     lost_denials: AtomicU64,
+    has_lost_reports: AtomicBool,
     reports: Mutex<BTreeMap<Reader, UseReport>>,
     /// The consumer tokens whose use has not been reported yet. Only tokens that exist are added, which bounds the set.
     used_tokens: Mutex<BTreeSet<AccessItem>>,
@@ -172,12 +173,14 @@ impl AccessTable {
         row.as_ref().map_or(&self.lost_denials, |row| &row.count).fetch_add(1, Relaxed);
     }
 
-    /// Queues a client's report of the values that it uses. If the queue is full, the report is dropped and the
-    /// client's previous report still applies.
+    /// Queues a client's report of the values that it uses. If the queue is full, the report counts as lost.
     pub(crate) fn queue_report(&self, reader: Reader, report: UseReport) {
         let mut reports = self.reports.lock();
-        if reports.len() < WAITING_REPORTS_MAX {
+        if reports.len() < WAITING_REPORTS_MAX || reports.contains_key(&reader) {
             reports.insert(reader, report);
+        } else if !report.is_following {
+            // A follower repeats its report.
+            self.has_lost_reports.store(true, Relaxed);
         }
     }
 
@@ -204,6 +207,10 @@ impl AccessTable {
 
     pub(super) fn take_losses(&self) -> (u64, u64) {
         (self.lost_reads.swap(0, Relaxed), self.lost_denials.swap(0, Relaxed))
+    }
+
+    pub(super) fn take_lost_reports(&self) -> bool {
+        self.has_lost_reports.swap(false, Relaxed)
     }
 
     /// Removes a row. Returns false, and keeps the row, if it has uncollected counts or a lookup still refers to it.

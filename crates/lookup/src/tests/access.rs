@@ -28,7 +28,9 @@ fn rotate(fixture: &mut Fixture) {
 }
 
 fn list_holders(fixture: &Fixture) -> Vec<String> {
-    let holders = fixture.serving.report_holders().unwrap().holders.into_iter().filter_map(|entry| entry.holder);
+    let mut report = fixture.serving.report_holders().unwrap();
+    report.flatten(usize::MAX);
+    let holders = report.holders.into_iter().filter_map(|entry| entry.holder);
     holders
         .map(|it| format!("v{}{} {}", it.version, if it.certain { "" } else { "?" }, it.instance).trim().to_owned())
         .collect()

@@ -15,6 +15,7 @@ use std::{
 };
 
 use lookup::{Holders, Serving};
+use prost::Message;
 use runtime::jobs::{JobResult, Outcome};
 use rustix::{
     io::Errno,
@@ -29,10 +30,11 @@ use wire::internal::{HoldersReport, UsageReport};
 const SAVED_BYTES_PER_SECOND: u64 = 16 << 10;
 /// How much the computed boot time may differ from the saved one before the machine counts as rebooted.
 const BOOT_TIME_TOLERANCE_SECONDS: u64 = 10;
-/// The minimum pause between reports, per holder in the report, so that large reports do not saturate slow links.
-const REPORT_PAUSE_PER_HOLDER: Duration = Duration::from_millis(30);
+/// The minimum pause between reports, per byte in the report, so that large reports do not saturate slow links.
+const REPORT_PAUSE_PER_BYTE: Duration = Duration::from_micros(250);
 
-/// The file's contents. Postcard is positional, so never reorder the fields.
+/// The file's contents. Postcard is positional, so never reorder the fields. [`Holders::list_variables_left_out`]
+/// follows them, except in the files of version 0.3.
 #[derive(Default, Serialize, Deserialize)]
 struct SavedHolders<H> {
     /// When the machine booted, in Unix seconds.
@@ -113,7 +115,7 @@ impl HolderFile {
             progress: read_progress(serving),
             holders: &accesses.holders,
         };
-        let bytes = postcard::to_allocvec(&saved)?;
+        let bytes = postcard::to_allocvec(&(saved, accesses.holders.list_variables_left_out()))?;
         drop(accesses);
 
         let path = if is_shutdown { &self.stopped_path } else { &self.running_path };
@@ -128,7 +130,9 @@ impl HolderFile {
 /// Returns `None` if the file is missing, unreadable or corrupt.
 fn read_saved_holders(path: &Path) -> Option<SavedHolders<Holders>> {
     let bytes = runtime::read_checked_file(path).ok()?;
-    postcard::from_bytes(&bytes).ok()
+    let (mut saved, rest) = postcard::take_from_bytes::<SavedHolders<Holders>>(&bytes).ok()?;
+    saved.holders.restore_variables_left_out(postcard::from_bytes(rest).unwrap_or_default());
+    Some(saved)
 }
 
 fn read_progress(serving: &Serving) -> ReplicaProgress {
@@ -189,7 +193,7 @@ impl HolderReports {
         let Some((basis, report)) = tokio::task::spawn_blocking(build).await? else { return Ok(Outcome::Skipped) };
 
         // Unchanged reports are repeated, because a control node forgets them when it restarts.
-        let pause = self.choose_pause(report.holders.len());
+        let pause = self.choose_pause(report.encoded_len());
         let repeat_interval = self.interval_max.min(pause * 3);
 
         let usage = UsageReport {
@@ -206,9 +210,9 @@ impl HolderReports {
     }
 
     /// Returns the minimum time until the next report.
-    fn choose_pause(&self, holder_count: usize) -> Duration {
+    fn choose_pause(&self, report_bytes: usize) -> Duration {
         let fleet_interval = self.serving.report_interval().unwrap_or_default();
-        let pause = fleet_interval.max(REPORT_PAUSE_PER_HOLDER * holder_count as u32);
+        let pause = fleet_interval.max(REPORT_PAUSE_PER_BYTE * report_bytes as u32);
 
         // Raising the interval above its default of 60 seconds slows all reports in proportion.
         let slowdown = (self.interval_max.as_secs_f64() / 60.0).max(1.0);
