@@ -89,6 +89,8 @@ pub fn describe_outdated(entry: &v1::OutdatedHolder) -> String {
     let source = entry.source.as_ref().map_or_else(|| "a secret".to_owned(), v1::VariableSource::describe);
     let held = if entry.current_version == 0 {
         format!("{source} (removed)")
+    } else if holder.version == 0 {
+        "nothing (added since)".to_owned()
     } else if holder.version == entry.current_version && !holder.lost {
         format!("{source} (hidden)")
     } else {
@@ -97,9 +99,14 @@ pub fn describe_outdated(entry: &v1::OutdatedHolder) -> String {
     if holder.restart_blocked { format!("{held}, cannot restart") } else { held }
 }
 
+/// Says why the lists of outdated and failing instances may be incomplete.
 pub fn describe_unreported(reply: &v1::ShowAppReply) -> Option<String> {
-    if reply.unreported.is_empty() {
-        return None;
+    let mut gaps = Vec::new();
+    if reply.instances_left_out > 0 {
+        gaps.push(format!("{} more entries are not shown", reply.instances_left_out));
     }
-    Some(format!("instances on these nodes may be missing: {}", join_first(&reply.unreported, NAMED_MAX)))
+    if !reply.unreported.is_empty() {
+        gaps.push(format!("instances on these nodes may be missing: {}", join_first(&reply.unreported, NAMED_MAX)));
+    }
+    crate::non_empty(gaps.join("; "))
 }

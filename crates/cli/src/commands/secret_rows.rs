@@ -134,8 +134,13 @@ pub(super) async fn list(
         None => fetch_store_refs(session, client).await?,
     };
     let mut rows = Vec::new();
+    let mut unknown = v1::UnknownUse::default();
     for store in stores {
-        rows.extend(fetch_matching(client, &store, &filter, deleted).await?.into_iter().map(SecretRow::from));
+        let secrets = fetch_matching(client, &store, &filter, deleted, &mut unknown).await?;
+        rows.extend(secrets.into_iter().map(SecretRow::from));
+    }
+    if unknown.count > 0 {
+        session.out.warn(&format!("warning: {}", display::holders::describe_unknown_use(&unknown)));
     }
 
     if filter.unused_for_ms.is_some() {
@@ -202,6 +207,7 @@ async fn fetch_matching(
     store: &v1::StoreRef,
     filter: &v1::SecretFilter,
     deleted: bool,
+    unknown: &mut v1::UnknownUse,
 ) -> Result<Vec<v1::Secret>, Failure> {
     let mut secrets = Vec::new();
     let mut token = String::new();
@@ -222,9 +228,24 @@ async fn fetch_matching(
         }
 
         secrets.extend(reply.secrets);
+        if let Some(more) = reply.unknown_use {
+            add_unknown(unknown, more);
+        }
         if reply.next_page.is_empty() {
             return Ok(secrets);
         }
         token = reply.next_page;
+    }
+}
+
+fn add_unknown(all: &mut v1::UnknownUse, more: v1::UnknownUse) {
+    all.count += more.count;
+    all.secrets.extend(more.secrets);
+
+    // One reason for each node is enough. The time in it changes from page to page.
+    for reason in more.reasons {
+        if all.reasons.iter().all(|known| known.split(':').next() != reason.split(':').next()) {
+            all.reasons.push(reason);
+        }
     }
 }

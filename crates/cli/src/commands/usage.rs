@@ -33,8 +33,11 @@ struct UsageRow {
     missing_scope: Option<String>,
     /// The last day on which the consumer read the secret, in UTC.
     last_read: Option<String>,
+    /// The secret has more readers than are recorded, and this consumer may be one of them.
+    last_read_unknown: bool,
     /// Up to three of the edges at which the consumer read the secret.
     edges: Vec<String>,
+    edges_incomplete: bool,
 }
 
 impl From<v1::SecretUse> for UsageRow {
@@ -47,7 +50,9 @@ impl From<v1::SecretUse> for UsageRow {
             allowed: used.allowed,
             missing_scope: (!used.allowed).then_some(used.scope),
             last_read: (used.last_read_ms > 0).then(|| format_day(used.last_read_ms)),
+            last_read_unknown: used.last_read_unknown,
             edges: used.nodes,
+            edges_incomplete: used.nodes_incomplete,
         }
     }
 }
@@ -93,8 +98,8 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
             row.consumer.clone(),
             reads,
             row.via.to_owned(),
-            some_or_dash(row.last_read.as_ref()),
-            or_dash(&row.edges.join(", ")),
+            if row.last_read_unknown { "unknown".to_owned() } else { some_or_dash(row.last_read.as_ref()) },
+            or_dash(&display::holders::join_reading_nodes(&row.edges, row.edges_incomplete)),
             some_or_dash(note.as_ref()),
         ]
     })

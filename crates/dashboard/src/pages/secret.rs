@@ -223,8 +223,8 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
                     code { (used.binding) } @if used.via_store { span.faint { " (whole store)" } }
                     @if !used.allowed { " " (ui::badge(Tone::Bad, format!("Needs the scope {}", used.scope))) }
                 }
-                td { (ui::day_of_read(used.last_read_ms)) }
-                td.wide { (used.nodes.join(", ")) }
+                td { @if used.last_read_unknown { "unknown" } @else { (ui::day_of_read(used.last_read_ms)) } }
+                td.wide { (display::holders::join_reading_nodes(&used.nodes, used.nodes_incomplete)) }
             }
         }
         @for reader in former {
@@ -232,7 +232,7 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
                 td.top { (display::format_consumer(reader.consumer_kind, &reader.consumer_name)) }
                 td.faint { "no longer bound" }
                 td { (ui::day_of_read(reader.last_read_ms)) }
-                td.wide { (reader.nodes.join(", ")) }
+                td.wide { (display::holders::join_reading_nodes(&reader.nodes, reader.nodes_incomplete)) }
             }
         }
     };

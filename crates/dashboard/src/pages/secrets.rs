@@ -79,7 +79,12 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     );
     let store = store?;
 
+    let unknown = found.as_ref().ok().and_then(|found| found.unknown_use.as_ref());
+    let unknown = unknown.map(|unknown| ui::capitalise(&display::holders::describe_unknown_use(unknown)));
     let body = match found {
+        Ok(found) if found.total == 0 && unknown.is_some() => {
+            ui::empty("Nothing is known to be unused", unknown.as_deref().unwrap_or_default(), html! {})
+        }
         Ok(found) if found.total == 0 => render_empty(request, view, &search),
         Ok(found) if view == View::Deleted => {
             html! { (render_deleted(request, &found.secrets)) (ui::pager::by_number(request, found.total)) }
@@ -92,6 +97,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 (selection::add_actions(request, table))
                 (ui::pager::by_number(request, found.total))
                 @if let View::Unused { .. } = view { div.pager { span { (ui::with_code(UNUSED_NOTE)) } } }
+                @if let Some(unknown) = &unknown { div.pager { span { (unknown) } } }
             }
         }
         // Show a rejected filter within the page, so that the user can choose another. For example, "unused for 90

@@ -51,7 +51,17 @@ struct AppJson {
     notes: Vec<String>,
     access: access::ReviewJson,
     outdated: Vec<OutdatedRow>,
+    failing: Vec<FailingRow>,
     unreported: Vec<String>,
+    instances_left_out: u32,
+}
+
+#[derive(Serialize)]
+struct FailingRow {
+    problem: &'static str,
+    node: String,
+    last_seen: String,
+    instance: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -115,6 +125,7 @@ pub(super) async fn show(session: &Session, app: &str) -> Result<(), Failure> {
     let out = session.out;
     let app = AppRow::from(app);
     let outdated: Vec<_> = reply.outdated.iter().map(make_outdated_row).collect();
+    let failing: Vec<_> = reply.failing.iter().map(make_failing_row).collect();
     if out.is_json() {
         let variables = reply.variables.iter().map(make_variable_row).collect();
         let notes = apps::list_notes(&reply);
@@ -124,7 +135,9 @@ pub(super) async fn show(session: &Session, app: &str) -> Result<(), Failure> {
             notes,
             access: review.into(),
             outdated,
+            failing,
             unreported: reply.unreported,
+            instances_left_out: reply.instances_left_out,
         });
     }
 
@@ -144,6 +157,7 @@ pub(super) async fn show(session: &Session, app: &str) -> Result<(), Failure> {
         out.line(&format!("Entries that you may not list: {}", review.hidden))?;
     }
 
+    print_failing(out, &failing)?;
     print_outdated(out, &outdated)?;
     apps::describe_unreported(&reply).map_or(Ok(()), |note| out.line(&note))
 }
@@ -193,6 +207,17 @@ fn make_variable_cells(variable: &v1::AppVariable) -> Vec<String> {
     ]
 }
 
+fn print_failing(out: Output, failing: &[FailingRow]) -> Result<(), Failure> {
+    if failing.is_empty() {
+        return Ok(());
+    }
+
+    out.line("\nFailing instances, whose logs have the cause:")?;
+    out.rows(&["problem", "node", "last seen", "instance"], failing, |row| {
+        vec![row.problem.to_owned(), row.node.clone(), row.last_seen.clone(), some_or_dash(row.instance.as_ref())]
+    })
+}
+
 fn print_outdated(out: Output, outdated: &[OutdatedRow]) -> Result<(), Failure> {
     if outdated.is_empty() {
         return out.line("\nNo instance is known to hold an old value.");
@@ -232,5 +257,14 @@ fn make_outdated_row(entry: &v1::OutdatedHolder) -> OutdatedRow {
         node: holder.node,
         last_seen: format_time(holder.last_seen_ms),
         instance: non_empty(holder.instance),
+    }
+}
+
+fn make_failing_row(holder: &v1::SecretHolder) -> FailingRow {
+    FailingRow {
+        problem: holder.describe_problem(),
+        node: holder.node.clone(),
+        last_seen: format_time(holder.last_seen_ms),
+        instance: non_empty(holder.instance.clone()),
     }
 }

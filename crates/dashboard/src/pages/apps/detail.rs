@@ -98,6 +98,12 @@ fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
     };
 
     html! {
+        @for holder in reply.failing.iter().take(ROWS as usize) {
+            div.fields { p { (ui::badge(Tone::Bad, "Failing")) " " (ui::with_code(&holder.describe_failing())) } }
+        }
+        @if reply.failing.len() > ROWS as usize {
+            div.pager { "The command below lists " (reply.failing.len() - ROWS as usize) " more that are failing." }
+        }
         @if reply.outdated.is_empty() {
             div.fields { p.faint { "No instance is known to hold an old value." } }
         } @else {
