@@ -15,6 +15,7 @@ pub(crate) mod lost_history;
 pub(crate) mod membership;
 pub(crate) mod node_labels;
 pub(crate) mod peers;
+pub(crate) mod plan_faults;
 pub(crate) mod progress;
 pub(crate) mod quorum;
 pub(crate) mod rollout_health;

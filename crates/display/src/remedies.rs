@@ -201,6 +201,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::AppStoreDeleted =>
             "Run `cinnabar store undelete STORE`, or delete the app too: `cinnabar app delete APP`",
         FindingKind::ReaderFailing => "Its log has the cause. If a new value is to blame, run `cinnabar secret rollback`",
+        FindingKind::RolloutPlanUnusable => "Label an edge with `cinnabar node label`, or change the store's plan",
         FindingKind::RestartBlocked => "Its log has the cause. Restore the secret, or change the options and restart it",
         FindingKind::SecretsExposed =>
             "List the secrets with `cinnabar node exposure NODE`, and rotate each with `cinnabar secret set \

@@ -138,6 +138,7 @@ fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
     let cases = [
         workers::list_outdated(state, &core.runners)?,
         rollouts::list_unfinished(state)?,
+        rollouts::list_unusable_plans(core, state)?,
         apps::list_findings(core, state)?,
         storage::list_findings(state)?,
         super::issuers::overlaps::list_findings(state)?,

@@ -202,6 +202,31 @@ impl HolderSurvey {
         node.list_instances().iter().find(is_wanted).map(|instance| node.describe_instance(instance))
     }
 
+    /// Finds a running instance that holds one of the secrets, and only writes its values to files or Secrets.
+    pub(crate) fn find_untried(
+        &self,
+        secrets: impl Iterator<Item = Result<(SecretId, SecretRecord), RecordError>>,
+    ) -> Result<Option<v1::SecretHolder>, RecordError> {
+        let is_untried = |(node, instance): &(&SurveyedNode, &Instance)| {
+            node.is_fresh && instance.is_untried && instance.holder.certain
+        };
+        let untried: Vec<_> = self.each_instance().filter(is_untried).collect();
+        if untried.is_empty() {
+            return Ok(None);
+        }
+
+        for found in secrets {
+            let (secret, record) = found?;
+            for (node, instance) in &untried {
+                let is_listed = instance.versions.iter().any(|held| held.secret == secret);
+                if is_listed || node.find_in_store(&self.recent, instance, secret, &record).is_some() {
+                    return Ok(Some(node.describe_instance(instance)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Names the nodes that had joined by `joined_by` and have been silent for less than `time`. A node that has never
     /// reported to this process counts as silent since the process started.
     pub(crate) fn list_newly_silent(&self, joined_by: UnixMillis, time: Duration) -> Vec<String> {

@@ -29,6 +29,7 @@ use crate::{
         call::{Call, IdempotentRequest, PlannedCommand, own_call},
         caller::Caller,
     },
+    cluster::plan_faults,
     core::Core,
     error::{self, ApiError, IntoApi},
     keys,
@@ -359,6 +360,7 @@ impl Core {
             if let Some(deletion) = deletion {
                 deletion.report(self, call).await;
             }
+            plan_faults::warn_writer(self, call, &reply);
             Ok(reply)
         })
     }

@@ -215,6 +215,8 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::ReaderFailing,
         "A service fails its health check, or `render` cannot write or reload its values. A recent change may be the \
          cause."),
+    warning(FindingKind::RolloutPlanUnusable,
+        "A rollout plan names a label that no edge has, or is strict although a reader only writes files."),
     warning(FindingKind::RotatorFailed,
         "An automatic rotation has failed, stopped or is overdue."),
     warning(FindingKind::OldUserWaiting,

@@ -1,13 +1,18 @@
-//! Finds values that were written but have not taken effect, because their rollout did not complete.
+//! Finds values that were written but have not taken effect, because their rollout did not complete, and plans that
+//! cannot work.
 
 use std::collections::BTreeSet;
 
 use state::{
     RecordError, State,
+    limits::PAGE_MAX,
+    read_all_pages,
     record::{RolloutEnd, SecretRecord},
 };
 use types::roughly;
 use wire::v1::FindingKind;
+
+use crate::{cluster::plan_faults, core::Core};
 
 pub(super) fn list_unfinished(state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
     let now = state.last_time();
@@ -48,6 +53,28 @@ pub(super) fn list_unfinished(state: &State) -> Result<Vec<(FindingKind, String)
         }
     }
     Ok(cases)
+}
+
+pub(super) fn list_unusable_plans(core: &Core, state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
+    let mut cases = Vec::new();
+    for store in state.list_stores_with_plan() {
+        let Some((record, plan)) = state.store(store)?.zip(state.default_plan(store)?) else { continue };
+        let secrets =
+            read_all_pages(|after| state.secrets_where(store, after, PAGE_MAX, |id, _| Ok(!state.is_plan_exempt(id))));
+        let account = state.account(record.account)?.map(|account| account.name.to_string()).unwrap_or_default();
+        for fault in plan_faults::list_faults(core, state, store, &plan, secrets)? {
+            cases.push(format!("the default plan of {} in account {account}: {fault}", record.name));
+        }
+    }
+
+    for (account, id) in state.list_running_rollouts() {
+        let Some(rollout) = state.rollout(account, id)? else { continue };
+        if state.default_plan(rollout.store)?.as_ref() != Some(&rollout.plan) {
+            let faults = plan_faults::list_faults_of_rollout(core, state, &rollout)?;
+            cases.extend(faults.into_iter().map(|fault| format!("the plan of rollout {id}: {fault}")));
+        }
+    }
+    Ok(cases.into_iter().map(|seen| (FindingKind::RolloutPlanUnusable, seen)).collect())
 }
 
 fn describe_secret(state: &State, secret: &SecretRecord) -> Result<String, RecordError> {

@@ -35,6 +35,7 @@ pub(super) struct Instance {
     pub(super) stores: Vec<WholeStore>,
     pub(super) versions: Vec<ListedVersion>,
     pub(super) variables_left_out: Option<u32>,
+    pub(super) is_untried: bool,
 }
 
 /// A store from which an instance holds the current version of every secret, with exceptions.
@@ -89,6 +90,7 @@ fn parse_instance(instance: ReportedInstance) -> Result<Instance, FieldError> {
         stores: instance.stores.iter().map(parse_store).collect::<Result<_, _>>()?,
         versions: instance.old.iter().chain(&instance.current).map(parse_version).collect::<Result<_, _>>()?,
         variables_left_out: instance.variables_left_out,
+        is_untried: instance.untried,
     })
 }
 

@@ -82,7 +82,10 @@ fn describe_obstacle(
                     format!("{reader} read the new value of {secret}, but has exited or shown no success")
                 }
                 ReaderState::Untried => {
-                    format!("{reader} has only written {secret} to a file: give that file `on_change` or `check`")
+                    format!(
+                        "{reader} has only written {secret} to a file: give that file `on_change` or `check`. A Kubernetes \
+                         Secret needs `rollout promote`, or a plan that is not strict"
+                    )
                 }
                 ReaderState::Trying | ReaderState::ProvenOnce | ReaderState::Proven => {
                     format!("{reader} is still trying the new value of {secret}")
