@@ -327,7 +327,8 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::WriteSecrets(write) => secrets::store_write::write(view, write),
         CommandBody::SetDefaultPlan { account, store, plan } => rollouts::set_default(view, *account, *store, plan),
         CommandBody::SteerRollout { account, store, rollout, action, note } => {
-            rollouts::steer(view, key::Rollout { account: *account, rollout: *rollout }, *store, *action, note)
+            let at = key::Rollout { account: *account, rollout: *rollout };
+            rotators::guard::steer_rollout(view, at, *store, *action, note)
         }
         CommandBody::StepRollout { account, rollout } => {
             rollouts::step(view, key::Rollout { account: *account, rollout: *rollout })

@@ -56,7 +56,7 @@ pub use rollouts::{
     DroppedRecord, Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent,
     RolloutHealthRecord, RolloutPlan, RolloutRecord, SelectionRecord, StagedRecord,
 };
-pub use rotator_details::{RecipeEvidence, RotatorDetails, RotatorOptions, UserActivity};
+pub use rotator_details::{RecipeEvidence, RotatorDetails, RotatorNotes, RotatorOptions, UserActivity};
 pub use rotator_rules::{RotatorRules, UserWait};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};
 pub use secrets::{

@@ -118,11 +118,14 @@ impl<'a> Rotation<'a> {
             may_begin: self.rules().may_begin(generation, self.now),
             needs_survey: record.users.iter().any(is_unchecked) || !self.list_unused_but_held()?.is_empty(),
             users: users.collect::<Result<_, _>>()?,
-            problem: self.find_problem().unwrap_or_default(),
+            problem: self.find_problem().or_else(|| self.explain_unwatched()).unwrap_or_default(),
             check_error: record.check_error.clone(),
             paused: self.details.is_paused,
             quiet_period_ms: if can_watch { to_millis(self.rules().quiet_period()) } else { 0 },
             evidence: evidence.into(),
+            unwatched: self.details.notes.unwatched.clone().unwrap_or_default(),
+            warnings: self.details.notes.warnings.clone().unwrap_or_default(),
+            awaits_person: self.details.notes.awaits_person.is_some(),
         })
     }
 
@@ -147,6 +150,8 @@ impl<'a> Rotation<'a> {
             Some(record.check_error.clone())
         } else if let Some(limit) = self.rules().find_reached_limit() {
             Some(format!("stopped, because {limit} old users are waiting"))
+        } else if self.details.notes.awaits_person.is_some() && record.requested.is_none() {
+            Some("the new value was rolled back, so rotation waits for `cinnabar secret rotate`".to_owned())
         } else if self.details.is_paused && record.requested.is_none() {
             let is_forgotten = late > self.rules().interval();
             is_forgotten.then(|| format!("paused, and overdue by {}: run `cinnabar rotator resume`", roughly(late)))
@@ -157,6 +162,16 @@ impl<'a> Rotation<'a> {
         } else {
             None
         }
+    }
+
+    /// Says nothing during a rotation, because a client that waits for one takes any problem for its failure.
+    fn explain_unwatched(&self) -> Option<String> {
+        let reason = self.details.notes.unwatched.as_ref()?;
+        let is_in_transition = |user: &RotatedUser| user.state != UserState::Issued;
+        if self.record.requested.is_some() || self.record.users.iter().any(is_in_transition) {
+            return None;
+        }
+        Some(format!("no user is locked, because {reason}"))
     }
 
     fn describe_user(&self, user: &RotatedUser) -> Result<v1::RotatedUser, RecordError> {
@@ -259,6 +274,7 @@ impl<'a> Rotation<'a> {
             UserWait::Overlap(left) => format!("the overlap ({} left)", roughly(left)),
             UserWait::Kept(left) => format!("the end of `rotator keep` ({} left)", roughly(left)),
             UserWait::Sessions => "open database sessions".to_owned(),
+            UserWait::Unwatched => "a view of all servers".to_owned(),
             UserWait::Quiet(left) => match self.details.activity_of(&user.name).last_seen {
                 Some(at) => format!(
                     "the quiet period ({} left; last session {} ago)",

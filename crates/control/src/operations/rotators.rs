@@ -42,6 +42,7 @@ use crate::{
 
 const SECRETS_MAX: usize = 8;
 const SURVEYED_MAX: usize = 100;
+const WARNINGS_MAX: usize = 20;
 const USER_BYTES_MAX: usize = 128;
 const ERROR_CHARACTERS_MAX: usize = 1000;
 
@@ -198,6 +199,18 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
             Step::Forget(user) => RotatorStep::Forget { user: parse_user(user)? },
             Step::Survey(survey) => plan_survey(&core, state, secret, survey)?,
             Step::CheckError(error) => RotatorStep::ReportCheck { error: shorten(error) },
+            Step::Unwatched(reason) => {
+                write::require_feature(state, Feature::RotatorNotes, "reporting an unwatched server")?;
+                RotatorStep::ReportUnwatched { reason: shorten(reason) }
+            }
+            Step::Warnings(v1::RecipeWarnings { lines }) => {
+                write::require_feature(state, Feature::RotatorNotes, "reporting a recipe's warnings")?;
+                let mut warnings: Vec<String> = lines.iter().take(WARNINGS_MAX).map(|line| shorten(line)).collect();
+                if lines.len() > WARNINGS_MAX {
+                    warnings.push(format!("{} more: see the rotator's log", lines.len() - WARNINGS_MAX));
+                }
+                RotatorStep::ReportWarnings { warnings }
+            }
         };
         let body =
             CommandBody::StepRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, step };

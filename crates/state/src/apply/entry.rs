@@ -95,7 +95,14 @@ pub(crate) fn append_audit_entry(
 /// Whether the command is internal bookkeeping, such as a tick, that changes nothing that operators manage.
 fn is_housekeeping(body: &CommandBody) -> bool {
     if let CommandBody::StepRotator { step, .. } = body {
-        return matches!(step, RotatorStep::Survey(_) | RotatorStep::Watch(..) | RotatorStep::ReportCheck { .. });
+        return matches!(
+            step,
+            RotatorStep::Survey(_)
+                | RotatorStep::Watch(..)
+                | RotatorStep::ReportCheck { .. }
+                | RotatorStep::ReportUnwatched { .. }
+                | RotatorStep::ReportWarnings { .. }
+        );
     }
     body.kind().properties().audit == AuditType::Routine
 }

@@ -74,6 +74,9 @@ pub(crate) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange)
         RotatorChange::Pause | RotatorChange::Resume => {
             let mut group = Group::load(view, at)?;
             group.details.is_paused = *change == RotatorChange::Pause;
+            if *change == RotatorChange::Resume {
+                group.details.notes.awaits_person = None;
+            }
             // A rotation that became due during the pause is not overdue.
             group.record.retry_at = group.record.retry_at.max(view.time);
             group.save(view);
@@ -128,6 +131,12 @@ pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
         RotatorStep::Survey(survey) => group.note_survey(view, survey, &[])?,
         RotatorStep::Watch(survey, watch) => group.note_watch(view, survey, watch)?,
         RotatorStep::ReportCheck { error } => group.record.check_error.clone_from(error),
+        RotatorStep::ReportUnwatched { reason } => {
+            group.details.notes.unwatched = (!reason.is_empty()).then(|| reason.clone());
+        }
+        RotatorStep::ReportWarnings { warnings } => {
+            group.details.notes.warnings = (!warnings.is_empty()).then(|| warnings.clone());
+        }
     }
 
     group.save(view);
@@ -314,6 +323,7 @@ impl Group {
 
         self.record.attempt_error.clear();
         self.record.check_error.clear();
+        self.details.notes.awaits_person = None;
         self.retire(view, |user| user.state == UserState::Pending)
     }
 
@@ -361,6 +371,7 @@ impl Group {
 
         if view.supports(Feature::ReversibleRetirement)? {
             self.details.published = Some(self.read_first(view)?.newest);
+            self.details.notes.awaits_person = None;
         }
 
         // After a leak, retire every database user except the new one, even if consumers still hold their credentials.
@@ -372,6 +383,15 @@ impl Group {
         // Delay the next attempt even after success, so that rolling back the new value does not start another rotation
         // immediately.
         self.delay_next_attempt(view);
+        Ok(())
+    }
+
+    /// Records whether a person's change has rolled back the latest rotation. The next one would repeat what went wrong.
+    fn note_choice_of_person(&mut self, view: &View<'_>) -> Verdict<()> {
+        if view.supports(Feature::RotatorNotes)? {
+            let was_rolled_back = self.rules(&self.read_first(view)?).was_rolled_back();
+            self.details.notes.awaits_person = was_rolled_back.then_some(());
+        }
         Ok(())
     }
 

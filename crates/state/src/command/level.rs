@@ -113,6 +113,7 @@ impl RotatorStep {
             | Self::Survey(..)
             | Self::ReportCheck { .. } => ORIGINAL,
             Self::Watch(..) | Self::Lock { .. } => Feature::ReversibleRetirement.level(),
+            Self::ReportUnwatched { .. } | Self::ReportWarnings { .. } => Feature::RotatorNotes.level(),
         }
     }
 }

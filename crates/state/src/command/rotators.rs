@@ -70,6 +70,13 @@ pub enum RotatorStep {
         user: String,
         old_since: UnixMillis,
     },
+    /// An empty reason means that all servers are watched.
+    ReportUnwatched {
+        reason: String,
+    },
+    ReportWarnings {
+        warnings: Vec<String>,
+    },
 }
 
 /// The differences that a rotator has found between the database's users and the rotation group's record.
@@ -133,7 +140,11 @@ impl RotatorStep {
             Self::Retire { user, .. } => format!("retire {user}"),
             Self::Forget { user } => format!("revoked {user}"),
             Self::Lock { user, .. } => format!("lock {user}"),
-            Self::Survey(_) | Self::Watch(..) | Self::ReportCheck { .. } => "check".to_owned(),
+            Self::Survey(_)
+            | Self::Watch(..)
+            | Self::ReportCheck { .. }
+            | Self::ReportUnwatched { .. }
+            | Self::ReportWarnings { .. } => "check".to_owned(),
         }
     }
 }

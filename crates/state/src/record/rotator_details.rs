@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use types::{UnixMillis, Version};
 
 use super::time_window::TimeWindow;
-use crate::format::stored;
+use crate::{format::stored, optional::optional_fields};
 
 const QUIET_DEFAULT_MAX: Duration = Duration::from_hours(8 * 24);
 
@@ -30,8 +30,21 @@ pub struct RotatorDetails {
     pub published: Option<Version>,
     /// When a user last became ready to be revoked.
     pub retired_at: Option<UnixMillis>,
+    #[serde(skip)]
+    pub notes: RotatorNotes,
 }
-stored!(RotatorDetails, "a rotator's details");
+stored!(RotatorDetails, "a rotator's details", optional notes);
+
+optional_fields! {
+    RotatorNotes {
+        /// Why a rotator cannot see the sessions of one of the database's servers.
+        1 => unwatched: String, level 11;
+        /// What the recipe could not test about the latest user.
+        2 => warnings: Vec<String>, level 11;
+        /// Set when a person rolls back a rotation, until a person asks for the next one.
+        3 => awaits_person: (), level 11;
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotatorOptions {

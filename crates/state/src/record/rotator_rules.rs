@@ -35,6 +35,8 @@ pub enum UserWait {
     Overlap(Duration),
     Kept(Duration),
     Sessions,
+    /// The user may have sessions at a server that no rotator sees.
+    Unwatched,
     Quiet(Duration),
     /// The user was in use, and no user that replaces it has been.
     Successor,
@@ -75,14 +77,15 @@ impl RotatorRules<'_> {
     }
 
     /// Whether the latest rotation's value is no longer served.
-    fn was_rolled_back(self) -> bool {
+    pub(crate) fn was_rolled_back(self) -> bool {
         self.details.published.is_some_and(|new| new != self.first.current && Some(new) != self.first.candidate)
     }
 
     pub fn may_begin(self, generation: Generation, now: UnixMillis) -> bool {
         let awaits_rollout = self.first.candidate.is_some() && !self.record.is_urgent();
         let is_busy = awaits_rollout || self.record.users.iter().any(|user| user.is_being_created(generation, now));
-        let is_allowed = self.record.requested.is_some() || (!self.details.is_paused && self.next_open(now) == now);
+        let is_held = self.details.is_paused || self.details.notes.awaits_person.is_some();
+        let is_allowed = self.record.requested.is_some() || (!is_held && self.next_open(now) == now);
         !is_busy && is_allowed && self.find_reached_limit().is_none() && self.compute_due_time() <= now
     }
 
@@ -124,6 +127,9 @@ impl RotatorRules<'_> {
         let mut waits = Vec::new();
         if user.has_sessions {
             waits.push(UserWait::Sessions);
+        }
+        if self.details.notes.unwatched.is_some() {
+            waits.push(UserWait::Unwatched);
         }
 
         if let Some(unused_since) = activity.unused_since {

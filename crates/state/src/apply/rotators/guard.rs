@@ -1,13 +1,13 @@
 //! Prevents ordinary commands from pointing a rotated secret at a revoked user, or from combining one user's name with
 //! another's password.
 
-use types::{SecretId, Version};
+use types::{SecretId, StoreId, Version};
 
 use super::Group;
 use crate::{
-    CommandBody, Feature, PointerMove, Prefix, Reason, ReplyBody,
+    CommandBody, Feature, PointerMove, Prefix, Reason, ReplyBody, RolloutAction,
     apply::{
-        Verdict, View, reject,
+        Verdict, View, reject, rollouts,
         secrets::{self, SecretRef, find_secret},
     },
     key,
@@ -68,14 +68,39 @@ pub(crate) fn move_pointer(
     if group.record.requested.is_none() && view.supports(Feature::ReversibleRetirement)? {
         group.delay_next_attempt(view);
     }
+    group.note_choice_of_person(view)?;
     group.save(view);
+    Ok(reply)
+}
+
+/// Applies an operator's action to a rollout. Aborting that of a rotation counts as a rollback.
+pub(crate) fn steer_rollout(
+    view: &mut View<'_>,
+    at: key::Rollout,
+    store: StoreId,
+    action: RolloutAction,
+    note: &str,
+) -> Verdict<ReplyBody> {
+    let account = at.account;
+    let first = view.read(at.clone())?.and_then(|rollout| rollout.secrets.first().map(|(secret, _)| *secret));
+    let reply = rollouts::steer(view, at, store, action, note)?;
+
+    if let Some(secret) = first
+        && action == RolloutAction::Abort
+        && view.has(key::Rotated { secret })
+        && view.supports(Feature::RotatorNotes)?
+    {
+        Group::edit(view, SecretRef { account, store, secret }, |group, view| group.note_choice_of_person(view))?;
+    }
     Ok(reply)
 }
 
 /// Applies [`check_served_users`] if the secret is rotated automatically.
 pub(crate) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdict<()> {
     if view.has(key::Rotated { secret: at.secret }) {
-        check_served_users(view, at)?.save(view);
+        let mut group = check_served_users(view, at)?;
+        group.note_choice_of_person(view)?;
+        group.save(view);
     }
     Ok(())
 }

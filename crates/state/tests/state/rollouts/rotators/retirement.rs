@@ -151,7 +151,7 @@ fn unused_user_comes_back_with_a_session_or_a_running_holder() {
 }
 
 #[test]
-fn rollback_needs_an_unlocked_user_and_is_retried_after_an_hour() {
+fn rollback_needs_an_unlocked_user() {
     let mut model = Model::with_old_user();
     model.watch(QUIET_MS, &[]);
     assert!(model.try_lock(OLD));
@@ -163,10 +163,44 @@ fn rollback_needs_an_unlocked_user_and_is_retried_after_an_hour() {
 
     model.report(UserWatch { unlocked: vec![OLD.into()], ..Default::default() });
     model.roll_back().unwrap();
+}
 
-    assert!(!model.may_begin());
-    model.watch(HOUR_MS, &[]);
+#[test]
+fn rotation_that_a_person_rolled_back_waits_for_a_person() {
+    for release in
+        [RotatorChange::Rotate { is_leaked: false }, RotatorChange::Rotate { is_leaked: true }, RotatorChange::Resume]
+    {
+        let mut model = Model::with_old_user();
+        model.roll_back().unwrap();
+        model.watch(10 * EVERY_MS, &[]);
+        assert!(!model.may_begin());
+
+        model.fixture.root(change(release)).result.unwrap();
+        model.watch(1, &[]);
+        assert!(model.may_begin());
+    }
+}
+
+#[test]
+fn undoing_a_rollback_continues_the_schedule() {
+    let mut model = Model::with_old_user();
+    model.roll_back().unwrap();
+    model.roll_back().unwrap();
+
+    model.watch(2 * EVERY_MS, &[]);
     assert!(model.may_begin());
+}
+
+#[test]
+fn unwatched_server_keeps_every_old_user() {
+    let mut model = Model::with_old_user();
+    model.watch(QUIET_MS, &[]);
+    assert!(model.perform(Action::Send(RotatorStep::ReportUnwatched { reason: "a standby".into() })));
+    assert_eq!(model.list_waits(), [UserWait::Unwatched]);
+    assert!(!model.try_lock(OLD));
+
+    assert!(model.perform(Action::Send(RotatorStep::ReportUnwatched { reason: String::new() })));
+    assert!(model.try_lock(OLD));
 }
 
 #[test]
