@@ -10,6 +10,7 @@
 
 mod advice;
 pub mod arguments;
+pub mod connection_string;
 mod context;
 mod destination;
 mod empty_arguments;
