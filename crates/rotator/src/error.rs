@@ -28,6 +28,10 @@ pub(crate) enum RotatorError {
     DatabaseMismatch { user: String },
     #[error("{user} is still served, but is not in the database: run `cinnabar secret rotate`, and try again")]
     ServedUserMissing { user: String },
+    #[error("no user is locked, because {reason}")]
+    Unwatched { reason: String },
+    #[error("the recipe lists more than {max} users that the group does not track: drop those that are not needed")]
+    TooManyUnknownUsers { max: usize },
 
     // The recipe failed.
     #[error("cannot run {program}: {cause}")]

@@ -51,7 +51,7 @@ pub(crate) struct Rotator<'a> {
     can_lock: Cell<bool>,
     can_check: Cell<bool>,
     watch: RefCell<Watch>,
-    /// Why the last sample failed. The next round reports it.
+    /// Why the last sample or listing was of no use. The next round reports it.
     sample_error: Cell<Option<RotatorError>>,
 }
 
@@ -139,8 +139,8 @@ impl<'a> Rotator<'a> {
     }
 
     fn has_work(&self, record: &v1::Rotator) -> bool {
-        let awaits_lock =
-            |user: &v1::RotatedUser| self.can_lock.get() && is_issued(user) && user.unused && !user.missing;
+        let may_lock = self.can_lock.get() && record.unwatched.is_empty();
+        let awaits_lock = |user: &v1::RotatedUser| may_lock && is_issued(user) && user.unused && !user.missing;
         let awaits_step = |user| is_retired(user) || is_ready(user) || awaits_lock(user) || awaits_unlock(user);
         record.may_begin || record.needs_survey || record.users.iter().any(awaits_step)
     }
@@ -194,6 +194,9 @@ impl<'a> Rotator<'a> {
         // A failure to lock, unlock or revoke one user must not block a rotation.
         let mut locks = Ok(());
         if let Some(listing) = &mut listing {
+            if !record.urgent {
+                self.report_gaps(record, listing).await;
+            }
             self.watch.borrow_mut().add_sessions(record, listing);
             locks = self.update_locks(&recipe, record, listing).await;
         }
@@ -208,15 +211,20 @@ impl<'a> Rotator<'a> {
 
         // During an urgent rotation the recipe may skip database replicas, so a connected user could look idle. Do not
         // retire idle users then.
-        if !record.urgent {
+        if !record.urgent && listing.as_ref().is_none_or(|listing| listing.unwatched.is_empty()) {
             self.retire_idle(record, &survey).await?;
         }
 
-        let revoked = self.revoke_retired(record, listing.as_ref()).await;
-        if record.may_begin {
-            self.rotate().await?;
+        // Revoking can wait for a standby that is down, which must not delay an urgent new user.
+        let mut rotated = Ok(());
+        if record.may_begin && record.urgent {
+            rotated = self.rotate().await;
         }
-        revoked.and(locks)
+        let revoked = self.revoke_retired(record, listing.as_ref()).await;
+        if record.may_begin && !record.urgent {
+            rotated = self.rotate().await;
+        }
+        rotated.and(revoked).and(locks)
     }
 
     /// Revokes the retired users and unlocks the needed ones, when the result cannot be verified. Errors are ignored,
@@ -319,11 +327,15 @@ impl<'a> Rotator<'a> {
     async fn create_and_publish(&self, user: &str) -> Result<StepOutcome, RotatorError> {
         // Fetch the record again, because the rotation becomes urgent if a leak was reported in the meantime. If a leak
         // is reported after this point, another rotation replaces the new user.
-        let is_urgent = self.fetch_record().await?.urgent;
-        let recipe = Recipe { is_urgent, ..self.recipe };
+        let record = self.fetch_record().await?;
+        let recipe = Recipe { is_urgent: record.urgent, ..self.recipe };
         let NewLogin { password, warnings } = recipe.create_and_test(user).await?;
-        for warning in warnings {
+        for warning in &warnings {
             self.out.warn(&self.label(format!("warning: {warning}")));
+        }
+        if warnings != record.warnings {
+            // Below feature level 11 this fails, and the warnings are only in the log.
+            drop(self.send(Step::Warnings(v1::RecipeWarnings { lines: warnings })).await);
         }
 
         let mut values = Vec::new();

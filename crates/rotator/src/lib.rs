@@ -13,6 +13,7 @@
 //!    rotator then proceeds only with `--repair`, or after a restore of the cluster.
 //! 5. Locks follow the record. A user is unlocked only while the record says that a rotator may have locked it, so a
 //!    lock that a database administrator has set stays.
+//! 6. While the recipe cannot see one of the database's servers, no time counts as watched, and nobody is locked.
 
 mod config;
 mod error;

@@ -18,6 +18,8 @@ pub(crate) struct Listing {
     /// The recipe has the verbs `lock` and `unlock`.
     pub(crate) can_lock: bool,
     pub(crate) can_check: bool,
+    /// Why the recipe cannot see the sessions at one of the database's servers. Empty if it sees all.
+    pub(crate) unwatched: String,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Runs a group's recipe. `docs/reference/rotator.md` has the contract. A password is never an argument, and is masked
 //! in errors.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use runtime::{OsEntropy, subprocess};
 use tokio::{process::Command, time::timeout};
@@ -39,6 +39,7 @@ struct Invocation<'a> {
 struct Printed {
     stdout: Zeroizing<String>,
     warnings: Vec<String>,
+    unwatched: Vec<String>,
 }
 
 pub(crate) struct NewLogin {
@@ -135,7 +136,9 @@ impl Recipe<'_> {
         }
 
         let printed = self.run(Invocation { verb: "list", sample_time, ..Invocation::default() }).await?;
-        Listing::parse(&printed.stdout).map(Some)
+        let reasons: BTreeSet<_> = printed.unwatched.into_iter().collect();
+        let unwatched = Vec::from_iter(reasons).join("; ");
+        Ok(Some(Listing { unwatched, ..Listing::parse(&printed.stdout)? }))
     }
 
     pub(crate) async fn check(&self) -> Result<(), RotatorError> {
@@ -175,10 +178,35 @@ impl Recipe<'_> {
         }
 
         if status.success() {
-            return Ok(Printed { stdout: stdout.to_owned().into(), warnings: find_marked_lines(&stderr, "warning: ") });
+            return Ok(Printed {
+                stdout: stdout.to_owned().into(),
+                warnings: find_marked_lines(&stderr, "warning: "),
+                unwatched: find_marked_lines(&stderr, "unwatched: "),
+            });
         }
         let problem = find_marked_lines(&stderr, "problem: ").pop();
         Err(RotatorError::RecipeExit { verb, status, problem, stderr: summarize_stderr(&stderr) })
+    }
+
+    /// Lists the servers at which services use the values. `URL_HOST` replaces those that the rotator cannot reach.
+    fn list_servers(&self) -> String {
+        let env = &self.group.env;
+        match env.get("URL_HOST").map(String::as_str) {
+            Some("") => String::new(),
+            Some(host) => {
+                let url = self.group.values.values().find_map(|template| template::split_url(template));
+                let port = env.get("URL_PORT").map(String::as_str).or(url.map(|[_, port, _]| port));
+                format!("{host}:{}", port.unwrap_or_default())
+            }
+            None => {
+                let servers = template::list_servers(&self.group.values).into_iter();
+                let replace_port = |server: String| match (server.rsplit_once(':'), env.get("URL_PORT")) {
+                    (Some((host, _)), Some(port)) => format!("{host}:{port}"),
+                    _ => server,
+                };
+                servers.map(replace_port).collect::<Vec<_>>().join(" ")
+            }
+        }
     }
 
     /// Sets the recipe's environment variables. The group's `env` setting can override those before it.
@@ -193,6 +221,7 @@ impl Recipe<'_> {
         command
             .envs(URL_VARIABLES.into_iter().zip(url.unwrap_or_default()))
             .env("ROTATOR_URGENT", if self.is_urgent { "1" } else { "" })
+            .env("ROTATOR_SERVERS", self.list_servers())
             .envs(&self.group.env)
             .env("ROTATOR_PREFIX", &self.group.prefix)
             .env("ROTATOR_ORIGINAL_USER", self.group.original_user.as_deref().unwrap_or_default())
@@ -220,10 +249,24 @@ fn mask_secret(text: &mut String, secret: &str) {
     }
 }
 
-/// Returns the last two lines, because database clients often follow an error with a line of hints.
+/// Returns the first error and the last two lines. Database clients often follow an error with a line of hints, or
+/// with its consequences.
 fn summarize_stderr(stderr: &str) -> String {
-    let mut lines: Vec<_> =
-        stderr.lines().rev().filter_map(|line| subprocess::last_line(line.as_bytes())).take(2).collect();
-    lines.reverse();
-    lines.join(" ").replace("problem: ", "")
+    let lines: Vec<_> = stderr.lines().filter_map(|line| subprocess::last_line(line.as_bytes())).collect();
+    let (earlier, last) = lines.split_at(lines.len().saturating_sub(2));
+    let is_error = |line: &&String| ["error", "fatal"].iter().any(|word| line.to_ascii_lowercase().contains(word));
+
+    let kept: Vec<_> = earlier.iter().find(is_error).into_iter().chain(last).map(String::as_str).collect();
+    kept.join(" ").replace("problem: ", "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_keeps_the_cause_of_a_lost_connection() {
+        let stderr = "NOTICE: one\nFATAL: transaction timeout\nserver closed\n\nbefore or while\nconnection was lost\n";
+        assert_eq!(summarize_stderr(stderr), "FATAL: transaction timeout before or while connection was lost");
+    }
 }

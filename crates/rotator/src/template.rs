@@ -1,5 +1,9 @@
-//! Fills in the templates of a group's secrets, and finds the address in one, so that a recipe can test it.
+//! Fills in the templates of a group's secrets, and finds the addresses in them, so that a recipe can test and watch
+//! them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use cli_core::connection_string::{ConnectionString, Server};
 use zeroize::Zeroizing;
 
 pub(crate) fn fill(template: &str, user: &str, password: &str) -> Zeroizing<String> {
@@ -25,9 +29,34 @@ pub(crate) fn split_url(template: &str) -> Option<[&str; 3]> {
     is_plain.then_some([host, port, database])
 }
 
+/// Lists the servers that the templates name, as `HOST:PORT` with a port that may be empty.
+pub(crate) fn list_servers(templates: &BTreeMap<String, String>) -> BTreeSet<String> {
+    // A group may have a secret for each part, such as `DB_HOST` and `DB_PORT`.
+    let find_part = |ending: &str| {
+        let found = templates.iter().find(|(name, _)| name.to_ascii_uppercase().ends_with(ending));
+        found.map_or("", |(_, template)| template.trim())
+    };
+    let separate = format!("host={} port={} user=any", find_part("HOST"), find_part("PORT"));
+
+    let parsed = templates.values().chain([&separate]).filter_map(|template| ConnectionString::parse(template));
+    parsed.flat_map(|parsed| parsed.list_servers()).map(|Server { host, port }| format!("{host}:{port}")).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn servers_come_from_all_templates() {
+        let templates = [
+            ("DB_HOST", "third"),
+            ("DB_PORT", "3"),
+            ("READ_URL", "postgres://{user}:{password}@first,second:2/shop"),
+            ("URL", "postgres://{user}:{password}@first/shop"),
+        ];
+        let templates = templates.map(|(name, template)| (name.to_owned(), template.to_owned())).into();
+        assert_eq!(Vec::from_iter(list_servers(&templates)), ["first:", "second:2", "third:3"]);
+    }
 
     #[test]
     fn address_is_found_only_in_plain_urls() {

@@ -7,21 +7,25 @@ use wire::v1::{self, UserState};
 
 use crate::listing::Listing;
 
-const UNKNOWN_REPORTED_MAX: usize = 100;
+pub(crate) const UNKNOWN_REPORTED_MAX: usize = 100;
 
 /// Compares the users in the cluster's record with those in the database. `seen` has those that have had a session.
 /// The result has no `watch`.
 pub(crate) fn survey_users(record: &v1::Rotator, listing: &Listing, seen: &BTreeSet<String>) -> v1::UserSurvey {
-    let managed = select_names(record, |user| user.state() != UserState::Unmanaged);
-    let unknown = listing.users.keys().filter(|name| !managed.contains(name));
     let is_absent = |user: &v1::RotatedUser| listing.users.get(&user.name).is_none_or(|found| found.is_partial);
 
     v1::UserSurvey {
         missing: select_names(record, |user| is_issued(user) && is_absent(user)),
         connected: select_names(record, |user| user.state() == UserState::Old && seen.contains(&user.name)),
-        unknown: unknown.take(UNKNOWN_REPORTED_MAX).cloned().collect(),
+        unknown: list_unknown(record, listing).take(UNKNOWN_REPORTED_MAX).cloned().collect(),
         watch: None,
     }
+}
+
+/// Lists the database's users that the record does not manage.
+pub(crate) fn list_unknown<'a>(record: &v1::Rotator, listing: &'a Listing) -> impl Iterator<Item = &'a String> {
+    let managed = select_names(record, |user| user.state() != UserState::Unmanaged);
+    listing.users.keys().filter(move |name| !managed.contains(name))
 }
 
 /// Reconstructs the last survey from the cluster's record.

@@ -25,7 +25,7 @@ impl Rotator<'_> {
 
         let mut result = Ok(());
         for user in record.users.iter().filter(|user| is_issued(user) && user.may_be_locked) {
-            let is_idle = !self.watch.borrow().seen.contains(&user.name);
+            let is_idle = !self.watch.borrow().seen.contains(&user.name) && listing.unwatched.is_empty();
             if awaits_unlock(user) {
                 result = result.and(self.unlock(recipe, &user.name, listing).await);
             } else if listing.can_lock && listing.contains(&user.name) && is_idle {

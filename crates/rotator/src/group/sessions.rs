@@ -12,7 +12,8 @@ use crate::{
     listing::Listing,
     pause,
     users::{
-        awaits_operator, awaits_unlock, is_retired, is_served, is_watched, recorded_survey, select_names, survey_users,
+        UNKNOWN_REPORTED_MAX, awaits_operator, awaits_unlock, is_retired, is_served, is_watched, list_unknown,
+        recorded_survey, select_names, survey_users,
     },
 };
 
@@ -47,7 +48,9 @@ impl Rotator<'_> {
         if let Ok(Some(listing)) = sampled {
             let mut watch = self.watch.borrow_mut();
             watch.add_sessions(&record, &listing);
-            watch.add_time(started, length);
+            if listing.unwatched.is_empty() {
+                watch.add_time(started, length);
+            }
         }
         self.fetch_record().await
     }
@@ -101,6 +104,27 @@ impl Rotator<'_> {
             RecipeEvidence::Sessions
         } else {
             RecipeEvidence::Users
+        }
+    }
+
+    /// Tells the cluster what the listing has left out. A cluster below feature level 11 learns of an unwatched server
+    /// as the error of this round.
+    pub(super) async fn report_gaps(&self, record: &v1::Rotator, listing: &Listing) {
+        let reason = listing.unwatched.clone();
+        // The cluster shortens a long reason.
+        let is_recorded = reason.starts_with(&record.unwatched) && reason.is_empty() == record.unwatched.is_empty();
+        if !is_recorded {
+            let is_accepted = self.send(Step::Unwatched(reason.clone())).await.is_ok();
+            let error = RotatorError::Unwatched { reason };
+            match (listing.unwatched.is_empty(), is_accepted) {
+                (true, _) => self.out.warn(&self.label("watching all servers again")),
+                (false, true) => self.out.warn(&self.label(error)),
+                (false, false) => self.sample_error.set(Some(error)),
+            }
+        }
+
+        if list_unknown(record, listing).count() > UNKNOWN_REPORTED_MAX {
+            self.sample_error.set(Some(RotatorError::TooManyUnknownUsers { max: UNKNOWN_REPORTED_MAX }));
         }
     }
 
