@@ -64,8 +64,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // Shared by all commands, so that servers and daemons do not depend on the operator commands in `cli`.
     ("cli_core", "types disk wire import_file runtime display client"),
     ("access_file", "types wire runtime display client cli_core"),
-    ("cli", "types disk wire import_file runtime audit_file pkce display client cli_core access_file"),
     ("agent", "types disk wire import_file runtime display client cli_core"),
+    // It reads values only through `agent`, as a consumer.
+    ("cli", "types disk wire import_file runtime audit_file pkce display client cli_core access_file agent"),
     ("rotator", "types wire runtime client cli_core"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
     (

@@ -18,6 +18,7 @@ mod exec;
 mod export;
 mod github_log;
 mod in_use;
+mod inspect;
 mod launch;
 mod lookups;
 mod render;
@@ -28,6 +29,7 @@ mod variables;
 use cli_core::{AppExport, ExecArgs, Failure, Global, LookupArgs, RenderArgs, Session};
 use futures::future::LocalBoxFuture;
 
+pub use inspect::{LastChange, read_last_change};
 pub use render::plan::Plan as RenderConfig;
 pub use supervise::read_command_line;
 

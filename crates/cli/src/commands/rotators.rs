@@ -1,5 +1,7 @@
 //! Runs `secret rotate`, and the `rotator` commands other than `rotator run`.
 
+mod first_rotation;
+
 use std::time::Duration;
 
 use cli_core::{Failure, RotatorCommand, Session};
@@ -31,6 +33,8 @@ struct GroupRow {
     paused: bool,
     due: String,
     problem: Option<String>,
+    warnings: Vec<String>,
+    awaits_person: bool,
     users: Vec<UserRow>,
 }
 
@@ -72,6 +76,8 @@ impl From<v1::Rotator> for GroupRow {
             paused: group.paused,
             due: format_time(group.due_ms),
             problem: non_empty(group.problem),
+            warnings: group.warnings,
+            awaits_person: group.awaits_person,
             users,
         }
     }
@@ -130,6 +136,9 @@ async fn enable(session: &Session, names: &[String], schedule: v1::RotatorSchedu
     let (group, _) = fetch_group(&client, first).await?;
     if has_options && group.quiet_period_ms == 0 {
         return Err(reject_old_node("apply `--quiet-period` or `--window`, so rotation is enabled without them"));
+    }
+    if first_rotation::is_next(&group) {
+        first_rotation::warn_in_advance(session);
     }
     print_groups(session, vec![group])
 }
@@ -238,21 +247,45 @@ pub(super) async fn rotate(
         ));
     }
 
+    let is_first = first_rotation::is_next(&before);
     if !wait {
+        warn_of_gaps(session, &before);
+        if is_first {
+            first_rotation::warn_in_advance(session);
+        }
         return Ok(());
     }
 
     let (group, receipt) = wait_for_rotation(session, client, &secret, &before, leaked).await?;
-    print_groups(session, vec![group])?;
+    print_groups(session, vec![group.clone()])?;
+    warn_of_gaps(session, &group);
 
-    let store = Some(v1::StoreRef { account: secret.account, store: before.store_name });
-    match session.wait_for_store_if(true, client, store, receipt).await {
+    let store = Some(v1::StoreRef { account: secret.account.clone(), store: before.store_name });
+    let waited = session.wait_for_store_if(true, client, store, receipt).await;
+    if is_first && leaked {
+        // The old value is destroyed, so there is nothing to compare.
+        first_rotation::warn_without_comparing(session);
+    } else if is_first {
+        first_rotation::warn_of_differences(session, client, &secret.account, &group).await;
+    }
+
+    match waited {
         // A timeout is only a warning. An unreachable edge keeps serving the old credentials, which are still valid.
         Err(failure) if !leaked && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());
             Ok(())
         }
         result => result,
+    }
+}
+
+/// Passes on what the recipe could not test or see.
+fn warn_of_gaps(session: &Session, group: &v1::Rotator) {
+    for warning in &group.warnings {
+        session.out.warn(&format!("warning: {warning}"));
+    }
+    if !group.unwatched.is_empty() {
+        session.out.warn(&format!("warning: no old user will be locked, because {}", group.unwatched));
     }
 }
 
@@ -364,6 +397,9 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
         if let Some(problem) = &row.problem {
             out.line(&format!("  problem: {problem}"))?;
         }
+        for warning in &row.warnings {
+            out.line(&format!("  warning: {warning}"))?;
+        }
 
         let width = row.users.iter().map(|user| user.name.len()).max().unwrap_or(0);
         for user in &row.users {
@@ -388,7 +424,11 @@ fn describe_schedule(row: &GroupRow) -> String {
     parts.extend(row.quiet_period_ms.map(|quiet| format!("quiet period {}", span(quiet))));
     parts.extend(row.deadline_ms.map(|deadline| format!("deadline {}", span(deadline))));
     parts.extend(row.window.iter().map(|window| format!("window {window} UTC")));
-    parts.push(if row.paused { "paused".to_owned() } else { format!("next due {}", row.due) });
+    parts.push(match (row.paused, row.awaits_person) {
+        (true, _) => "paused".to_owned(),
+        (false, true) => "waiting after a rollback".to_owned(),
+        (false, false) => format!("next due {}", row.due),
+    });
     parts.join(", ")
 }
 
