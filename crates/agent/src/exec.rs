@@ -19,6 +19,9 @@ pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
     if arguments.check.is_some() {
         return Err(Failure::usage("`--check` requires `--on-change restart`"));
     }
+    if arguments.all_changes {
+        return Err(Failure::usage("`--all-changes` requires `--on-change restart`"));
+    }
 
     let instance = in_use::systemd_unit_name().unwrap_or_default();
     let (edge, launch) = Launch::connect_and_read(session, &arguments, wire::ReaderKind::Exec, instance).await?;

@@ -43,6 +43,26 @@ impl InUse {
         attempt
     }
 
+    pub(crate) fn note_check(&self, is_failing: bool) {
+        let problem = if is_failing { v1::ReaderProblem::CheckFailing } else { v1::ReaderProblem::Unspecified };
+        self.edit(|report| report.set_problem(problem));
+    }
+
+    /// Makes the service a holder of values that it may have to return to, so that a rotator keeps their user.
+    pub(crate) fn keep_values(&self, tags: &[u64]) {
+        self.edit(|report| report.pending_tags.extend(tags));
+    }
+
+    pub(crate) fn release_values(&self, tags: &[u64]) {
+        self.edit(|report| report.pending_tags.retain(|tag| !tags.contains(tag)));
+    }
+
+    fn edit(&self, change: impl FnOnce(&mut v1::ReportUseRequest)) {
+        let Some(mut report) = self.0.borrow().clone() else { return };
+        change(&mut report);
+        self.set(report);
+    }
+
     /// Marks every value in the report as pending, which means that the service is not yet known to work with it.
     pub(crate) fn mark_all_pending(&self) {
         self.0.send_modify(|current| {

@@ -5,7 +5,7 @@
 //! the user requested it by name, or if the running command already has it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
     fs::File,
     io::{self, Read},
@@ -47,6 +47,10 @@ pub(crate) struct Launch {
     values: Vec<Assignment>,
     skipped: Vec<String>,
     candidates: Vec<NamedCandidate>,
+    /// The variables that were chosen, including those whose values then turned out to be unusable.
+    chosen: Vec<Variable>,
+    /// See [`VariableChoice::offered`].
+    offered: Option<Vec<String>>,
 }
 
 struct Assignment {
@@ -147,7 +151,7 @@ impl Launch {
         held: Option<&[Variable]>,
         failed: &[Candidate],
     ) -> Result<(), Failure> {
-        let VariableChoice { variables, skipped, .. } = choose_variables(edge, arguments, held).await?;
+        let VariableChoice { variables, skipped, offered, .. } = choose_variables(edge, arguments, held).await?;
         let wanted: Vec<_> = variables
             .iter()
             .map(Variable::to_wanted)
@@ -155,6 +159,8 @@ impl Launch {
             .collect();
         let outcomes = edge.get_many(wanted.clone()).await?;
         self.skipped = skipped;
+        self.chosen.clone_from(&variables);
+        self.offered = offered;
 
         let mut first_failure = None;
         for ((variable, wanted), outcome) in variables.into_iter().zip(&wanted).zip(outcomes) {
@@ -290,8 +296,18 @@ impl Launch {
         self.values.iter().map(|entry| entry.variable.clone()).collect()
     }
 
+    /// Lists the chosen variables that the command does not get.
+    pub(crate) fn list_unusable(&self) -> Vec<Variable> {
+        let passed: BTreeSet<_> = self.values.iter().map(|entry| &entry.variable.name).collect();
+        self.chosen.iter().filter(|variable| !passed.contains(&variable.name)).cloned().collect()
+    }
+
     pub(crate) fn describe_use(&self, command: &[OsString]) -> v1::ReportUseRequest {
+        let passed: BTreeSet<_> = self.values.iter().map(|entry| entry.variable.path()).collect();
+        let count_left_out =
+            |offered: &Vec<String>| offered.iter().filter(|path| !passed.contains(*path)).count() as u32;
         v1::ReportUseRequest {
+            variables_left_out: self.offered.as_ref().map(count_left_out),
             tags: self.values.iter().map(|entry| entry.variable.tag).collect(),
             program: crate::in_use::identify_program(command),
             ..Default::default()
@@ -423,7 +439,7 @@ mod tests {
             };
             Assignment { variable, value: Zeroizing::new(vec![b'x'; size << 10]) }
         };
-        Launch { values: secrets.iter().map(make_value).collect(), skipped: Vec::new(), candidates: Vec::new() }
+        Launch { values: secrets.iter().map(make_value).collect(), ..Launch::default() }
     }
 
     #[test]

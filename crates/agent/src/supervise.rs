@@ -113,10 +113,11 @@ async fn run_and_restart(
 ) -> Result<WaitStatus, Failure> {
     let mut following = edge.follow(session, POLL_INTERVAL);
     let mut health = RolloutHealth::default();
-    let mut check = HealthCheck::new(arguments.check.as_deref(), supervisor.tree.helper_exits.clone());
+    let mut check = HealthCheck::new(arguments.check.as_deref(), supervisor.tree.helper_exits.clone(), session.out);
 
     loop {
         let held = launch.variables();
+        let unusable = launch.list_unusable();
         health.record_start(launch.list_candidates());
         in_use.set(launch.describe_use(&arguments.command));
         check.record_start(&launch, in_use);
@@ -125,7 +126,7 @@ async fn run_and_restart(
         // Run until the command exits, or has been stopped because new values are ready.
         let (exit_sender, child_exit) = oneshot::channel();
         let early_report = Box::pin(report_early(edge, in_use, health.clone(), child_exit));
-        let service = Service { out: session.out, edge, arguments, held: &held, in_use };
+        let service = Service { out: session.out, edge, arguments, held: &held, unusable: &unusable, in_use };
         let next_start = Box::pin(service.prepare_restart(&mut following, &mut health, &mut check));
         let outcome = tokio::select! {
             biased;
@@ -167,11 +168,14 @@ async fn run_and_restart(
 }
 
 /// One start of the command.
+#[derive(Clone, Copy)]
 struct Service<'a> {
     out: Output,
     edge: &'a EdgeReader,
     arguments: &'a ExecArgs,
     held: &'a [Variable],
+    /// The variables that the command did not get, because their values were binary or too large.
+    unusable: &'a [Variable],
     in_use: &'a InUse,
 }
 
@@ -183,11 +187,11 @@ impl Service<'_> {
         health: &mut RolloutHealth,
         check: &mut HealthCheck<'_>,
     ) -> Launch {
-        let Self { out, edge, arguments, held, in_use } = self;
+        let Self { out, edge, arguments, held, in_use, .. } = self;
         loop {
             let event = tokio::select! {
                 biased;
-                launch = Box::pin(restart::prepare_next(out, edge, following, arguments, held, health, in_use)) => return launch,
+                launch = Box::pin(restart::prepare_next(self, following, health)) => return launch,
                 event = Box::pin(check.next_event(edge, in_use)) => event,
             };
 

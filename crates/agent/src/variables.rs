@@ -71,6 +71,8 @@ pub(crate) struct VariableChoice {
     pub(crate) skipped: Vec<String>,
     /// Warnings about conflicting names that are passed only because the running command already has them.
     pub(crate) contested: Vec<String>,
+    /// The paths of all the consumer's variables. `None` if the command takes only those that it names.
+    pub(crate) offered: Option<Vec<String>>,
 }
 
 /// Chooses the variables, sorted by name: all of the consumer's, or those in `--only`, plus those in `--map`. `running`
@@ -209,7 +211,12 @@ impl<'a> Chooser<'a> {
 
     /// Adds every variable that `--map` or the caller has not set.
     fn add_all(&mut self, is_strict: bool) -> Result<(), Failure> {
-        for (name, variable) in resolve(self.listed) {
+        let resolved = resolve(self.listed);
+        let passed = resolved.values().filter_map(Resolved::passed_source);
+        self.notes.offered =
+            Some(passed.map(|source| format_path(&source.secret.binding, &source.secret.secret)).collect());
+
+        for (name, variable) in resolved {
             if self.chosen.contains_key(&name) || self.selection.preserved.contains(&name) {
                 continue;
             }

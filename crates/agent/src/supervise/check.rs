@@ -3,9 +3,13 @@
 //! After each start, the check runs until it first passes, which shows how long the service takes to become ready. If
 //! the service has rollout candidates, the check continues until their rollouts end. The candidates are reported as
 //! pending whenever it fails, so the soak time starts over.
+//!
+//! Without candidates, nothing is rolled back. A check that does not pass in time is then reported as the service's
+//! problem, until it passes. Until then, the service also holds the values with which it last passed.
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt, time::Duration};
 
+use cli_core::Output;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::time::{Instant, sleep_until, timeout};
 use zeroize::Zeroizing;
@@ -44,19 +48,41 @@ pub(super) struct HealthCheck<'a> {
     startup: Duration,
     /// `None` while nothing needs to be checked.
     service: Option<CheckedService>,
+    /// The tags of the values with which the check last passed.
+    last_working: Vec<u64>,
+    /// The check has been reported as failing, and has not passed since.
+    is_failing: bool,
+    out: Output,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CheckResult {
+    Passed,
+    Failed,
+    /// The shell could not find or run the command, which waiting will not fix.
+    NotRunnable,
 }
 
 struct CheckedService {
     /// Names and values, alternating.
     environment: Vec<Zeroizing<Vec<u8>>>,
+    tags: Vec<u64>,
     candidates: Vec<Candidate>,
     started: Instant,
     last_pass: Option<Instant>,
 }
 
 impl<'a> HealthCheck<'a> {
-    pub(super) fn new(script: Option<&'a str>, exits: HelperExits) -> Self {
-        Self { script, exits, startup: STARTUP_ASSUMED, service: None }
+    pub(super) fn new(script: Option<&'a str>, exits: HelperExits, out: Output) -> Self {
+        Self {
+            script,
+            exits,
+            startup: STARTUP_ASSUMED,
+            service: None,
+            last_working: Vec::new(),
+            is_failing: false,
+            out,
+        }
     }
 
     /// Call this after `in_use` has been set for the same launch.
@@ -69,11 +95,17 @@ impl<'a> HealthCheck<'a> {
         let environment = words.map(|word| Zeroizing::new(word.as_bytes().to_vec())).collect();
         let service = CheckedService {
             environment,
+            tags: launch.variables().iter().map(|variable| variable.tag).collect(),
             candidates: launch.list_candidates(),
             started: Instant::now(),
             last_pass: None,
         };
         service.report(in_use, false);
+        // A rollout keeps the old values by itself.
+        if self.is_failing || service.candidates.is_empty() {
+            in_use.keep_values(&service.list_replaced(&self.last_working));
+        }
+        in_use.note_check(self.is_failing);
         self.service = Some(service);
     }
 
@@ -87,9 +119,17 @@ impl<'a> HealthCheck<'a> {
                 break;
             }
 
-            let has_passed = service.run_check(script, &self.exits).await;
-            service.report(in_use, has_passed);
-            if has_passed {
+            // Errors are expected while an ordinary start is in progress, so they are shown only for candidates.
+            let role = if service.candidates.is_empty() { Role::SilentCheck } else { Role::Check };
+            let result = service.run_check(script, role, &self.exits).await;
+            service.report(in_use, result == CheckResult::Passed);
+            if result == CheckResult::Passed {
+                in_use.release_values(&service.list_replaced(&self.last_working));
+                if std::mem::take(&mut self.is_failing) {
+                    in_use.note_check(false);
+                    self.out.warn("the health check passes again");
+                }
+                self.last_working.clone_from(&service.tags);
                 if service.last_pass.replace(Instant::now()).is_none() {
                     self.startup = service.started.elapsed();
                     return CheckEvent::Ready(self.startup);
@@ -103,6 +143,21 @@ impl<'a> HealthCheck<'a> {
                 self.service = None;
                 return CheckEvent::Failed { startup_allowed };
             }
+
+            let is_hopeless = result == CheckResult::NotRunnable || Instant::now() >= deadline;
+            if service.candidates.is_empty() && is_hopeless && !self.is_failing {
+                // Run it once more, to show its error.
+                if service.run_check(script, Role::Check, &self.exits).await == CheckResult::Passed {
+                    continue;
+                }
+                self.is_failing = true;
+                in_use.note_check(true);
+                self.out.warn(if self.last_working.is_empty() {
+                    "the health check has never passed: fix `--check`, or the service"
+                } else {
+                    "the health check passed with the old values, but fails with the new ones"
+                });
+            }
         }
         std::future::pending().await
     }
@@ -114,6 +169,11 @@ impl CheckedService {
         in_use.mark(&tags, is_working);
     }
 
+    /// Lists those of `earlier` that the service has no more.
+    fn list_replaced(&self, earlier: &[u64]) -> Vec<u64> {
+        earlier.iter().copied().filter(|tag| !self.tags.contains(tag)).collect()
+    }
+
     async fn forget_promoted(&mut self, edge: &EdgeReader, in_use: &InUse) {
         for candidate in self.candidates.clone() {
             if candidate.fetch_status(edge).await.is_ok_and(|status| status == CandidateStatus::Promoted) {
@@ -123,18 +183,22 @@ impl CheckedService {
         }
     }
 
-    async fn run_check(&self, script: &str, exits: &HelperExits) -> bool {
+    async fn run_check(&self, script: &str, role: Role, exits: &HelperExits) -> CheckResult {
         let command = ["/bin/sh", "-c", script].map(OsStr::new);
         let environment: Vec<_> = self.environment.iter().map(|word| OsStr::from_bytes(word)).collect();
-        // Errors are expected while an ordinary start is in progress, so they are shown only for candidates.
-        let role = if self.candidates.is_empty() { Role::SilentCheck } else { Role::Check };
-        let Ok((child, _)) = handover::start(role, &[&command, &environment], Vec::new()) else { return false };
+        let Ok((child, _)) = handover::start(role, &[&command, &environment], Vec::new()) else {
+            return CheckResult::Failed;
+        };
 
         let mut group = KillGroupOnDrop(Some(child));
-        let Ok(Ok(status)) = timeout(RUN_TIMEOUT, exits.watch(child)).await else { return false };
+        let Ok(Ok(status)) = timeout(RUN_TIMEOUT, exits.watch(child)).await else { return CheckResult::Failed };
         // The process has been reaped, so its id may be reused.
         group.0 = None;
-        status.exit_status() == Some(0)
+        match status.exit_status() {
+            Some(0) => CheckResult::Passed,
+            Some(126 | 127) => CheckResult::NotRunnable,
+            _ => CheckResult::Failed,
+        }
     }
 }
 

@@ -1,10 +1,14 @@
 //! Decides when the command is restarted.
 
-use std::{collections::hash_map::RandomState, hash::BuildHasher, time::Duration};
+use std::{
+    collections::{BTreeSet, hash_map::RandomState},
+    hash::BuildHasher,
+    time::Duration,
+};
 
 use cli_core::{ExecArgs, Failure, Output};
 
-use super::{POLL_INTERVAL, rollout_health::RolloutHealth, tree};
+use super::{POLL_INTERVAL, Service, rollout_health::RolloutHealth, tree};
 use crate::{
     edge_reader::{EdgeReader, Following},
     in_use::InUse,
@@ -12,16 +16,14 @@ use crate::{
     variables::Variable,
 };
 
-/// Waits until one of the variables in `held` has a new value, and the command can start with it.
+/// Waits until the service's variables have changed, and the command can start with the new ones.
 pub(super) async fn prepare_next(
-    out: Output,
-    edge: &EdgeReader,
+    service: Service<'_>,
     following: &mut Following,
-    arguments: &ExecArgs,
-    held: &[Variable],
     health: &mut RolloutHealth,
-    in_use: &InUse,
 ) -> Launch {
+    let Service { out, edge, arguments, held, in_use, .. } = service;
+    let mut unusable = service.unusable.to_vec();
     let mut contested = Vec::new();
     loop {
         // Poll until a value changes. Ignore a change to a candidate that has already made the command fail.
@@ -30,6 +32,10 @@ pub(super) async fn prepare_next(
             in_use.note_restart(choose_variables(edge, arguments, Some(held)).await)
         };
         let mut listed = following.next(poll).await;
+        let mut added_or_removed = Vec::new();
+        if arguments.all_changes {
+            added_or_removed = list_added_and_removed(held, &listed.variables, &unusable);
+        }
         listed.variables.retain(|variable| health.failed.iter().all(|candidate| candidate.tag != variable.tag));
         for warning in &listed.contested {
             if !contested.contains(warning) {
@@ -38,7 +44,8 @@ pub(super) async fn prepare_next(
         }
         contested = listed.contested;
 
-        let changed = list_changed(held, &listed.variables);
+        let mut changed = list_changed(held, &listed.variables);
+        changed.extend(added_or_removed.iter().map(String::as_str));
         if changed.is_empty() {
             continue;
         }
@@ -62,10 +69,19 @@ pub(super) async fn prepare_next(
         // The change may have been rolled back during the delay.
         let mut next = launch.variables();
         next.sort_by(|one, other| one.name.cmp(&other.name));
-        if !list_changed(held, &next).is_empty() {
+        let has_other_names = arguments.all_changes && !list_added_and_removed(held, &next, &[]).is_empty();
+        if has_other_names || !list_changed(held, &next).is_empty() {
             return launch;
         }
-        out.say("the new values were rolled back; restart cancelled");
+
+        let now_unusable = launch.list_unusable();
+        if arguments.all_changes && now_unusable.iter().any(|variable| added_or_removed.contains(&variable.name)) {
+            launch.warn_about_skipped(out);
+            out.say("the new values cannot be passed; restart cancelled");
+        } else {
+            out.say("the new values were rolled back; restart cancelled");
+        }
+        unusable = now_unusable;
     }
 }
 
@@ -134,8 +150,16 @@ async fn read_launch(
     Launch::read_again(edge, arguments, held, &health.failed).await
 }
 
-/// Lists the variables whose value has changed. New and deleted secrets do not count: they take effect at the
-/// next start.
+/// Lists the names that only one of `held` and `now` has. A value in `unusable` is not worth a restart.
+fn list_added_and_removed(held: &[Variable], now: &[Variable], unusable: &[Variable]) -> Vec<String> {
+    let is_unusable = |new: &Variable| unusable.iter().any(|known| known.name == new.name && known.tag == new.tag);
+    let before: BTreeSet<_> = held.iter().map(|variable| &variable.name).collect();
+    let after = now.iter().filter(|variable| before.contains(&variable.name) || !is_unusable(variable));
+    let after = after.map(|variable| &variable.name).collect();
+    before.symmetric_difference(&after).map(|name| (*name).clone()).collect()
+}
+
+/// Lists the variables whose value has changed.
 fn list_changed<'a>(held: &'a [Variable], now: &[Variable]) -> Vec<&'a str> {
     let has_changed =
         |before: &&Variable| find_variable(now, &before.name).is_some_and(|after| after.tag != before.tag);

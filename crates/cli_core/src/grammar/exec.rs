@@ -22,8 +22,11 @@ pub struct ExecArgs {
     /// Delay each restart by a random time up to this long, so that machines do not all restart together
     #[arg(long, value_name = "D", default_value = "30s", value_parser = parse_duration)]
     pub spread: Duration,
-    /// During a rollout, run this shell command with the same variables to test the service. If it keeps failing, the
-    /// new value is rolled back. Requires `--on-change restart`
+    /// Also restart when a variable is added or removed. Requires `--on-change restart`
+    #[arg(long)]
+    pub all_changes: bool,
+    /// After each start, run this shell command with the same variables to test the service. If it keeps failing,
+    /// `doctor` reports that, and a rollout is rolled back. Requires `--on-change restart`
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
     #[command(flatten)]
