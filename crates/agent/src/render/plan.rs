@@ -68,8 +68,8 @@ pub(super) struct Target {
     /// Example: `["systemctl", "try-reload-or-restart", "shop"]`
     #[serde(default)]
     pub(super) on_change: Vec<String>,
-    /// During a rollout, this command is repeated to test the service. If it does not pass within
-    /// `file.on_change_timeout`, the new value is rolled back.
+    /// This command tests the service during a rollout and, with `--watch`, after each change. If it does not pass within
+    /// `file.on_change_timeout`, `doctor` reports that, and a rollout is rolled back.
     ///
     /// Example: `["curl", "-fsS", "http://localhost:8080/health"]`
     #[serde(default)]

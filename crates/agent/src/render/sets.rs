@@ -3,6 +3,7 @@
 //! A *pass* renders all files once. The `on_change` commands that one pass triggers run sequentially, in the order of
 //! the configuration. A slow command does not delay commands that another pass triggered, or the writing of other file
 //! sets. While a set has rollout candidates, its health checks run after its commands, and then repeatedly.
+//! Otherwise, with `--watch`, they run after each change until they pass. Their failure is then only reported.
 
 use std::{
     fs,
@@ -16,7 +17,7 @@ use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use runtime::follow::Cause;
 use tokio::time::{Instant, timeout_at};
 use types::{Backoff, join_first};
-use wire::v1;
+use wire::v1::{self, ReaderProblem};
 
 use super::{
     RETRY,
@@ -79,11 +80,19 @@ struct Reload<'a> {
     checks: Vec<&'a [String]>,
     /// When the checks last passed. `None` if they have failed since, or have not run with the files' content.
     checked_at: Option<Instant>,
+    /// Set until the checks have passed with the files' content, if `render` keeps running.
+    verification: Option<Verification>,
     files: Vec<&'a Target>,
     set: usize,
     /// The number of the rendering pass that made the command due, or `None` if the command is not due.
     due_since: Option<u64>,
     is_running: bool,
+    retry: RetryState,
+}
+
+struct Verification {
+    since: Instant,
+    /// Has a failure once the checks have had their time to pass.
     retry: RetryState,
 }
 
@@ -94,12 +103,15 @@ enum Task {
     AwaitChecks,
     /// Run the checks once more.
     Probe,
+    /// Run the checks once, outside a rollout.
+    Verify,
 }
 
 struct Finished {
     /// The index in `Sets::reloads`.
     number: usize,
     task: Task,
+    has_checked: bool,
     result: Result<(), String>,
 }
 
@@ -121,7 +133,10 @@ impl<'a> Sets<'a> {
         is_watching: bool,
     ) -> Self {
         let sets: Vec<_> = plan.group_files().into_iter().map(FileSet::new).collect();
-        let reloads = list_reloads(&sets);
+        let mut reloads = list_reloads(&sets);
+        for reload in &mut reloads {
+            reload.require_verification(is_watching);
+        }
 
         let running = FuturesUnordered::new();
         let reports = FuturesUnordered::new();
@@ -206,7 +221,8 @@ impl<'a> Sets<'a> {
         for (number, set) in self.sets.iter_mut().enumerate() {
             let reloads: Vec<_> = self.reloads.iter().filter(|reload| reload.set == number).collect();
             let is_pending = reloads.iter().any(|reload| reload.due_since.is_some() || reload.retry.failure.is_some());
-            if set.retry.failure.is_none() && !is_pending {
+            let is_unverified = reloads.iter().any(|reload| reload.verification.is_some());
+            if set.retry.failure.is_none() && !is_pending && !is_unverified {
                 set.working = Some(set.written.tags.clone());
             }
 
@@ -224,7 +240,15 @@ impl<'a> Sets<'a> {
         }
 
         report.untried_tags = report.tags.iter().copied().filter(|tag| !tried.contains(tag)).collect();
+        report.set_problem(self.find_problem());
         report
+    }
+
+    fn find_problem(&self) -> ReaderProblem {
+        if self.sets.iter().any(|set| set.retry.failure.is_some()) {
+            return ReaderProblem::WriteFailing;
+        }
+        self.reloads.iter().find_map(Reload::find_problem).unwrap_or(ReaderProblem::Unspecified)
     }
 
     /// Reports `candidates` to the edge as failed. If the report is lost, the next failure repeats it.
@@ -367,6 +391,7 @@ impl<'a> Sets<'a> {
                 reload.due_since = Some(self.passes);
                 reload.retry.retry_at = None;
                 reload.checked_at = None;
+                reload.require_verification(self.is_watching);
             }
         }
     }
@@ -393,8 +418,12 @@ impl<'a> Sets<'a> {
         }
 
         let has_candidates = !self.sets[reload.set].written.candidates.is_empty();
-        if reload.checks.is_empty() || !has_candidates || reload.retry.failure.is_some() {
+        if reload.checks.is_empty() || reload.retry.failure.is_some() {
             return None;
+        }
+        if !has_candidates {
+            let retry_at = reload.verification.as_ref()?.retry.retry_at;
+            return retry_at.is_none_or(|at| at <= Instant::now()).then_some(Task::Verify);
         }
         match reload.checked_at {
             None => Some(Task::AwaitChecks),
@@ -409,10 +438,10 @@ impl<'a> Sets<'a> {
 
         // After a failure, the checks also show whether the old values work.
         let is_rolling_out = !self.sets[reload.set].written.candidates.is_empty() || self.suspects.has_any_for(number);
-        let checks = if is_rolling_out { reload.checks.clone() } else { Vec::new() };
+        let checks = if is_rolling_out || task == Task::Verify { reload.checks.clone() } else { Vec::new() };
         let words = if task == Task::Reload { reload.words } else { &[] };
         let limit = Target::command_timeout(&reload.files);
-        let patience = if task == Task::Probe { Duration::ZERO } else { limit };
+        let patience = if matches!(task, Task::Probe | Task::Verify) { Duration::ZERO } else { limit };
         let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
         let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_marker(target)).collect();
 
@@ -422,13 +451,19 @@ impl<'a> Sets<'a> {
                 result = run_checks(&checks, patience).await;
             }
             drop(locks);
-            Finished { number, task, result }
+            Finished { number, task, has_checked: !checks.is_empty(), result }
         }));
     }
 
-    fn handle_command_exit(&mut self, Finished { number, task, result }: Finished) {
+    fn handle_command_exit(&mut self, Finished { number, task, has_checked, result }: Finished) {
         let reload = &mut self.reloads[number];
         reload.is_running = false;
+        if task == Task::Verify || (has_checked && result.is_ok()) {
+            reload.record_verification(&result, self.out);
+        }
+        if task == Task::Verify {
+            return;
+        }
         reload.checked_at = result.is_ok().then(Instant::now);
 
         // One failed check only interrupts the soak time.
@@ -506,12 +541,52 @@ impl<'a> Reload<'a> {
             words,
             checks: Vec::new(),
             checked_at: None,
+            verification: None,
             files: Vec::new(),
             set,
             due_since: None,
             is_running: false,
             retry: RetryState::NONE,
         }
+    }
+
+    /// A known failure stays until the checks pass.
+    fn require_verification(&mut self, is_watching: bool) {
+        if is_watching && !self.checks.is_empty() {
+            let earlier = self.verification.take().map_or(RetryState::NONE, |verification| verification.retry);
+            let retry = RetryState { backoff: RETRY, retry_at: None, ..earlier };
+            self.verification = Some(Verification { since: Instant::now(), retry });
+        }
+    }
+
+    fn record_verification(&mut self, result: &Result<(), String>, out: Output) {
+        let Some(Verification { since, retry }) = &mut self.verification else { return };
+        let names = name_files(self.files.iter().copied());
+
+        match result {
+            Ok(()) => {
+                if retry.clear() {
+                    out.warn(&format!("the check for {names} passes again"));
+                }
+                self.verification = None;
+            }
+            Err(reason) if since.elapsed() >= Target::command_timeout(&self.files) => {
+                retry.record(Failure::failed(format!("{names} may not work: {reason}")));
+                retry.warn_once(out);
+            }
+            Err(_) => retry.retry_at = Some(Instant::now() + CHECK_INTERVAL),
+        }
+    }
+
+    fn find_problem(&self) -> Option<ReaderProblem> {
+        if self.retry.failure.is_some() {
+            return Some(if self.words.is_empty() {
+                ReaderProblem::CheckFailing
+            } else {
+                ReaderProblem::ReloadFailing
+            });
+        }
+        self.verification.as_ref()?.retry.failure.as_ref().map(|_| ReaderProblem::CheckFailing)
     }
 
     fn is_unchecked(&self) -> bool {
