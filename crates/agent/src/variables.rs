@@ -349,6 +349,13 @@ pub(crate) fn parse_path(path: &str) -> v1::Wanted {
     }
 }
 
+/// Finds the entry that a lookup of `wanted` reads.
+pub(crate) fn find_source<'a>(listed: &'a v1::ListBoundReply, wanted: &v1::Wanted) -> Option<&'a v1::Bound> {
+    let as_variable = || resolve(listed).get(&wanted.binding)?.passed_source().map(|source| source.secret);
+    let is_named = |entry: &&v1::Bound| entry.binding == wanted.binding && entry.secret == wanted.secret;
+    listed.bound.iter().find(is_named).or_else(as_variable)
+}
+
 fn find_by_path<'a>(bound: &'a [v1::Bound], path: &str) -> Option<&'a v1::Bound> {
     let v1::Wanted { binding, secret, .. } = parse_path(path);
     bound.iter().find(|entry| entry.binding == binding && entry.secret == secret)

@@ -10,12 +10,15 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, StatusCode, header};
 use serde::{Deserialize, de::DeserializeOwned};
+use tokio::time::{Instant, sleep_until};
 use zeroize::Zeroizing;
 
 use crate::http::{HttpClient, TrustError, describe_error};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// How long a request may wait in all while the server responds with 429.
+const THROTTLED_MAX: Duration = Duration::from_secs(30);
 /// An error shows this many characters of the server's message.
 const MESSAGE_CHARS_MAX: usize = 500;
 
@@ -69,6 +72,17 @@ impl KubernetesError {
     pub fn confirms_absence_of(&self, name: &str) -> bool {
         matches!(self, Self::Rejected { code: StatusCode::NOT_FOUND, status } if status.details.name == name)
     }
+
+    /// Whether the object has changed since the `resourceVersion` in the request.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Rejected { code: StatusCode::CONFLICT, .. })
+    }
+}
+
+struct Response {
+    code: StatusCode,
+    retry_after: Duration,
+    body: Bytes,
 }
 
 impl KubernetesApi {
@@ -108,20 +122,34 @@ impl KubernetesApi {
             .body(Full::new(body))
             .map_err(|error| self.fail(error))?;
 
-        let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(request));
-        let (code, body) =
-            exchange.await.map_err(|_| self.fail(format!("no response within {RESPONSE_TIMEOUT:?}")))??;
-        if !code.is_success() {
-            return Err(KubernetesError::Rejected { code, status: serde_json::from_slice(&body).unwrap_or_default() });
+        let started = Instant::now();
+        loop {
+            let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(request.clone()));
+            let Response { code, retry_after, body } =
+                exchange.await.map_err(|_| self.fail(format!("no response within {RESPONSE_TIMEOUT:?}")))??;
+
+            if code.is_success() {
+                return Ok(body);
+            }
+            if code != StatusCode::TOO_MANY_REQUESTS || started.elapsed() + retry_after > THROTTLED_MAX {
+                return Err(KubernetesError::Rejected {
+                    code,
+                    status: serde_json::from_slice(&body).unwrap_or_default(),
+                });
+            }
+            sleep_until(Instant::now() + retry_after).await;
         }
-        Ok(body)
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes), KubernetesError> {
+    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response, KubernetesError> {
         let response = self.client.request(request).await.map_err(|error| self.fail(describe_error(&error)))?;
         let code = response.status();
+        let seconds =
+            response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+        let retry_after = Duration::from_secs(seconds.unwrap_or(1).max(1).into());
+
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-        Ok((code, body.map_err(|error| self.fail(error))?.to_bytes()))
+        Ok(Response { code, retry_after, body: body.map_err(|error| self.fail(error))?.to_bytes() })
     }
 
     fn fail(&self, reason: impl ToString) -> KubernetesError {

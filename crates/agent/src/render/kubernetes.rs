@@ -3,18 +3,19 @@
 //! **Invariants**
 //! 1. A Secret is written only once all its keys were read. So an unreachable edge or a missing value leaves it as it
 //!    is. An error blocks only its own Secret.
-//! 2. Only a Secret that `render` created for the same consumer is changed.
+//! 2. Only a Secret that is annotated with the same consumer is changed, and only the keys of `render` are removed.
 //! 3. A rollout's candidate is not written before it is promoted. Pods on all machines share a Secret, so it would
 //!    reach beyond its stage. The edge is told that the candidate is untried.
 
+mod managed_fields;
 mod writer;
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{cell::Cell, fs, path::PathBuf, time::Duration};
 
 use cli_core::{Failure, Output, Session};
 use runtime::follow::Cause;
 use tokio::time::Instant;
-use types::Position;
+use types::{Position, join_first};
 use wire::v1;
 
 use self::writer::{Keys, SecretWriter};
@@ -34,6 +35,14 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a failed write is retried, and an unchanged Secret is checked for edits by others.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
+/// This many repairs within [`REPAIRS_PERIOD`] show that another writer wants other content.
+const REPAIRS_MAX: usize = 3;
+const REPAIRS_PERIOD: Duration = Duration::from_secs(300);
+/// The conflict with another writer counts as over after this long without a repair.
+const CONFLICT_ENDS_AFTER: Duration = Duration::from_secs(60);
+const KEYS_NAMED: usize = 10;
+/// How often the values are read again because a rollout has begun or ended meanwhile.
+const RENDERINGS_MAX: usize = 5;
 
 /// A file that exists while all Secrets are current, for the pod's readiness probe.
 pub(super) struct SyncedMarker(PathBuf);
@@ -57,11 +66,20 @@ struct SyncedSecret<'a> {
     out: Output,
     /// The variables of the last rendering, if the configuration lists no keys.
     variables: Option<Vec<Variable>>,
-    /// Why other variables were left out of the last rendering.
+    /// Why other variables were left out of the last rendering, or got another name.
     skipped: Vec<String>,
     /// The tags of the values that the Secret is known to hold.
     written: Option<Vec<u64>>,
+    /// The [`Keys::hash`] of what was last written. Having to write the same again is a repair.
+    written_hash: Option<[u8; 32]>,
+    /// The repairs within [`REPAIRS_PERIOD`], oldest first.
+    repairs: Vec<Repair>,
     failure: Option<Failure>,
+}
+
+struct Repair {
+    at: Instant,
+    keys: String,
 }
 
 /// The result of reading a Secret's values from the edge.
@@ -132,9 +150,16 @@ async fn follow_changes(
         let poll = following.next(async || {
             let is_verifying = verified_at.elapsed() >= VERIFY_INTERVAL;
             let result = update_secrets(edge, &mut secrets, &mut renderings, is_verifying).await;
-            if result.is_err() {
+            if let Err(failure) = &result {
                 marker.set(false);
-            } else if is_verifying {
+                // An edge that is down leaves the last values in force. One that denies access does not.
+                if is_verifying && failure.is_transient() {
+                    for (secret, rendering) in secrets.iter_mut().zip(&renderings) {
+                        secret.write_and_warn(rendering).await;
+                    }
+                }
+            }
+            if is_verifying {
                 verified_at = Instant::now();
             }
             result
@@ -170,12 +195,27 @@ fn describe_use(secrets: &[SyncedSecret<'_>], renderings: &[Rendering]) -> v1::R
 
     let tags: Vec<_> = written.chain(withheld).collect();
     let partial = secrets.iter().any(|secret| secret.written.is_none());
-    v1::ReportUseRequest { untried_tags: tags.clone(), tags, partial, ..Default::default() }
+    let mut report = v1::ReportUseRequest { untried_tags: tags.clone(), tags, partial, ..Default::default() };
+    if secrets.iter().any(|secret| secret.failure.is_some()) {
+        report.set_problem(v1::ReaderProblem::WriteFailing);
+    }
+    report
 }
 
 impl<'a> SyncedSecret<'a> {
     fn new(target: &'a SecretTarget, edge: &'a EdgeReader, writer: &'a SecretWriter, out: Output) -> Self {
-        Self { target, edge, writer, out, variables: None, skipped: Vec::new(), written: None, failure: None }
+        Self {
+            target,
+            edge,
+            writer,
+            out,
+            variables: None,
+            skipped: Vec::new(),
+            written: None,
+            written_hash: None,
+            repairs: Vec::new(),
+            failure: None,
+        }
     }
 
     fn list_configured_sources(&self) -> Vec<Source> {
@@ -202,6 +242,30 @@ impl<'a> SyncedSecret<'a> {
 
     /// Reads the Secret's values. Fails if the call to the edge fails, or if a template is wrong at startup.
     async fn render(&mut self, listed: &v1::ListBoundReply, is_startup: bool) -> Result<Rendering, Failure> {
+        let mut listed = listed.clone();
+        for _ in 0..RENDERINGS_MAX {
+            let reads_previous = Cell::new(false);
+            let rendering = self.render_listed(&listed, &reads_previous, is_startup).await?;
+            if !reads_previous.get() {
+                return Ok(rendering);
+            }
+
+            // The previous versions were chosen from the list, so it must still hold.
+            let newer = self.edge.list_bound().await?;
+            if newer.bound == listed.bound {
+                return Ok(rendering);
+            }
+            listed = newer;
+        }
+        Err(Failure::with_kind(wire::ErrorKind::Busy, "the secrets kept changing while being read"))
+    }
+
+    async fn render_listed(
+        &mut self,
+        listed: &v1::ListBoundReply,
+        reads_previous: &Cell<bool>,
+        is_startup: bool,
+    ) -> Result<Rendering, Failure> {
         let mut skipped = Vec::new();
         let sources = self.choose_sources(listed, &mut skipped);
         let chosen = sources.as_deref().unwrap_or_default();
@@ -209,7 +273,13 @@ impl<'a> SyncedSecret<'a> {
 
         let mut withheld: Vec<Candidate> = Vec::new();
         let (contents, basis) = loop {
-            let avoid = |wanted| withheld.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted);
+            let avoid = |wanted: v1::Wanted| {
+                if wanted.which.is_some() {
+                    reads_previous.set(true);
+                    return choose_settled_previous(listed, wanted);
+                }
+                withheld.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted)
+            };
             let (contents, basis) = contents::render_all(self.edge, chosen, listed.clone(), avoid).await?;
 
             let is_new = |candidate: &&Candidate| withheld.iter().all(|known| known.tag != candidate.tag);
@@ -242,6 +312,7 @@ impl<'a> SyncedSecret<'a> {
 
         let choice = variables::choose(listed, &Selection::default(), self.variables.as_deref())?;
         skipped.extend(choice.skipped.into_iter().chain(choice.contested));
+        skipped.extend(choice.variables.iter().filter_map(explain_new_name));
         let to_source = |variable: &Variable| Source {
             label: variable.name.clone(),
             secret: Some(variable.path()),
@@ -287,19 +358,36 @@ impl<'a> SyncedSecret<'a> {
     async fn write(&mut self, rendering: &Rendering) {
         let name = self.writer.name_secret(self.target);
         let result = match &rendering.keys {
-            Ok(keys) => self.writer.write(self.target, keys, rendering.position).await,
+            Ok(keys) => self.write_keys(keys, rendering).await,
             Err(failure) => Err(failure.clone()),
         };
+        self.failure = result.err().map(|failure| failure.prefixed(&format!("cannot update {name}: ")));
+    }
 
-        match result {
-            Ok(has_changed) => {
-                if has_changed {
-                    self.out.say(&format!("wrote {name}"));
-                }
-                self.written = Some(rendering.basis.files.iter().flat_map(|file| file.tags.clone()).collect());
-                self.failure = None;
+    async fn write_keys(&mut self, keys: &Keys, rendering: &Rendering) -> Result<(), Failure> {
+        let name = self.writer.name_secret(self.target);
+        let changed = self.writer.write(self.target, keys, rendering.position).await?;
+        self.written = Some(rendering.basis.files.iter().flat_map(|file| file.tags.clone()).collect());
+
+        let hash = keys.hash();
+        let is_repair = self.written_hash.replace(hash) == Some(hash);
+        match changed {
+            Some(changed) if is_repair => {
+                let keys =
+                    if changed.is_empty() { "its metadata".to_owned() } else { join_first(&changed, KEYS_NAMED) };
+                self.out.warn(&format!("repaired {name}: {keys}"));
+                self.repairs.push(Repair { at: Instant::now(), keys });
             }
-            Err(failure) => self.failure = Some(failure.prefixed(&format!("cannot update {name}: "))),
+            Some(_) => self.out.say(&format!("wrote {name}")),
+            None => {}
+        }
+
+        self.repairs.retain(|repair| repair.at.elapsed() < REPAIRS_PERIOD);
+        match self.repairs.last() {
+            Some(last) if self.repairs.len() >= REPAIRS_MAX && last.at.elapsed() < CONFLICT_ENDS_AFTER => {
+                Err(Failure::failed(format!("another writer keeps changing {}", last.keys)))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -315,6 +403,30 @@ impl<'a> SyncedSecret<'a> {
             (None, None) => {}
         }
     }
+}
+
+/// At an edge that serves a candidate, the previous value is the one that the candidate would replace. This selects the
+/// previous value of all other edges instead.
+fn choose_settled_previous(listed: &v1::ListBoundReply, wanted: v1::Wanted) -> v1::Wanted {
+    let version = match variables::find_source(listed, &wanted).and_then(|entry| entry.settled_previous) {
+        None => return wanted,
+        // No secret has this version, so the lookup fails as it does without a previous one.
+        Some(0) => u64::MAX,
+        Some(version) => version,
+    };
+    v1::Wanted { which: Some(v1::wanted::Which::Version(version)), ..wanted }
+}
+
+/// A chart may ask for a key such as `admin-password`, which is no variable's name.
+fn explain_new_name(variable: &Variable) -> Option<String> {
+    let original = if variable.secret.is_empty() { &variable.binding } else { &variable.secret };
+    if *original == variable.name {
+        return None;
+    }
+    Some(format!(
+        "{original} becomes the key {}: to keep its name, list it in [[kubernetes_secret.key]]",
+        variable.name
+    ))
 }
 
 fn read_position(listed: &v1::ListBoundReply) -> Position {
