@@ -18,6 +18,7 @@ pub mod dashboard;
 pub mod dev;
 pub mod domains;
 pub mod fleet;
+pub mod holders;
 pub mod manual;
 pub mod matrix;
 pub mod private_keys;

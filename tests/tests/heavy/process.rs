@@ -3,6 +3,7 @@
 mod benches;
 mod canary;
 mod client_only;
+mod holders;
 mod hostile;
 mod packages;
 mod rendering;

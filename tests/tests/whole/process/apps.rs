@@ -2,6 +2,8 @@
 
 mod agreement;
 mod dashboard;
+mod evidence;
+mod failing;
 
 use serde_json::json;
 use tests::{
