@@ -152,6 +152,7 @@ async fn heavy_redis_tests_the_database_and_needs_a_file() {
         fixture.spawn("bare", &format!("{server:?} --bind 127.0.0.1 --port {port} --user rotator on '>admin' +@all"));
     until("Redis", async || if fixture.read("bare.log").contains("Ready") { Ok(()) } else { Err(String::new()) }).await;
 
+    fixture.set_template(&format!("redis://{{user}}:{{password}}@127.0.0.1:{port}/0"));
     let reset = "cinnabar rotator disable shop/DATABASE_URL; cinnabar rotator enable shop/DATABASE_URL --every 30d";
     let rotate = format!("{reset}; {ROTATE}; REDIS_NODES=127.0.0.1:{port} {RUN} --once");
     assert!(fixture.expect(1, &rotate).await.contains("start it with a configuration file"));

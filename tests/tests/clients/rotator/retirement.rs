@@ -19,14 +19,18 @@ async fn start_rotated() -> (Fixture, Process) {
 async fn user_of_a_rare_job_is_locked_and_can_be_unlocked() {
     let (fixture, _rotator) = start_rotated().await;
     let job = r#"psql "$(<job.url)" -c ''"#;
-    fixture.run(&format!("{FETCH} >job.url; {ROTATE} --wait")).await;
+    fixture.run(&format!("{FETCH} >job.url; {ROTATE} --wait; {FETCH} >service.url")).await;
+    let service = fixture.spawn("service", r#"psql "$(<service.url)""#);
     let old = text(&fixture.wait_for_users("current locked", &["one more interval"]).await["users"][1], "name");
     assert!(fixture.expect(2, job).await.contains("not permitted to log in"));
     assert!(!fixture.run("cinnabar doctor --all --format json || true").await.contains("old_user_waiting"));
 
     // Each command returns only when the user can log in.
+    drop(service);
     fixture.run(&format!("cinnabar secret rollback shop/DATABASE_URL 2; {job}")).await;
+    let service = fixture.spawn("service", r#"psql "$(<job.url)""#);
     let newer = text(&fixture.wait_for_users("locked current", &[]).await["users"][0], "name");
+    drop(service);
     fixture.run(&format!("cinnabar rotator keep shop/DATABASE_URL {newer}")).await;
     let can_log_in = format!("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = '{newer}'\"");
     assert_eq!(fixture.run(&can_log_in).await, "t\n");
@@ -107,9 +111,9 @@ async fn heavy_recipe_without_lock_revokes_one_interval_later() {
 #[tokio::test(flavor = "multi_thread")]
 async fn uncertain_holder_keeps_a_user_only_under_a_released_schedule() {
     let fixture = Fixture::start("none", 1, 1).await;
-    let recipe = "case $0 in create) touch keys/$1 ;; list) ls keys | sed 's/$/ 0/' ;; esac";
+    let recipe = "case $0 in create) touch keys/$1 ;; list) ls keys | sed 's/$/ 0/'; cat sessions ;; esac";
     fixture.set_recipe(&["sh", "-c", recipe]);
-    fixture.run("mkdir keys; cinnabar rotator disable shop/DATABASE_URL").await;
+    fixture.run("mkdir keys; touch sessions; cinnabar rotator disable shop/DATABASE_URL").await;
 
     let secret = v1::SecretRef { account: "shop".into(), store: "shop".into(), secret: "DATABASE_URL".into() };
     let schedule = v1::RotatorSchedule { every_ms: 3_600_000, overlap_ms: 1000, ..Default::default() };
@@ -122,7 +126,10 @@ async fn uncertain_holder_keeps_a_user_only_under_a_released_schedule() {
     fixture.run(&format!("{FETCH}; {ROTATE} --wait")).await;
     fixture.wait_for_users("current old", &["the quiet period", "may still hold it"]).await;
 
+    // The value was read, so silence counts only once the database has shown a session.
     fixture.run(ENABLE).await;
+    let group = fixture.wait_for_users("current old", &["a first session of any user"]).await;
+    fixture.write("sessions", &format!("{} 1\n", text(&group["users"][0], "name")));
     fixture.wait_for_users("current unused", &[]).await;
 }
 
