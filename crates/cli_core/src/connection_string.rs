@@ -37,14 +37,26 @@ pub struct ConnectionString {
     ports: Vec<String>,
     /// By a description such as `the option sslmode`.
     parts: BTreeMap<String, String>,
+    /// If there are any, a login counts only if it contains one of them.
+    placeholders: &'static [&'static str],
     has_login: bool,
 }
 
 impl ConnectionString {
     /// Returns `None` if the text has none of the known forms, or no login.
-    pub fn parse(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
+        Self::parse_with(text, &[])
+    }
+
+    /// Reads only the addresses at which the template's own `{user}` or `{password}` logs in. The rotator sends its
+    /// password to each, so the address of another service with a login of its own must not be among them.
+    pub fn parse_template(template: &str) -> Option<Self> {
+        Self::parse_with(template, &["{user}", "{password}"])
+    }
+
+    fn parse_with(text: &str, placeholders: &'static [&'static str]) -> Option<Self> {
         let text = text.trim();
-        let mut parsed = Self::default();
+        let mut parsed = Self { placeholders, ..Self::default() };
         let is_scheme =
             |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-_.:".contains(&byte));
 
@@ -54,8 +66,8 @@ impl ConnectionString {
         } else if let Some((scheme, rest)) = text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) {
             parsed.add_url(rest);
             parsed.set_form(scheme);
-        } else if let Some((_, rest)) = text.rsplit_once("@tcp(") {
-            parsed.add_url(&format!("@{}", rest.replacen(')', "", 1)));
+        } else if let Some((login, rest)) = text.rsplit_once("@tcp(") {
+            parsed.add_url(&format!("{}@{}", login.replace(['?', ';', '/'], ""), rest.replacen(')', "", 1)));
             parsed.set_form("DSN");
         } else {
             parsed.add_keywords(text);
@@ -84,6 +96,10 @@ impl ConnectionString {
         servers
     }
 
+    fn is_wanted_login(&self, login: &str) -> bool {
+        self.placeholders.is_empty() || self.placeholders.iter().any(|placeholder| login.contains(placeholder))
+    }
+
     fn set_form(&mut self, form: &str) {
         self.parts.insert("the scheme or format".to_owned(), form.to_owned());
     }
@@ -95,7 +111,7 @@ impl ConnectionString {
         let has_port = |(_, port): (&str, &str)| port.starts_with(|first: char| first.is_ascii_digit());
         let is_address = start.contains('/') || start.rsplit_once(':').is_none_or(has_port);
         let login_end = start.rfind('@').or(if is_address { None } else { rest.rfind('@') });
-        self.has_login |= login_end.is_some();
+        self.has_login |= login_end.is_some_and(|end| self.is_wanted_login(&rest[..end]));
 
         let rest = &rest[login_end.map_or(0, |end| end + 1)..];
         let (target, options) = rest.split_once(['?', ';']).unwrap_or((rest, ""));
@@ -131,12 +147,17 @@ impl ConnectionString {
 
     /// An object's address counts only beside a login, because a configuration may name other services too.
     fn add_object(&mut self, path: &str, members: &Map<String, Value>) {
-        let has_login = members.keys().any(|key| is_login_key(key));
+        let has_login = members
+            .iter()
+            .any(|(key, value)| is_login_key(key) && self.is_wanted_login(value.as_str().unwrap_or_default()));
+        let placeholders = self.placeholders;
         for (key, value) in members {
             let full_key = format!("{path}{key}");
             if let Value::Object(inner) = value {
                 self.add_object(&format!("{full_key}."), inner);
-            } else if let Some(inner) = value.as_str().filter(|_| !is_login_key(key)).and_then(Self::parse) {
+            } else if let Some(inner) =
+                value.as_str().filter(|_| !is_login_key(key)).and_then(|text| Self::parse_with(text, placeholders))
+            {
                 self.has_login = true;
                 self.servers.extend(inner.list_all_servers());
                 self.parts.extend(inner.parts.into_iter().map(|(name, part)| (format!("{name} of {full_key}"), part)));
@@ -155,7 +176,7 @@ impl ConnectionString {
     fn add_part(&mut self, key: &str, value: &str) {
         let lower = key.to_ascii_lowercase();
         if is_login_key(key) {
-            self.has_login = true;
+            self.has_login |= self.is_wanted_login(value);
         } else if HOST_KEYS.contains(&lower.as_str()) {
             self.add_hosts(value);
         } else if lower == "port" {
@@ -265,10 +286,14 @@ mod tests {
             ("cache:6380,user={user},password={password},ssl=true", "cache:6380"),
             (r#"{"db": {"host": "db", "port": 5433, "password": "{password}"}, "smtp": {"host": "mail"}}"#, "db:5433"),
             (r#"{"url": "redis://{user}:{password}@cache", "docs": "https://example.com"}"#, "cache:"),
+            (r#"{"db": "redis://{user}:{password}@cache", "sentry": "https://key@sentry/1"}"#, "cache:"),
+            (r#"{"db": {"host": "db", "user": "{user}"}, "smtp": {"host": "mail", "password": "fixed"}}"#, "db:"),
+            ("amqp://guest:guest@queue", ""),
             ("https://example.com/no-login", ""),
             ("{password}", ""),
         ] {
-            let servers = ConnectionString::parse(template).map(|parsed| parsed.list_servers()).unwrap_or_default();
+            let servers =
+                ConnectionString::parse_template(template).map(|parsed| parsed.list_servers()).unwrap_or_default();
             let servers: Vec<_> = servers.iter().map(|Server { host, port }| format!("{host}:{port}")).collect();
             assert_eq!(servers.join(" "), expected, "{template}");
         }

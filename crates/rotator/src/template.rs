@@ -31,14 +31,17 @@ pub(crate) fn split_url(template: &str) -> Option<[&str; 3]> {
 
 /// Lists the servers that the templates name, as `HOST:PORT` with a port that may be empty.
 pub(crate) fn list_servers(templates: &BTreeMap<String, String>) -> BTreeSet<String> {
-    // A group may have a secret for each part, such as `DB_HOST` and `DB_PORT`.
-    let find_part = |ending: &str| {
-        let found = templates.iter().find(|(name, _)| name.to_ascii_uppercase().ends_with(ending));
-        found.map_or("", |(_, template)| template.trim())
-    };
-    let separate = format!("host={} port={} user=any", find_part("HOST"), find_part("PORT"));
+    let mut with_login: Vec<String> = templates.values().cloned().collect();
 
-    let parsed = templates.values().chain([&separate]).filter_map(|template| ConnectionString::parse(template));
+    // A group may have a secret for each part, such as `DB_HOST` or `DB_URL` beside `DB_PASSWORD`.
+    for name in templates.iter().filter(|(_, template)| template.trim() == "{password}").map(|(name, _)| name) {
+        let Some(prefix) = name.strip_suffix("PASSWORD") else { continue };
+        let find_part = |ending| templates.get(&format!("{prefix}{ending}")).map_or("", |template| template.trim());
+        with_login.push(format!("host={} port={} password={{password}}", find_part("HOST"), find_part("PORT")));
+        with_login.push(format!("{};password={{password}}", find_part("URL")));
+    }
+
+    let parsed = with_login.iter().filter_map(|template| ConnectionString::parse_template(template));
     parsed.flat_map(|parsed| parsed.list_servers()).map(|Server { host, port }| format!("{host}:{port}")).collect()
 }
 
@@ -50,12 +53,15 @@ mod tests {
     fn servers_come_from_all_templates() {
         let templates = [
             ("DB_HOST", "third"),
+            ("DB_PASSWORD", "{password}"),
             ("DB_PORT", "3"),
+            ("DB_URL", "jdbc:postgresql://z-fourth/shop"),
+            ("SMTP_HOST", "mail"),
             ("READ_URL", "postgres://{user}:{password}@first,second:2/shop"),
             ("URL", "postgres://{user}:{password}@first/shop"),
         ];
         let templates = templates.map(|(name, template)| (name.to_owned(), template.to_owned())).into();
-        assert_eq!(Vec::from_iter(list_servers(&templates)), ["first:", "second:2", "third:3"]);
+        assert_eq!(Vec::from_iter(list_servers(&templates)), ["first:", "second:2", "third:3", "z-fourth:"]);
     }
 
     #[test]
