@@ -7,6 +7,7 @@ mod sessions;
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     fmt::Display,
     time::Duration,
 };
@@ -53,6 +54,8 @@ pub(crate) struct Rotator<'a> {
     watch: RefCell<Watch>,
     /// Why the last sample or listing was of no use. The next round reports it.
     sample_error: Cell<Option<RotatorError>>,
+    /// The users that this process has created, and whose passwords it has given to nobody.
+    unpublished: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Rotator<'a> {
@@ -78,6 +81,7 @@ impl<'a> Rotator<'a> {
             can_check: Cell::default(),
             watch: RefCell::default(),
             sample_error: Cell::default(),
+            unpublished: RefCell::default(),
             recipe: Recipe { group, time_limit: config.recipe_timeout, is_urgent: false },
         }
     }
@@ -89,10 +93,17 @@ impl<'a> Rotator<'a> {
     /// Takes all rotation steps that are due. Fails if the group still has a problem afterwards.
     pub(crate) async fn run_once(&self) -> Result<(), RotatorError> {
         let record = self.fetch_record().await?;
-        self.run_round(record).await?;
+        let tolerated = match self.run_round(record).await {
+            Err(RotatorError::Unwatched { reason }) => reason,
+            result => result.map(|()| String::new())?,
+        };
 
+        // An unwatched server stops only locks, which need a rotator that keeps running anyway.
         let record = self.fetch_record().await?;
-        if !record.problem.is_empty() {
+        let is_unwatched = |reason: &String| !reason.is_empty() && record.problem.ends_with(reason);
+        if is_unwatched(&tolerated) || is_unwatched(&record.unwatched) {
+            self.out.warn(&self.label(format!("warning: {}", record.problem)));
+        } else if !record.problem.is_empty() {
             return Err(RotatorError::Recorded(record.problem));
         }
         if let Some(user) = record.users.iter().find(|user| is_served(user) && user.missing) {
@@ -158,11 +169,11 @@ impl<'a> Rotator<'a> {
                 break;
             }
         }
-        if let Some(error) = self.sample_error.take() {
-            result = result.and(Err(error));
-        }
         if result.is_ok() && self.can_check.get() {
             result = self.recipe.check().await;
+        }
+        if let Some(error) = self.sample_error.take() {
+            result = result.and(Err(error));
         }
 
         // An empty message clears the recorded error.
@@ -295,7 +306,11 @@ impl<'a> Rotator<'a> {
             || self.recipe.group.is_original_user(user)
             || listing.is_some_and(|listing| listing.contains(user));
         if belongs_to_group {
-            self.recipe.change_user("revoke", user).await?;
+            // An unpublished user has no sessions, so a standby at which they cannot be closed does not matter.
+            let revoked = self.recipe.change_user("revoke", user).await;
+            if !self.unpublished.borrow().contains(user) {
+                revoked?;
+            }
             if self.recipe.is_listed(user).await? {
                 return Err(RotatorError::RevokedUserListed { user: user.to_owned() });
             }
@@ -303,6 +318,7 @@ impl<'a> Rotator<'a> {
         }
 
         self.send(Step::Forget(user.to_owned())).await?;
+        self.unpublished.borrow_mut().remove(user);
         Ok(())
     }
 
@@ -315,10 +331,17 @@ impl<'a> Rotator<'a> {
 
         match self.create_and_publish(&user).await {
             Ok(StepOutcome::Applied) => self.out.say(&self.label(format!("published {user}"))),
-            Ok(StepOutcome::Overtaken) => self.out.say(&self.label(format!("a newer request has replaced {user}"))),
+            Ok(StepOutcome::Overtaken) => {
+                self.out.say(&self.label(format!("a newer request has replaced {user}")));
+                self.unpublished.borrow_mut().insert(user);
+            }
             Err(error) => {
                 self.out.warn(&self.label(error.describe_for_log()));
-                self.send(Step::Abandon(v1::AbandonUser { user, error: error.to_string() })).await?;
+                // A request without a response may have published the user. This step is then overtaken.
+                let abandon = Step::Abandon(v1::AbandonUser { user: user.clone(), error: error.to_string() });
+                if self.send(abandon).await? == StepOutcome::Applied {
+                    self.unpublished.borrow_mut().insert(user);
+                }
             }
         }
         Ok(())
