@@ -29,9 +29,8 @@ use types::{AccountId, NodeId, NodeName, Position, SecretId, UnixMillis};
 
 use crate::{
     CommandBody, RecordError, RolloutDecision, StageCount, State, key,
-    limits::READERS_MAX,
     limits::SELECTED_EDGES_MAX,
-    record::{BoundTo, HealthOutcome, PlanStage, ReaderRecord, RolloutRecord, SelectionRecord},
+    record::{BoundTo, HealthOutcome, PlanStage, RolloutRecord, SelectionRecord},
 };
 
 /// How long a new stage waits for reports from edges that have no known readers. After this time, the leader proceeds
@@ -534,8 +533,6 @@ impl State {
         for node in recorded.iter().flat_map(|reader| &reader.nodes) {
             may_be_used |= self.node(*node)?.is_some_and(|node| node.is_active_control());
         }
-        // A full record may have had no room for a control node.
-        may_be_used |= recorded.len() >= READERS_MAX || recorded.iter().any(ReaderRecord::may_have_more_nodes);
         may_be_used |= edges.iter().filter(|edge| edge.report.is_none()).count() > record.plan.silent_edges as usize;
 
         let is_bound = [BoundTo::Secret(id), BoundTo::Store(record.store)]
