@@ -22,7 +22,7 @@ use super::{
 use crate::{
     candidate::{Candidate, CandidateStatus},
     edge_reader::EdgeReader,
-    variables::parse_path,
+    variables::{find_source, parse_path},
 };
 
 /// Where the content of a file, or of a key in a Kubernetes Secret, comes from.
@@ -57,7 +57,7 @@ pub(super) struct Basis {
 /// The values that went into one file.
 #[derive(Clone, Default)]
 pub(super) struct FileValues {
-    /// The tags of the values, except for values that a template read as `previous`.
+    /// The tags of the values. A value that a template read as `previous` has none of its own.
     pub(super) tags: Vec<u64>,
     pub(super) candidates: Vec<Candidate>,
 }
@@ -119,7 +119,7 @@ pub(super) async fn render_all(
 
         let recognise = |(secret, outcome): (&TemplateSecret, &Result<v1::Found, PublicError>)| {
             if secret.previous {
-                return None;
+                return Some((secret.clone(), (find_tag_for_previous(&basis.listed, &wanted, secret)?, None)));
             }
             let found = outcome.as_ref().ok()?;
             Some((secret.clone(), (found.tag, Candidate::recognise(&build_wanted(secret), found))))
@@ -136,6 +136,20 @@ pub(super) async fn render_all(
         });
         values = Arc::new(read.collect());
     }
+}
+
+/// A reader of only the previous value must not keep an old version from being retired, but it does use the secret. So
+/// it counts as a holder of the current version, unless that is a candidate, which it has not tried.
+fn find_tag_for_previous(
+    listed: &v1::ListBoundReply,
+    wanted: &BTreeSet<TemplateSecret>,
+    secret: &TemplateSecret,
+) -> Option<u64> {
+    if wanted.contains(&TemplateSecret { previous: false, ..secret.clone() }) {
+        return None;
+    }
+    let entry = find_source(listed, &parse_path(&secret.name))?;
+    entry.settled_previous.is_none().then_some(entry.tag)
 }
 
 /// Reads the templates for change detection only.

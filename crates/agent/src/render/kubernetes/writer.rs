@@ -194,7 +194,7 @@ impl SecretWriter {
         Ok((!is_current).then_some(changed))
     }
 
-    /// With `force`, our keys are taken back from whoever has edited them.
+    /// `force` overrides the conflict with another manager that has edited one of our keys.
     async fn apply(&self, path: &str, mut secret: Value, version: &str) -> Result<(), KubernetesError> {
         secret["metadata"]["resourceVersion"] = version.into();
         let path = format!("{path}?fieldManager={MANAGER}&force=true");
