@@ -23,6 +23,7 @@ impl SecretHolder {
             ReaderProblem::Unspecified if !self.restart_blocked => "reports a problem",
             ReaderProblem::Unspecified | ReaderProblem::RestartBlocked => "cannot restart, and keeps its old values",
             ReaderProblem::CheckFailing => "fails its health check",
+            ReaderProblem::StartFailing => "exits with an error after it starts",
             ReaderProblem::WriteFailing => "cannot write a file or Kubernetes Secret",
             ReaderProblem::ReloadFailing => "cannot reload, because its `on_change` command fails",
         }

@@ -139,6 +139,9 @@ pub(super) async fn list(
         let secrets = fetch_matching(client, &store, &filter, deleted, &mut unknown).await?;
         rows.extend(secrets.into_iter().map(SecretRow::from));
     }
+    if !unknown.caveat.is_empty() {
+        session.out.warn(&format!("warning: {}", unknown.caveat));
+    }
     if unknown.count > 0 {
         session.out.warn(&format!("warning: {}", display::holders::describe_unknown_use(&unknown)));
     }
@@ -240,6 +243,7 @@ async fn fetch_matching(
 
 fn add_unknown(all: &mut v1::UnknownUse, more: v1::UnknownUse) {
     all.count += more.count;
+    all.caveat = more.caveat;
     all.secrets.extend(more.secrets);
 
     // One reason for each node is enough. The time in it changes from page to page.

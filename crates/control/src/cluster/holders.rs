@@ -13,10 +13,13 @@ use std::{
 };
 
 use state::{
-    RecordError, State,
-    record::{NodeRecord, NodeRole, SecretRecord, VersionEntry},
+    BoundSecret, RecordError, State,
+    record::{BoundTo, NodeRecord, NodeRole, SecretRecord, VersionEntry},
 };
-use types::{ConsumerRef, KeyDomain, NodeId, Position, SecretId, StoreId, UnixMillis, Version, roughly};
+use types::{
+    ConsumerRef, KeyDomain, NodeId, Position, SecretId, StoreId, UnixMillis, Version, join_first, roughly,
+    variables::Variable,
+};
 use wire::{DENIALS_KEPT, PAGE_MAX, v1};
 
 use self::report::{Cut, Instance, ListedVersion};
@@ -27,12 +30,16 @@ pub(crate) use self::{
 use super::usage_reports::Received;
 use crate::{core::Core, node::recent::RecentChanges};
 
+const INSTANCES_NAMED: usize = 5;
+
 /// The last report of each node that serves lookups.
 pub(crate) struct HolderSurvey {
     recent: Arc<RecentChanges>,
     nodes: Vec<SurveyedNode>,
     /// By the monotonic clock.
     now: Duration,
+    /// Reads that a node has lost before this time do not make its report incomplete.
+    losses_since: UnixMillis,
 }
 
 struct SurveyedNode {
@@ -63,7 +70,7 @@ impl Versions {
 
 /// An instance of a consumer, and all that it holds.
 pub(crate) struct ConsumerInstance {
-    /// Without a version.
+    /// Describes the instance itself, so it has no version.
     pub(crate) holder: v1::SecretHolder,
     pub(crate) held: Vec<(SecretId, v1::SecretHolder)>,
     /// See [`v1::ReportUseRequest`].
@@ -84,7 +91,19 @@ impl HolderSurvey {
                 nodes.push(SurveyedNode { id, name: node.name.to_string(), created: node.created, report, is_fresh });
             }
         }
-        Ok(Self { recent: core.recent.clone(), nodes, now })
+        Ok(Self { recent: core.recent.clone(), nodes, now, losses_since: UnixMillis::default() })
+    }
+
+    /// Limits the survey to a question about the period since `time`. A crash loses at most a minute of new holders,
+    /// and would otherwise leave every older secret unknown for as long as the node exists.
+    pub(crate) fn since(self, time: UnixMillis) -> Self {
+        Self { losses_since: time, ..self }
+    }
+
+    /// Lists the nodes that have lost reads before the period of the question, each with the time.
+    pub(crate) fn list_earlier_losses(&self) -> impl Iterator<Item = (&str, UnixMillis)> {
+        let losses = self.nodes.iter().filter_map(|node| Some((node.name.as_str(), node.find_last_loss()?)));
+        losses.filter(|(_, time)| *time < self.losses_since)
     }
 
     fn each_instance(&self) -> impl Iterator<Item = (&SurveyedNode, &Instance)> {
@@ -138,7 +157,7 @@ impl HolderSurvey {
     ) -> impl Iterator<Item = Result<v1::UnreportedNode, RecordError>> {
         let changed_at = self.recent.changed_at(secret);
         self.nodes.iter().filter_map(move |node| {
-            let reason = node.explain_gap(self.now, changed_at, record, versions)?;
+            let reason = node.explain_gap(self, changed_at, record, versions)?;
             match state.domains_of_node(node.id) {
                 Ok(domains) if domain.is_some_and(|domain| !domains.contains(domain)) => None,
                 Ok(_) => Some(Ok(v1::UnreportedNode { node: node.name.clone(), reason })),
@@ -152,11 +171,10 @@ impl HolderSurvey {
         state: &State,
         consumer: &ConsumerRef,
     ) -> Result<Vec<ConsumerInstance>, RecordError> {
-        let name = consumer.to_string();
         let mut stores = BTreeMap::new();
         let mut found = Vec::new();
 
-        for (node, instance) in self.each_instance().filter(|(_, instance)| instance.holder.consumer == name) {
+        for (node, instance) in self.each_instance().filter(|(_, instance)| instance.belongs_to(consumer)) {
             let describe = |held: &ListedVersion| (held.secret, node.describe_holding(instance, held));
             let mut held: Vec<_> = instance.versions.iter().map(describe).collect();
 
@@ -178,28 +196,64 @@ impl HolderSurvey {
 
     /// Names the nodes on which the consumer has an instance.
     pub(crate) fn list_nodes_of(&self, consumer: &ConsumerRef) -> BTreeSet<String> {
-        let name = consumer.to_string();
-        let instances = self.each_instance().filter(|(_, instance)| instance.holder.consumer == name);
+        let instances = self.each_instance().filter(|(_, instance)| instance.belongs_to(consumer));
         instances.map(|(node, _)| node.name.clone()).collect()
     }
 
-    /// Names the nodes without a complete, unexpired report.
-    pub(crate) fn list_unreported(&self) -> Vec<String> {
-        let is_cut = |node: &SurveyedNode| node.report.iter().any(|report| report.content.cut != Cut::Nothing);
-        self.nodes.iter().filter(|node| !node.is_fresh || is_cut(node)).map(|node| node.name.clone()).collect()
+    /// Names the nodes that may have further instances of a consumer with these variables.
+    pub(crate) fn list_unreported(&self, variables: &[Variable<BoundSecret>]) -> Vec<String> {
+        let oldest = variables.iter().map(|variable| variable.source.secret.record.created).min();
+        let is_incomplete = |node: &&SurveyedNode| {
+            let is_cut = node.report.iter().any(|report| report.content.cut != Cut::Nothing);
+            let has_lost = oldest.is_some_and(|created| node.find_last_loss() >= Some(created.max(self.losses_since)));
+            !node.is_fresh || is_cut || has_lost
+        };
+        self.nodes.iter().filter(is_incomplete).map(|node| node.name.clone()).collect()
     }
 
-    /// Lists the instances that have reported a problem. On a node that has gone silent, the last report still counts.
-    pub(crate) fn list_failing(&self) -> impl Iterator<Item = v1::SecretHolder> {
-        let failing = self.each_instance().filter(|(_, instance)| instance.holder.is_failing());
-        failing.map(|(node, instance)| node.describe_instance(instance))
+    /// Lists the instances that report a problem, of one consumer or of all. A silent node is a finding of its own.
+    pub(crate) fn list_failing(&self, consumer: Option<&ConsumerRef>) -> impl Iterator<Item = v1::SecretHolder> {
+        let failing = self.each_instance().filter(|(node, instance)| node.is_fresh && instance.holder.is_failing());
+        let wanted = failing.filter(move |(_, instance)| consumer.is_none_or(|consumer| instance.belongs_to(consumer)));
+        wanted.map(|(node, instance)| node.describe_instance(instance))
     }
 
-    /// Finds a failing instance of the holder's consumer on the same node. It may have replaced the holder's process.
-    pub(crate) fn find_failing_beside(&self, holder: &v1::SecretHolder) -> Option<v1::SecretHolder> {
-        let node = self.nodes.iter().find(|node| node.name == holder.node)?;
-        let is_wanted = |other: &&Instance| other.holder.is_failing() && other.holder.consumer == holder.consumer;
-        node.list_instances().iter().find(is_wanted).map(|instance| node.describe_instance(instance))
+    /// Lists the failing instances of the consumers that are bound to a secret, whatever they hold: one that has
+    /// restarted does not know with which value it last worked. A silent node's last report counts too.
+    pub(crate) fn list_failing_readers(
+        &self,
+        state: &State,
+        secret: SecretId,
+        store: StoreId,
+    ) -> Vec<v1::SecretHolder> {
+        let mut failing: Vec<_> = self.each_instance().filter(|(_, instance)| instance.holder.is_failing()).collect();
+        if failing.is_empty() {
+            return Vec::new();
+        }
+
+        let bound =
+            [BoundTo::Secret(secret), BoundTo::Store(store)].map(|to| state.bound_by_after(to, None, usize::MAX));
+        failing.retain(|(_, instance)| bound.iter().flatten().any(|(consumer, _)| instance.belongs_to(consumer)));
+        failing.into_iter().map(|(node, instance)| node.describe_instance(instance)).collect()
+    }
+
+    pub(crate) fn is_reporting(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name == name && node.is_fresh)
+    }
+
+    /// Says what is forgotten with these nodes, if their last reports had running instances.
+    pub(crate) fn describe_removal(&self, removed: &[NodeId]) -> Option<String> {
+        let running =
+            self.each_instance().filter(|(node, instance)| removed.contains(&node.id) && instance.holder.certain);
+        let names: BTreeSet<_> =
+            running.map(|(node, instance)| format!("{} on {}", instance.holder.consumer, node.name)).collect();
+        if names.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "these were last known to be running, and stop counting as holders, so their secrets may look unused: {}",
+            join_first(&Vec::from_iter(names), INSTANCES_NAMED)
+        ))
     }
 
     /// Finds a running instance that holds one of the secrets, and only writes its values to files or Secrets.
@@ -241,6 +295,10 @@ impl HolderSurvey {
 impl SurveyedNode {
     fn list_instances(&self) -> &[Instance] {
         self.report.as_ref().map_or(&[], |report| &report.content.instances)
+    }
+
+    fn find_last_loss(&self) -> Option<UnixMillis> {
+        Some(self.report.as_ref()?.content.incomplete_until).filter(|time| time.get() > 0)
     }
 
     /// The instances of an expired report are uncertain, because they may have exited since.
@@ -288,7 +346,7 @@ impl SurveyedNode {
     /// Explains why the node may have holders that are missing from its report.
     fn explain_gap(
         &self,
-        now: Duration,
+        survey: &HolderSurvey,
         changed_at: Position,
         record: &SecretRecord,
         versions: Versions,
@@ -309,12 +367,12 @@ impl SurveyedNode {
         };
 
         if !self.is_fresh {
-            Some(format!("no report for {}", roughly(now.saturating_sub(*at))))
+            Some(format!("no report for {}", roughly(survey.now.saturating_sub(*at))))
         } else if position < changed_at {
             Some("no report since the secret last changed".to_owned())
         } else if is_cut {
             Some("too many holders to report all".to_owned())
-        } else if created <= content.incomplete_until {
+        } else if self.find_last_loss() >= Some(created.max(survey.losses_since)) {
             Some("earlier reads were lost in an upgrade, a crash or an overflow".to_owned())
         } else {
             None

@@ -2,7 +2,7 @@
 //! are shown to operators and enforced for a rotator's steps. The rules that need only the replicated state are in
 //! [`RotatorRules`]. This module adds the holders.
 //!
-//! A running holder always keeps a user, and so does a failing reader that last worked with it. Holders that may have exited, and silent or departed nodes, matter only if the
+//! A running holder always keeps a user, and so does a failing reader, which may need it again. Holders that may have exited, and silent or departed nodes, matter only if the
 //! database's sessions are not watched, or if the schedule asks for it. They then keep the user until the deadline, if
 //! there is one. For a node, the deadline counts from when it went silent or left, because it may have had a running
 //! holder until then.
@@ -215,7 +215,8 @@ impl<'a> Rotation<'a> {
         // value behind.
         let is_expected =
             self.record.users.iter().any(|user| user.name == ORIGINAL_USER && !self.rules().is_unused(user));
-        if !user.kept && !is_expected {
+        let is_watched = self.details.notes.unwatched.is_none();
+        if !user.kept && !is_expected && is_watched {
             let last_seen = self.details.activity_of(name).last_seen;
             let sessions = last_seen.map(|at| format!(" (last session {} ago)", roughly(self.now.since(at))));
             user.waiting_for = vec![format!("an operator to retire or keep it{}", sessions.unwrap_or_default())];
@@ -304,9 +305,15 @@ impl<'a> Rotation<'a> {
         }
 
         for (&secret, record) in self.record.secrets.iter().zip(&self.secrets) {
+            let survey = self.survey()?;
+            if !survey.list_holders(secret, record).is_empty() {
+                return Ok(true);
+            }
+
+            // A recorded read may be a person's, so it counts only while a node's holders are unknown.
             let is_since_creation = |reader: &ReaderRecord| reader.last_read().plus(DAY) > user.created;
             let was_read = self.state.readers(record.store, secret)?.iter().any(is_since_creation);
-            if was_read || !self.survey()?.list_holders(secret, record).is_empty() {
+            if was_read && survey.list_gaps(self.state, secret, record, Versions::All, None).next().is_some() {
                 return Ok(true);
             }
         }
@@ -389,20 +396,20 @@ impl<'a> Rotation<'a> {
             let versions =
                 if user.name == ORIGINAL_USER { Versions::UpTo(*version) } else { Versions::Exactly(*version) };
 
-            for holder in survey.list_holders(secret, record) {
-                let v1::SecretHolder { consumer, node, .. } = &holder;
-                if !versions.contains(holder.version) {
-                    // A supervisor that has restarted does not know with which value its service last worked.
-                    if holder.is_failing() && self.is_predecessor(user, secret, holder.version) {
-                        blockers.failing.insert(describe_failing(&holder));
-                    }
-                } else if let Some(failing) = survey.find_failing_beside(&holder) {
-                    let kept = if holder.certain { &mut blockers.certain } else { &mut blockers.failing };
-                    kept.insert(describe_failing(&failing));
-                } else if holder.certain {
+            let holders = survey.list_holders(secret, record).into_iter();
+            for holder in holders.filter(|holder| versions.contains(holder.version)) {
+                let v1::SecretHolder { consumer, node, certain: is_running, .. } = holder;
+                if is_running {
                     blockers.certain.insert(format!("{consumer} on {node} (running)"));
-                } else if is_awaited(node) {
+                } else if is_awaited(&node) {
                     blockers.uncertain.insert(format!("{consumer} on {node} (may still hold it)"));
+                }
+            }
+
+            for reader in survey.list_failing_readers(self.state, secret, record.store) {
+                if is_awaited(&reader.node) || survey.is_reporting(&reader.node) {
+                    let problem = reader.describe_problem();
+                    blockers.failing.insert(format!("{} on {} ({problem})", reader.consumer, reader.node));
                 }
             }
 
@@ -416,13 +423,6 @@ impl<'a> Rotation<'a> {
             }
         }
         Ok(blockers)
-    }
-
-    /// Whether `user` has the last version of this secret before `version`.
-    fn is_predecessor(&self, user: &RotatedUser, secret: SecretId, version: u64) -> bool {
-        let Some(index) = self.record.secrets.iter().position(|other| *other == secret) else { return false };
-        let is_earlier = |other: &&RotatedUser| other.versions.get(index).is_some_and(|own| own.get() < version);
-        self.record.users.iter().rfind(is_earlier).is_some_and(|last| last.name == user.name)
     }
 
     /// Adds possible holders on nodes that have left, or that a restore has dropped from the registry.
@@ -442,10 +442,6 @@ impl<'a> Rotation<'a> {
             blockers.certain.insert(format!("node {}, which a restore has forgotten, to rejoin or stop", node.node_id));
         }
     }
-}
-
-fn describe_failing(reader: &v1::SecretHolder) -> String {
-    format!("{} on {} ({})", reader.consumer, reader.node, reader.describe_problem())
 }
 
 /// Lists the failed rotations and blocked retirements, for `cinnabar doctor`.

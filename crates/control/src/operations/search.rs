@@ -7,7 +7,7 @@ use state::{
     RecordError, State,
     record::{ReaderRecord, SecretRecord},
 };
-use types::{SecretId, UnixMillis};
+use types::{SecretId, UnixMillis, join_first};
 use wire::{ErrorKind, v1};
 
 use crate::{
@@ -54,8 +54,9 @@ impl UnusedSince {
         let time = UnixMillis::new(core.now().get().saturating_sub(unused_for_ms));
         let message = match state.readers_since()? {
             Some(since) if since <= time => {
-                let held = HeldSecrets::new(HolderSurvey::take(core, state)?);
-                return Ok(Self { time, held, unknown: Mutex::default() });
+                let survey = HolderSurvey::take(core, state)?.since(time);
+                let unknown = v1::UnknownUse { caveat: describe_earlier_losses(&survey), ..Default::default() };
+                return Ok(Self { time, held: HeldSecrets::new(survey), unknown: Mutex::new(unknown) });
             }
             Some(since) => format!(
                 "this cluster has recorded reads only since {}: specify a shorter period",
@@ -95,8 +96,20 @@ impl UnusedSince {
         Ok(())
     }
 
-    /// Describes the secrets that [`Self::matches`] has rejected for lack of evidence, if there are any.
+    /// Describes the secrets that [`Self::matches`] has rejected for lack of evidence, and any other gap.
     pub(super) fn describe_unknown(&self) -> Option<v1::UnknownUse> {
-        Some(self.unknown.lock().clone()).filter(|unknown| unknown.count > 0)
+        Some(self.unknown.lock().clone()).filter(|unknown| unknown.count > 0 || !unknown.caveat.is_empty())
     }
+}
+
+fn describe_earlier_losses(survey: &HolderSurvey) -> String {
+    let describe = |(node, time): (&str, UnixMillis)| format!("{node} on {}", runtime::date(time.get()));
+    let losses: Vec<_> = survey.list_earlier_losses().map(describe).collect();
+    if losses.is_empty() {
+        return String::new();
+    }
+    format!(
+        "nodes have lost reads before this period, so a service that has been running since then may be missed: {}",
+        join_first(&losses, REASONS_MAX)
+    )
 }

@@ -80,7 +80,10 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let store = store?;
 
     let unknown = found.as_ref().ok().and_then(|found| found.unknown_use.as_ref());
-    let unknown = unknown.map(|unknown| ui::capitalise(&display::holders::describe_unknown_use(unknown)));
+    let caveat = unknown.and_then(|unknown| display::non_empty(unknown.caveat.clone()));
+    let unknown = unknown
+        .filter(|unknown| unknown.count > 0)
+        .map(|unknown| ui::capitalise(&display::holders::describe_unknown_use(unknown)));
     let body = match found {
         Ok(found) if found.total == 0 && unknown.is_some() => {
             ui::empty("Nothing is known to be unused", unknown.as_deref().unwrap_or_default(), html! {})
@@ -98,6 +101,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 (ui::pager::by_number(request, found.total))
                 @if let View::Unused { .. } = view { div.pager { span { (ui::with_code(UNUSED_NOTE)) } } }
                 @if let Some(unknown) = &unknown { div.pager { span { (unknown) } } }
+                @if let Some(caveat) = &caveat { div.pager { span { (ui::capitalise(caveat)) } } }
             }
         }
         // Show a rejected filter within the page, so that the user can choose another. For example, "unused for 90

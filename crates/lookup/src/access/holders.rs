@@ -31,6 +31,8 @@ const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
 /// How long a problem stays listed after its reader has exited with it. This bridges the pauses of a crash loop.
 const LAST_PROBLEM_VALID_FOR: Duration = Duration::from_secs(600);
+/// How long a reader must have run before it clears the problem with which an earlier one has exited.
+const RECOVERED_AFTER: Duration = Duration::from_secs(20);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 const ENDED_RUNS_MAX: usize = 10_000;
 
@@ -119,6 +121,11 @@ pub(crate) struct Holder {
     is_following: bool,
     #[serde(skip)]
     problem: Option<ReportedProblem>,
+    #[serde(skip)]
+    first_reported_at: Option<Duration>,
+    /// Its versions were dropped at the size limit. The list stays incomplete for as long as it runs.
+    #[serde(skip)]
+    was_cleared: bool,
     /// See [`v1::ReportUseRequest`]. It is saved separately, by [`Holders::list_variables_left_out`].
     #[serde(skip)]
     pub(super) variables_left_out: Option<u32>,
@@ -136,7 +143,15 @@ pub(crate) struct Holder {
 struct ReportedProblem {
     kind: ReaderProblem,
     /// By the monotonic clock.
-    expires: Duration,
+    at: Duration,
+    /// The reader has exited with it.
+    is_last: bool,
+}
+
+impl ReportedProblem {
+    fn is_valid(self, now: Duration) -> bool {
+        now < self.at + if self.is_last { LAST_PROBLEM_VALID_FOR } else { REPORT_VALID_FOR }
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -247,7 +262,7 @@ impl Holder {
     }
 
     fn find_problem(&self, now: Duration) -> ReaderProblem {
-        self.problem.filter(|problem| now < problem.expires).map_or(ReaderProblem::Unspecified, |problem| problem.kind)
+        self.problem.filter(|problem| problem.is_valid(now)).map_or(ReaderProblem::Unspecified, |problem| problem.kind)
     }
 
     pub(super) fn list_holdings(&self) -> impl Iterator<Item = (SecretId, &Holding)> {
@@ -376,11 +391,7 @@ impl Holders {
         // processes.
         let replaces_exited = reader.origin.pid.is_some() && reader.origin.instance.is_some() && !report.is_partial;
         let mut has_changed = replaces_exited && self.instances.remove(&make_exited_key(reader)).is_some();
-        if reader.origin.pid.is_some()
-            && let Some(exited) = self.instances.get_mut(&make_exited_key(reader))
-        {
-            has_changed |= exited.problem.take().is_some();
-        }
+        has_changed |= self.clear_problems_of_predecessors(reader, &report, now.monotonic);
 
         let holder = self.find_or_add(reader);
         let is_identified = reader.origin.is_identified();
@@ -401,10 +412,11 @@ impl Holders {
         }
 
         holder.has_reported = is_identified;
+        holder.was_cleared &= !lists_all_values;
         holder.is_following = report.is_following;
         has_changed |= holder.find_problem(now.monotonic) != report.problem;
-        let valid_for = if report.is_following { REPORT_VALID_FOR } else { LAST_PROBLEM_VALID_FOR };
-        let problem = ReportedProblem { kind: report.problem, expires: now.monotonic + valid_for };
+        let problem = ReportedProblem { kind: report.problem, at: now.monotonic, is_last: !report.is_following };
+        holder.first_reported_at.get_or_insert(now.monotonic);
         holder.problem = (report.problem != ReaderProblem::Unspecified).then_some(problem);
 
         let left_out = if lists_all_values { report.variables_left_out } else { None };
@@ -415,6 +427,26 @@ impl Holders {
 
         self.changes += u64::from(has_changed);
         self.add_ended_runs(ended);
+    }
+
+    /// The problem of an exited reader stays until a later one of its kind works, or reports a problem itself. Merely
+    /// restarting a broken service therefore does not make it look healthy. Returns true if any was cleared.
+    fn clear_problems_of_predecessors(&mut self, reader: &Reader, report: &UseReport, now: Duration) -> bool {
+        let own = self.instances.get(&make_key(reader, reader.origin.clone()));
+        let started = own.and_then(|holder| holder.first_reported_at).unwrap_or(now);
+        let is_working = !report.is_partial && report.tags.values().all(|is_working| *is_working);
+        let has_recovered = report.is_following && is_working && now >= started + RECOVERED_AFTER;
+        if !has_recovered && report.problem == ReaderProblem::Unspecified {
+            return false;
+        }
+
+        let first = Reader { consumer: reader.consumer.clone(), ..Reader::default() };
+        let others = self.instances.range_mut(first..).take_while(|(key, _)| key.consumer == reader.consumer);
+        let mut has_cleared = false;
+        for (_, other) in others.filter(|(key, _)| key.origin.kind == reader.origin.kind) {
+            has_cleared |= other.problem.take_if(|problem| problem.is_last && problem.at <= started).is_some();
+        }
+        has_cleared
     }
 
     fn add_ended_runs(&mut self, runs: impl IntoIterator<Item = Run>) {
@@ -520,8 +552,9 @@ impl Holders {
                 && let Some(largest) = self.instances.values_mut().max_by_key(|holder| holder.secrets.len())
             {
                 excess = excess.saturating_sub(count(&std::mem::take(largest)));
-                has_lost = true;
+                largest.was_cleared = true;
             }
+            has_lost |= self.instances.values().any(|holder| holder.was_cleared);
         }
 
         if has_lost {

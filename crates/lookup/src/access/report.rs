@@ -81,6 +81,7 @@ impl ReportBuilder<'_> {
         let is_certain = holder.is_certain(key, self.now);
         let mut instance = ReportedInstance {
             holder: Some(holder.describe(key, self.now)),
+            account_id: key.consumer.iter().flat_map(|consumer| *consumer.account.as_bytes()).collect(),
             variables_left_out: holder.variables_left_out,
             untried: holder.list_holdings().all(|(_, holding)| holding.is_untried),
             ..Default::default()

@@ -49,5 +49,5 @@ fn list_failing_readers(core: &Core, state: &State) -> Result<BTreeSet<(FindingK
         let kind = if is_blocked { FindingKind::RestartBlocked } else { FindingKind::ReaderFailing };
         (kind, reader.describe_failing())
     };
-    Ok(HolderSurvey::take(core, state)?.list_failing().map(describe).collect())
+    Ok(HolderSurvey::take(core, state)?.list_failing(None).map(describe).collect())
 }

@@ -1,6 +1,6 @@
 //! One node's report of its holders, in the form in which a control node keeps it.
 
-use types::{Position, SecretId, StoreId, UnixMillis};
+use types::{AccountId, ConsumerRef, Position, SecretId, StoreId, UnixMillis};
 use wire::{
     internal::{HeldStore, HeldVersion, HoldersReport, ReportedInstance},
     parse::{self, FieldError},
@@ -30,8 +30,10 @@ pub(super) enum Cut {
 }
 
 pub(super) struct Instance {
-    /// Without a version.
+    /// Describes the instance itself, so it has no version.
     pub(super) holder: v1::SecretHolder,
+    /// Unknown below feature level 11.
+    account: Option<AccountId>,
     pub(super) stores: Vec<WholeStore>,
     pub(super) versions: Vec<ListedVersion>,
     pub(super) variables_left_out: Option<u32>,
@@ -41,7 +43,7 @@ pub(super) struct Instance {
 /// A store from which an instance holds the current version of every secret, with exceptions.
 pub(super) struct WholeStore {
     pub(super) id: StoreId,
-    /// Sorted.
+    /// Sorted, for a binary search.
     except: Vec<SecretId>,
 }
 
@@ -51,6 +53,14 @@ pub(super) struct ListedVersion {
     pub(super) tag: u64,
     pub(super) is_certain: bool,
     pub(super) last_seen_ms: u64,
+}
+
+impl Instance {
+    pub(super) fn belongs_to(&self, consumer: &ConsumerRef) -> bool {
+        self.account.is_none_or(|account| account == consumer.account)
+            && self.holder.consumer.split_once('/').is_some_and(|(_, name)| name == consumer.name.as_str())
+            && self.holder.consumer == consumer.to_string()
+    }
 }
 
 impl WholeStore {
@@ -87,6 +97,7 @@ impl NodeHolders {
 fn parse_instance(instance: ReportedInstance) -> Result<Instance, FieldError> {
     Ok(Instance {
         holder: parse::required("holder", instance.holder)?,
+        account: instance.account_id[..].try_into().ok().map(AccountId::from_bytes),
         stores: instance.stores.iter().map(parse_store).collect::<Result<_, _>>()?,
         versions: instance.old.iter().chain(&instance.current).map(parse_version).collect::<Result<_, _>>()?,
         variables_left_out: instance.variables_left_out,

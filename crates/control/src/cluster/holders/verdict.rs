@@ -11,10 +11,10 @@ use crate::cluster::live::find_counted_domain;
 /// The result of a question about use.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Use {
-    /// With the evidence.
+    /// The text says what shows the use.
     Used(String),
     Unused,
-    /// With the evidence that is missing.
+    /// The text says which evidence is missing.
     Unknown(String),
 }
 

@@ -121,8 +121,8 @@ impl AppView<'_> {
         outdated.append(&mut self.list_lacking(&all_variables, &instances)?);
         outdated.sort_by_key(|entry| !entry.holder.as_ref().is_some_and(|holder| holder.certain));
 
-        let failing = instances.iter().filter(|instance| instance.holder.is_failing());
-        let mut failing: Vec<_> = failing.map(|instance| self.show_holder(&instance.holder, record.store)).collect();
+        let failing = survey.list_failing(Some(consumer));
+        let mut failing: Vec<_> = failing.map(|holder| self.show_holder(&holder, record.store)).collect();
         let instances_left_out = outdated.len().saturating_sub(PAGE_MAX) + failing.len().saturating_sub(PAGE_MAX);
         outdated.truncate(PAGE_MAX);
         failing.truncate(PAGE_MAX);
@@ -135,7 +135,7 @@ impl AppView<'_> {
             failing,
             instances_left_out: instances_left_out as u32,
             nodes: Vec::from_iter(survey.list_nodes_of(consumer)),
-            unreported: survey.list_unreported(),
+            unreported: survey.list_unreported(&all_variables),
             store_is_shared: self.state.is_bound_by_others(record.store, consumer),
             ..Default::default()
         };

@@ -18,7 +18,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    cluster::vanished::measure_absence,
+    cluster::{holders::HolderSurvey, vanished::measure_absence},
     core::Core,
     error::{ApiError, broken, wrong_reply},
     keys::rotate,
@@ -37,7 +37,7 @@ pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> 
 async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> Result<v1::RemoveNodeReply, ApiError> {
     let target = IdOrName::parse("node", message.node)?;
     // Wait for the newest state. In a stale one, the name may still refer to a node that has since been replaced.
-    core.require_everywhere(&call).await?;
+    let survey = HolderSurvey::take(&core, &core.require_everywhere(&call).await?.1)?;
 
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
@@ -45,6 +45,7 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::NodeRemoved { node } = reply.body else { return Err(wrong_reply()) };
+    call.lock_trace().warnings.extend(survey.describe_removal(&[node]));
 
     let state = core.consensus.local_state();
     let record = state.node_even_former(node)?.ok_or_else(|| broken("a node's record is missing"))?;
@@ -94,6 +95,10 @@ async fn remove_unseen(
     let mut unseen = list_unseen(&core, &state, unseen_for)?;
     let remaining = unseen.len().saturating_sub(REMOVALS_PER_CALL_MAX) as u64;
     unseen.truncate(REMOVALS_PER_CALL_MAX);
+    if !message.dry_run {
+        let warning = HolderSurvey::take(&core, &state)?.describe_removal(&unseen);
+        call.lock_trace().warnings.extend(warning);
+    }
     drop(state);
 
     if !message.dry_run {

@@ -7,7 +7,7 @@ use state::{
     limits::READERS_MAX,
     record::{ReaderRecord, RuleResult},
 };
-use types::{ConsumerRef, NodeId, UnixMillis, variables::Variable};
+use types::{ConsumerRef, NodeId, UnixMillis, to_millis, variables::Variable};
 
 use super::outcome::{Outcome, list_rules};
 use crate::{
@@ -33,7 +33,8 @@ pub(super) fn judge_use(outcome: &Outcome<'_>, consumer: &ConsumerRef) -> Result
         return Ok(Use::Used("an issuer rule leads to it".to_owned()));
     }
 
-    let survey = HolderSurvey::take(core, state)?;
+    let recent = Duration::from_hours(24 * RECENT_DAYS);
+    let survey = HolderSurvey::take(core, state)?.since(UnixMillis::new(now.get().saturating_sub(to_millis(recent))));
     if let Some(node) = survey.list_nodes_of(consumer).first() {
         return Ok(Use::Used(format!("it has read its values on {node}")));
     }
@@ -45,7 +46,7 @@ pub(super) fn judge_use(outcome: &Outcome<'_>, consumer: &ConsumerRef) -> Result
     if !reads.is_complete {
         return Ok(Use::Unknown("its secrets have too many readers to tell whether it is one".to_owned()));
     }
-    Ok(match survey.list_unreported().first() {
+    Ok(match survey.list_unreported(&variables).first() {
         Some(node) => Use::Unknown(format!("{node} has not reported whether it runs there")),
         None => Use::Unused,
     })
