@@ -43,9 +43,16 @@ impl InUse {
         attempt
     }
 
-    pub(crate) fn note_check(&self, is_failing: bool) {
-        let problem = if is_failing { v1::ReaderProblem::CheckFailing } else { v1::ReaderProblem::Unspecified };
+    pub(crate) fn note_problem(&self, problem: v1::ReaderProblem) {
         self.edit(|report| report.set_problem(problem));
+    }
+
+    pub(crate) fn problem(&self) -> i32 {
+        self.0.borrow().as_ref().map_or(0, |report| report.problem)
+    }
+
+    pub(crate) fn note_left_out(&self, variables: Option<u32>) {
+        self.edit(|report| report.variables_left_out = variables);
     }
 
     /// Makes the service a holder of values that it may have to return to, so that a rotator keeps their user.

@@ -55,6 +55,8 @@ use crate::{
 
 /// How often to poll the edge for new values.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A command that fails this soon after a restart is reported, because its new values may be the cause.
+const EARLY_EXIT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), Failure> {
     // The command must start with the user's umask and limits. This process still cannot be traced or dump core.
@@ -98,8 +100,9 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
         never = Box::pin(in_use.keep_reporting(&edge, session.out)) => match never {},
     };
 
-    // Send an empty usage report, so that the edge knows that this instance no longer holds any value.
-    in_use::report_once(&edge, v1::ReportUseRequest::default()).await;
+    // Send a report without values, so that the edge knows that this instance no longer holds any. Its problem stays,
+    // because the next instance may have it too.
+    in_use::report_once(&edge, v1::ReportUseRequest { problem: in_use.problem(), ..Default::default() }).await;
     outcome
 }
 
@@ -114,6 +117,8 @@ async fn run_and_restart(
     let mut following = edge.follow(session, POLL_INTERVAL);
     let mut health = RolloutHealth::default();
     let mut check = HealthCheck::new(arguments.check.as_deref(), supervisor.tree.helper_exits.clone(), session.out);
+
+    let mut restarted_at = None;
 
     loop {
         let held = launch.variables();
@@ -136,6 +141,7 @@ async fn run_and_restart(
         let status = match outcome {
             Ok(next) => {
                 launch = next;
+                restarted_at = Some(Instant::now());
                 continue;
             }
             Err(status) if supervisor.is_stop_requested() => return Ok(status),
@@ -145,6 +151,10 @@ async fn run_and_restart(
         // The command exited on its own. Restart it only if a rollout candidate may be the cause.
         in_use.mark_all_pending();
         let Some(reason) = health.blame(status) else {
+            let is_early = restarted_at.is_some_and(|at: Instant| at.elapsed() < EARLY_EXIT);
+            if status.exit_status() != Some(0) && (is_early || check.has_yet_to_pass()) {
+                in_use.note_problem(v1::ReaderProblem::StartFailing);
+            }
             health.conclude(edge, status, session.out).await;
             return Ok(status);
         };

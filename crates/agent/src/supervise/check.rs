@@ -12,6 +12,7 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt, time::Duration};
 use cli_core::Output;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::time::{Instant, sleep_until, timeout};
+use wire::v1::ReaderProblem;
 use zeroize::Zeroizing;
 
 use super::{
@@ -105,8 +106,15 @@ impl<'a> HealthCheck<'a> {
         if self.is_failing || service.candidates.is_empty() {
             in_use.keep_values(&service.list_replaced(&self.last_working));
         }
-        in_use.note_check(self.is_failing);
+        if self.is_failing {
+            in_use.note_problem(ReaderProblem::CheckFailing);
+        }
         self.service = Some(service);
+    }
+
+    /// Whether there is a check, and it has not passed since the last start.
+    pub(super) fn has_yet_to_pass(&self) -> bool {
+        self.service.as_ref().is_some_and(|service| service.last_pass.is_none())
     }
 
     /// Repeats the check until something must be done about its results. This is safe to cancel.
@@ -126,7 +134,7 @@ impl<'a> HealthCheck<'a> {
             if result == CheckResult::Passed {
                 in_use.release_values(&service.list_replaced(&self.last_working));
                 if std::mem::take(&mut self.is_failing) {
-                    in_use.note_check(false);
+                    in_use.note_problem(ReaderProblem::Unspecified);
                     self.out.warn("the health check passes again");
                 }
                 self.last_working.clone_from(&service.tags);
@@ -151,7 +159,7 @@ impl<'a> HealthCheck<'a> {
                     continue;
                 }
                 self.is_failing = true;
-                in_use.note_check(true);
+                in_use.note_problem(ReaderProblem::CheckFailing);
                 self.out.warn(if self.last_working.is_empty() {
                     "the health check has never passed: fix `--check`, or the service"
                 } else {
@@ -164,7 +172,11 @@ impl<'a> HealthCheck<'a> {
 }
 
 impl CheckedService {
+    /// All values are pending until the check first passes. After that, only candidates become pending again.
     fn report(&self, in_use: &InUse, is_working: bool) {
+        if self.last_pass.is_none() {
+            in_use.mark(&self.tags, is_working);
+        }
         let tags: Vec<_> = self.candidates.iter().map(|candidate| candidate.tag).collect();
         in_use.mark(&tags, is_working);
     }

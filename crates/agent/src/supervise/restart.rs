@@ -77,6 +77,7 @@ pub(super) async fn prepare_next(
         let now_unusable = launch.list_unusable();
         if arguments.all_changes && now_unusable.iter().any(|variable| added_or_removed.contains(&variable.name)) {
             launch.warn_about_skipped(out);
+            in_use.note_left_out(launch.describe_use(&arguments.command).variables_left_out);
             out.say("the new values cannot be passed; restart cancelled");
         } else {
             out.say("the new values were rolled back; restart cancelled");

@@ -41,6 +41,34 @@ async fn holder_of_most_of_a_store_is_listed_for_exactly_its_versions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn template_that_reads_only_the_previous_value_holds_the_secret_until_its_edge_is_removed() {
+    let cluster = AppCluster::start().await;
+    cluster.create_app("shop", "KEY=one\n", "").await;
+    cluster.expect(0, "two", "secret set shop/KEY --wait").await;
+    std::fs::write(cluster.dir.join("template"), r#"{{ previous("KEY") }}"#).unwrap();
+    let _render = super::failing::start_render(&cluster, "template = 'template'");
+
+    cluster.until_prints("secret usage shop/KEY --holders", "v2  ").await;
+    assert_contains(&cluster.ok("node remove edge-1 --yes").await, &["may look unused: worker/shop on edge-1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_of_an_edge_is_named_but_does_not_hide_unused_secrets_forever() {
+    let mut cluster = AppCluster::start().await;
+    cluster.create_app("shop", "DB=one\n", "").await;
+    cluster.fleet.kill(EDGE);
+    cluster.fleet.start_node(EDGE).await;
+
+    cluster.until_prints("secret usage shop/DB", "earlier reads were lost").await;
+    assert_contains(&cluster.ok("app show shop").await, &["instances on these nodes may be missing: edge-1"]);
+    cluster.until_prints("--format json secret list shop --unused-for 1s", "\"DB\"").await;
+    assert_contains(
+        &cluster.ok("secret list shop --unused-for 1s").await,
+        &["lost reads before this period", "edge-1 on 20"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reader_beyond_the_recorded_ones_has_an_unknown_last_read() {
     let options = FleetOptions { direct: true, edge: "reads_every = '200ms'\n".to_owned(), ..Default::default() };
     let cluster = AppCluster::from_fleet(Fleet::start_with(1, 1, options).await).await;

@@ -82,6 +82,37 @@ async fn check_that_a_rotation_breaks_is_reported_and_keeps_the_old_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn service_that_crashes_on_a_rotated_value_keeps_the_old_one_across_its_restarts() {
+    let cluster = AppCluster::start().await;
+    cluster.create_app("shop", "DB=one\n", "").await;
+    let script = r#"[ "$DB" = one ] || exit 1; echo "start $DB"; exec sleep 600"#;
+    let mut program = cluster.start_program("shop", SUPERVISED, script);
+    until_logs(&program, "start one").await;
+
+    let rotate =
+        format!("rotator run --once --config {}", configure_rotator(&cluster, &["shop/DB"], "{password}").display());
+    cluster.ok("rotator enable shop/DB --every 30d --overlap 1s").await;
+    cluster.ok("secret rotate shop/DB").await;
+    cluster.ok(&rotate).await;
+    program.until_exit().await;
+    until_failing(&cluster, "exits with an error after it starts").await;
+
+    // An instance that starts with the bad value knows that it is broken from its check.
+    cluster.start_program("shop", &format!("{SUPERVISED} --check false"), script).until_exit().await;
+    until("the overlap to end", async || {
+        cluster.ok(&rotate).await;
+        let listed = cluster.ok("rotator list").await;
+        assert_contains(&listed, &["original-value", "worker/shop on edge-1 (exits with an error"]);
+        if listed.contains("the overlap") || listed.contains("next check") { Err(listed) } else { Ok(()) }
+    })
+    .await;
+
+    cluster.ok("secret rollback shop/DB 1 --wait").await;
+    let _program = cluster.start_program("shop", SUPERVISED, script);
+    until_working(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn check_that_cannot_run_says_so_once() {
     let cluster = AppCluster::start().await;
     cluster.create_app("shop", "DB=one\n", "").await;
@@ -90,6 +121,12 @@ async fn check_that_cannot_run_says_so_once() {
     until_failing(&cluster, "fails its health check").await;
     assert_contains(&program.log(), &["has never passed"]);
     assert_eq!(program.log().matches("curlx").count(), 1, "{}", program.log());
+
+    // An app of the same name in another account has none of its instances.
+    cluster.ok("account create other").await;
+    cluster.fleet.cli.pipe(b"DB=one\n", &["-a", "other", "app", "create", "shop", "--from", "-"]).await;
+    let other = cluster.fleet.cli.ok(&["-a", "other", "--format", "json", "app", "show", "shop"]).await.json();
+    assert_eq!((&other["failing"], &other["outdated"]), (&Value::Array(Vec::new()), &Value::Array(Vec::new())));
 }
 
 #[tokio::test(flavor = "multi_thread")]
