@@ -111,7 +111,8 @@ async fn check_usage(cli: &Cli) {
     let rows = cli.ok(&["--format", "json", "secret", "usage", "default/FRESH"]).await.json();
     let expected = serde_json::json!([{
         "consumer": "worker/web", "binding": "default", "secret": "FRESH", "via": "store binding",
-        "allowed": false, "missing_scope": "workers", "last_read": null, "edges": []
+        "allowed": false, "missing_scope": "workers", "last_read": null, "last_read_unknown": false,
+        "edges": [], "edges_incomplete": false
     }]);
     assert_eq!(rows, expected);
 

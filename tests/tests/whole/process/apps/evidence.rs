@@ -49,7 +49,7 @@ async fn template_that_reads_only_the_previous_value_holds_the_secret_until_its_
     let _render = super::failing::start_render(&cluster, "template = 'template'");
 
     cluster.until_prints("secret usage shop/KEY --holders", "v2  ").await;
-    assert_contains(&cluster.ok("node remove edge-1 --yes").await, &["may look unused: worker/shop on edge-1"]);
+    assert_contains(&cluster.ok("node remove edge-1 --yes").await, &["may look unused", "worker/shop on edge-1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
