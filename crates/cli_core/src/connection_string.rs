@@ -155,8 +155,8 @@ impl ConnectionString {
             let full_key = format!("{path}{key}");
             if let Value::Object(inner) = value {
                 self.add_object(&format!("{full_key}."), inner);
-            } else if let Some(inner) =
-                value.as_str().filter(|_| !is_login_key(key)).and_then(|text| Self::parse_with(text, placeholders))
+            } else if !is_login_key(key)
+                && let Some(inner) = value.as_str().and_then(|text| Self::parse_with(text, placeholders))
             {
                 self.has_login = true;
                 self.servers.extend(inner.list_all_servers());

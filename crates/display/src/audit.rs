@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use audit_file::{AuditCallLine, AuditChangeLine, AuditEntryLine, AuditPrincipalLine, AuditTargetLine};
 use runtime::RealClock;
-use types::{join_first, to_millis};
+use types::{ROLLOUT_EVENTS_MAX, join_first, to_millis};
 
 /// The maximum number of calls listed in an audit entry's table row.
 const CALLS_SHOWN: usize = 3;
@@ -13,8 +13,6 @@ const SECRETS_SHOWN: usize = 2;
 const CHANGES_SHOWN: usize = 3;
 /// The maximum number of rollouts listed for an audit entry. One write may end a rollout and start another.
 const ROLLOUTS_SHOWN: usize = 2;
-/// An entry has room for this many events of rollouts.
-const ROLLOUTS_RECORDED_MAX: usize = 100;
 
 /// Parses a date, a timestamp, or an age such as `2h`. The error is worded to follow the option or field name.
 pub fn parse_past_time(text: &str) -> Result<u64, String> {
@@ -72,7 +70,7 @@ pub fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> Strin
     }
 
     let rollouts = &entry.target.rollouts;
-    let at_least = if rollouts.len() >= ROLLOUTS_RECORDED_MAX { ", at least" } else { "" };
+    let at_least = if rollouts.len() >= ROLLOUT_EVENTS_MAX { ", at least" } else { "" };
     if rollouts.is_empty() { object } else { format!("{object}: {}{at_least}", join_first(rollouts, ROLLOUTS_SHOWN)) }
 }
 

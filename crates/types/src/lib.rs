@@ -56,6 +56,12 @@ pub use text::{CURLY_QUOTES, NotText, decode_text, describe_invisible, escape_in
 /// A TLS client offers this protocol name besides its real one, so that a node adds every trusted CA to its chain.
 pub const ALPN_ALL_AUTHORITIES: &[u8] = b"cinnabar-authorities/1";
 
+/// A status names at most this many edges and relays. `Fleet` lists all of them.
+pub const EDGES_IN_STATUS_MAX: usize = 10_000;
+
+/// An audit entry has room for this many events of rollouts. Deleting a store may end many more rollouts than that.
+pub const ROLLOUT_EVENTS_MAX: usize = 100;
+
 /// Returns the last 8 bytes of a public key. That is enough to tell apart the keys that one node has had.
 pub fn abbreviate_key(public_key: &[u8]) -> u64 {
     public_key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end))

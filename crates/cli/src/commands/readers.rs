@@ -2,9 +2,8 @@
 
 use client::Client;
 use display::{format_consumer, format_time};
+use types::EDGES_IN_STATUS_MAX;
 use wire::v1;
-
-const EDGES_IN_STATUS_MAX: usize = 10_000;
 
 /// Fetches a secret's readers for use in a warning. The reply is empty if the caller lacks permission to list them.
 pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {

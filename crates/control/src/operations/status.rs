@@ -7,7 +7,7 @@ use std::{
 };
 
 use state::{Grant, GrantScope, Right, State, record::NodeRole};
-use types::{AccountId, LogIndex, NodeId, UnixMillis, to_millis};
+use types::{AccountId, EDGES_IN_STATUS_MAX, LogIndex, NodeId, UnixMillis, to_millis};
 use wire::v1;
 
 use super::{fleet::lag, tokens};
@@ -22,9 +22,6 @@ use crate::{
     keys::{keepers, run_blocking},
     node::snapshots,
 };
-
-/// A status names at most this many edges and relays. `Fleet` lists all of them.
-const EDGES_SHOWN_MAX: usize = 10_000;
 
 fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, ApiError> {
     let state = core.consensus.local_state();
@@ -49,7 +46,7 @@ fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, ApiError> {
             lag_revisions: durable.and_then(|durable| lag(head, durable)),
             seen_ms: row.map_or(0, |row| last_seen_ms(core, row)),
         });
-        if shown.len() >= EDGES_SHOWN_MAX {
+        if shown.len() >= EDGES_IN_STATUS_MAX {
             break;
         }
     }

@@ -281,8 +281,10 @@ impl Holder {
     }
 
     fn list_runs<'a>(&'a self, key: &'a Reader, state: RunState, until: Duration) -> impl Iterator<Item = Run> + 'a {
-        let holdings = self.list_holdings().filter(|_| self.program != 0);
-        holdings.filter_map(move |(secret, holding)| {
+        self.list_holdings().filter_map(move |(secret, holding)| {
+            if self.program == 0 {
+                return None;
+            }
             let consumer = key.consumer.clone()?;
             let started = holding.reported.as_ref()?.since;
             Some(Run { consumer, program: self.program, secret, tag: holding.tag, started, until, state })

@@ -3,7 +3,7 @@
 //! Every command gets its target and its [`effects`]. The other details belong to released formats, and a new command
 //! needs none of them.
 
-use types::{AccountId, ConsumerRef, PrincipalName};
+use types::{AccountId, ConsumerRef, PrincipalName, ROLLOUT_EVENTS_MAX};
 
 use super::{Halt, Identity, View, access::operators, effects, identity_entry};
 use crate::{
@@ -19,8 +19,6 @@ use crate::{
 
 /// Each string in an [`Origin`] is truncated to this length.
 const TEXT_BYTES_MAX: usize = 128;
-/// Maximum number of rollout events in one audit entry. Deleting a store may end many more rollouts than that.
-const ROLLOUT_EVENTS_MAX: usize = 100;
 
 /// Builds the audit entry and advances the head of the audit chain. Returns `None` for a successful housekeeping
 /// command, such as a tick, which is not audited.
