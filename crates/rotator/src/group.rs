@@ -356,9 +356,11 @@ impl<'a> Rotator<'a> {
         for warning in &warnings {
             self.out.warn(&self.label(format!("warning: {warning}")));
         }
-        if warnings != record.warnings {
-            // Below feature level 11 this fails, and the warnings are only in the log.
-            drop(self.send(Step::Warnings(v1::RecipeWarnings { lines: warnings })).await);
+        // This always fails below feature level 11, so it must not stop the rotation.
+        if warnings != record.warnings
+            && let Err(error) = self.send(Step::Warnings(v1::RecipeWarnings { lines: warnings })).await
+        {
+            self.out.warn(&self.label(format!("cannot record the recipe's warnings in the cluster: {error}")));
         }
 
         let mut values = Vec::new();

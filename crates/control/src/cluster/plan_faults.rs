@@ -54,9 +54,12 @@ pub(crate) fn warn_writer(core: &Core, call: &Call, reply: &Reply) {
     if let ReplyBody::RolloutStarted { rollout, .. } | ReplyBody::SecretsWritten { rollout: Some(rollout), .. } =
         reply.body
     {
-        let faults = list_faults_by_id(core, &core.consensus.local_state(), rollout).unwrap_or_default();
         let describe = |fault: &String| format!("the rollout's plan has a problem: {}", escape_invisible(fault));
-        call.lock_trace().warnings.extend(faults.iter().map(describe));
+        let warnings = match list_faults_by_id(core, &core.consensus.local_state(), rollout) {
+            Ok(faults) => faults.iter().map(describe).collect(),
+            Err(error) => vec![format!("the rollout's plan could not be checked: {error}")],
+        };
+        call.lock_trace().warnings.extend(warnings);
     }
 }
 

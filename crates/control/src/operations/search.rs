@@ -91,7 +91,8 @@ impl UnusedSince {
             unknown.secrets.push(format!("{}/{}", store.name, record.name));
         }
         if unknown.reasons.len() < REASONS_MAX && !unknown.reasons.contains(&reason) {
-            unknown.reasons.push(reason);
+            let is_last = unknown.reasons.len() + 1 == REASONS_MAX;
+            unknown.reasons.push(if is_last { "further reasons are left out".to_owned() } else { reason });
         }
         Ok(())
     }

@@ -101,7 +101,6 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 (ui::pager::by_number(request, found.total))
                 @if let View::Unused { .. } = view { div.pager { span { (ui::with_code(UNUSED_NOTE)) } } }
                 @if let Some(unknown) = &unknown { div.pager { span { (unknown) } } }
-                @if let Some(caveat) = &caveat { div.pager { span { (ui::capitalise(caveat)) } } }
             }
         }
         // Show a rejected filter within the page, so that the user can choose another. For example, "unused for 90
@@ -113,6 +112,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         }
         Err(problem) => return Err(problem),
     };
+    let body = html! { (body) @if let Some(caveat) = &caveat { div.pager { span { (ui::capitalise(caveat)) } } } };
 
     let lead = html! {
         span { "Store id " code { (store.id) } (ui::copy_button("the store's id")) }

@@ -64,7 +64,7 @@ pub(super) async fn warn_of_differences(session: &Session, client: &Client, acco
 
     if !uncompared.is_empty() {
         session.out.warn(&format!(
-            "{REPLACES_WHOLE_VALUE}. {} could not be read with your access, so check that services still work",
+            "{REPLACES_WHOLE_VALUE}. {} could not be read for a comparison, so check that services still work",
             uncompared.join(", ")
         ));
     }
