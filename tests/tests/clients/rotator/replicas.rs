@@ -94,6 +94,19 @@ async fn heavy_redis_replica_is_watched_or_named() {
     rotate_with_standby("redis", "127.0.0.1").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_unseen_standby_fails_no_single_run_and_keeps_no_unpublished_user() {
+    let (fixture, rotator) = start_with_standby("postgres").await;
+    drop(rotator);
+    let once = format!("{ROTATE}; {RUN} --once");
+    assert!(fixture.run(&format!("{once} 2>&1")).await.contains("no user is locked"));
+
+    // The new user fails its test, because the template names no database.
+    fixture.run("sed -i 's|/shop\"|/missing\"|' rotator.toml").await;
+    fixture.expect(1, &once).await;
+    assert_eq!(join_states(&fixture.fetch_group().await), "current old");
+}
+
 /// Returns a command that runs the PostgreSQL recipe with these variables.
 fn call_recipe(variables: &str, arguments: &str) -> String {
     format!(
