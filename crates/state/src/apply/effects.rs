@@ -14,9 +14,9 @@ mod properties;
 
 use types::{SecretId, StoreId};
 
-use self::properties::{DESCRIBED_KEYSPACES, Property, describe_record};
-use super::{Halt, View};
-use crate::{AuditChange, AuditContext, AuditEntry, Feature, key};
+use self::properties::{DESCRIBED_KEYSPACES, Property, describe_record, describe_secret};
+use super::{Halt, View, view::WrittenSecretRecord};
+use crate::{AuditChange, AuditContext, AuditEntry, Feature, TypedKey, key};
 
 /// An entry lists changes until their objects' names reach this size. That is enough for a full batch of secrets.
 const OBJECT_BYTES_MAX: usize = 128 << 10;
@@ -32,9 +32,28 @@ pub(super) fn list_changes(view: &View<'_>) -> Result<Vec<AuditChange>, Halt> {
     let unchanged = View::new(view.state, view.index, view.time);
     let mut changes = Vec::new();
     for key in changed.iter().filter_map(|key| key.decode().ok()) {
-        compare_properties(describe_record(&unchanged, &key)?, describe_record(view, &key)?, &mut changes);
+        if let TypedKey::Secret { store, secret } = key
+            && let Some(written) = view.find_written_secret(store, secret)?
+        {
+            let with_scopes = may_change_scopes(view, written);
+            let before = describe_secret(&unchanged, secret, written.before.as_ref(), with_scopes)?;
+            let after = describe_secret(view, secret, written.after.as_ref(), with_scopes)?;
+            compare_properties(before, after, &mut changes);
+        } else {
+            compare_properties(describe_record(&unchanged, &key)?, describe_record(view, &key)?, &mut changes);
+        }
     }
     Ok(changes)
+}
+
+/// Most writes only replace a value, and so need not describe the same scopes twice.
+fn may_change_scopes(view: &View<'_>, written: &WrittenSecretRecord) -> bool {
+    let WrittenSecretRecord { store, before: Some(before), after: Some(after), .. } = written else { return true };
+    before.deleting
+        || after.deleting
+        || before.scopes != after.scopes
+        || view.has_changed(key::StoreScopes { store: *store })
+        || view.has_changed(key::Store { store: *store })
 }
 
 fn compare_properties(mut before: Vec<Property>, mut after: Vec<Property>, changes: &mut Vec<AuditChange>) {
@@ -92,6 +111,9 @@ fn find_store_name(view: &View<'_>, store: StoreId) -> Result<String, Halt> {
 
 /// Finds the name of a secret, even if this command has deleted or destroyed it.
 fn find_secret_name(view: &View<'_>, store: StoreId, secret: SecretId) -> Result<String, Halt> {
+    if let Some(WrittenSecretRecord { after: Some(record), .. }) = view.find_written_secret(store, secret)? {
+        return Ok(record.name.to_string());
+    }
     if let Some(record) = view.read(key::Secret { store, secret })? {
         return Ok(record.name.into());
     }

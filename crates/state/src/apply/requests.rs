@@ -111,8 +111,10 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
     let ids = target.list_ids();
     let mut secrets = Vec::with_capacity(ids.len());
     for id in ids {
-        let Some(record) = view.read(key::Secret { store, secret: id })? else { continue };
-        let SecretRecord { current, previous, candidate, modified, .. } = record;
+        let written = view.find_written_secret(store, id)?;
+        let unchanged = if written.is_none() { view.read(key::Secret { store, secret: id })? } else { None };
+        let Some(record) = written.map_or(&unchanged, |written| &written.after) else { continue };
+        let SecretRecord { current, previous, candidate, modified, .. } = *record;
         let tag = record.current_entry().map_or(0, |entry| entry.value_id.tag());
         let is_staged = candidate.is_some() && view.has(key::Staged { secret: id });
         secrets.push(SecretOutcome { id, current, tag, previous, candidate, is_staged, modified });

@@ -1,6 +1,7 @@
 //! The state as a handler sees it: the state before the command, overlaid with the handler's own writes.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
@@ -37,6 +38,14 @@ pub(crate) struct WrittenRecord<'a> {
     pub(crate) after: Option<&'a [u8]>,
 }
 
+/// A secret's record before and after a command, also while the secret is being deleted.
+pub(crate) struct WrittenSecretRecord {
+    pub(crate) store: StoreId,
+    pub(crate) secret: SecretId,
+    pub(crate) before: Option<SecretRecord>,
+    pub(crate) after: Option<SecretRecord>,
+}
+
 pub(crate) struct View<'a> {
     pub(crate) state: &'a State,
     pub(crate) index: LogIndex,
@@ -51,6 +60,8 @@ pub(crate) struct View<'a> {
     /// The highest feature level among the optional fields that were written.
     pub(crate) level_of_fields: Option<FeatureLevel>,
     overlay: Overlay,
+    /// Decoded once for all the rules that follow a handler, and dropped when a secret is written.
+    written_secrets: OnceCell<Vec<WrittenSecretRecord>>,
 }
 
 impl<'a> View<'a> {
@@ -65,6 +76,7 @@ impl<'a> View<'a> {
             author: None,
             level_of_fields: None,
             overlay: BTreeMap::new(),
+            written_secrets: OnceCell::new(),
         }
     }
 
@@ -93,7 +105,14 @@ impl<'a> View<'a> {
         if let Some(fields) = record.optional() {
             self.level_of_fields = self.level_of_fields.max(fields.level());
         }
-        self.overlay.insert(key.encode(), Some(record.to_stored()));
+        self.write(key.encode(), Some(record.to_stored()));
+    }
+
+    fn write(&mut self, key: Key, value: Option<Bytes>) {
+        if key.keyspace() == Some(Keyspace::Secret) {
+            self.written_secrets.take();
+        }
+        self.overlay.insert(key, value);
     }
 
     /// Writes a secret's record, which gives the secret a new etag.
@@ -129,11 +148,11 @@ impl<'a> View<'a> {
 
     /// Stores a record under a second key.
     pub(crate) fn copy_record<K: RecordKey>(&mut self, from: K, to: impl RecordKey<Record = K::Record>) {
-        self.overlay.insert(to.encode(), self.stored(&from.encode()).map(Bytes::copy_from_slice));
+        self.write(to.encode(), self.stored(&from.encode()).map(Bytes::copy_from_slice));
     }
 
     pub(crate) fn delete(&mut self, key: impl Into<TypedKey>) {
-        self.overlay.insert(key.into().encode(), None);
+        self.write(key.into().encode(), None);
     }
 
     /// Returns whether any record's key starts with `prefix`. Works only for records that are not replicated to edges.
@@ -167,12 +186,40 @@ impl<'a> View<'a> {
         written.map(|(key, value)| (key, value.as_deref()))
     }
 
+    /// The secrets whose records this command has written so far, in key order.
+    pub(crate) fn list_written_secrets(&self) -> Result<&[WrittenSecretRecord], Halt> {
+        if let Some(written) = self.written_secrets.get() {
+            return Ok(written);
+        }
+
+        let mut written = Vec::with_capacity(self.list_writes(Keyspace::Secret).count());
+        for (key, after) in self.list_writes(Keyspace::Secret) {
+            let Ok(TypedKey::Secret { store, secret }) = key.decode() else { continue };
+            let before = self.state.stored(key).map(|bytes| decode(key, bytes)).transpose()?;
+            let after = after.map(|bytes| decode(key, bytes)).transpose()?;
+            written.push(WrittenSecretRecord { store, secret, before, after });
+        }
+        Ok(self.written_secrets.get_or_init(|| written))
+    }
+
+    /// Returns `None` if this command has not written the secret's record.
+    pub(crate) fn find_written_secret(
+        &self,
+        store: StoreId,
+        secret: SecretId,
+    ) -> Result<Option<&WrittenSecretRecord>, Halt> {
+        let written = self.list_written_secrets()?;
+        let found = written.binary_search_by_key(&(store, secret), |written| (written.store, written.secret));
+        Ok(found.ok().map(|index| &written[index]))
+    }
+
     pub(crate) fn count_writes(&self) -> usize {
         self.overlay.len()
     }
 
     pub(crate) fn discard(&mut self) {
         self.overlay.clear();
+        self.written_secrets.take();
         self.rollout_events.clear();
         self.other_effects.clear();
     }

@@ -6,7 +6,7 @@ use types::{
 };
 
 use crate::{
-    GrantScope, Keyspace, List, Modifier, NewSecret, Reason, Right, TypedKey,
+    GrantScope, List, Modifier, NewSecret, Reason, Right,
     apply::{Identity, Verdict, View, gate, reject},
     key,
     record::SecretRecord,
@@ -51,11 +51,11 @@ pub(crate) fn check_allowed_values(view: &View<'_>, identity: &Identity) -> Verd
         return Ok(());
     }
 
-    for key in view.list_changed_keys(&[Keyspace::Secret]) {
-        let Ok(TypedKey::Secret { store, secret }) = key.decode() else { continue };
-        let Some(after) = view.read(key::Secret { store, secret })? else { continue };
+    for written in view.list_written_secrets()? {
+        let store = written.store;
+        let Some(after) = &written.after else { continue };
         let variable = name_variable(after.name.as_str());
-        if NameRisk::of(&variable).is_none() || !may_serve_other_value(view.state.secret(store, secret)?, &after) {
+        if NameRisk::of(&variable).is_none() || !may_serve_other_value(written.before.as_ref(), after) {
             continue;
         }
 
@@ -63,15 +63,15 @@ pub(crate) fn check_allowed_values(view: &View<'_>, identity: &Identity) -> Verd
             let app = view.state.stored_app(&consumer)?;
             let is_allowed = app.is_some_and(|app| app.store == store && app.allowed.contains(&variable));
             if is_allowed && !may_bind_to(view, identity, &consumer)? {
-                return reject(Reason::AllowedValueNeedsBind { secret: after.name, consumer });
+                return reject(Reason::AllowedValueNeedsBind { secret: after.name.clone(), consumer });
             }
         }
     }
     Ok(())
 }
 
-fn may_serve_other_value(before: Option<SecretRecord>, after: &SecretRecord) -> bool {
-    let Some(before) = before else { return !after.deleting };
+fn may_serve_other_value(before: Option<&SecretRecord>, after: &SecretRecord) -> bool {
+    let Some(before) = before.filter(|before| !before.deleting) else { return !after.deleting };
     let has_new_candidate = after.candidate.is_some() && after.candidate != before.candidate;
     after.current != before.current || has_new_candidate || after.scopes != before.scopes
 }

@@ -129,7 +129,9 @@ pub(super) type Properties = Result<Vec<Property>, Halt>;
 
 pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
     match key.clone() {
-        TypedKey::Secret { store, secret } => describe_secret(view, store, secret),
+        TypedKey::Secret { store, secret } => {
+            describe_secret(view, secret, view.read(key::Secret { store, secret })?.as_ref(), true)
+        }
         TypedKey::Reminder { store, secret } => describe_reminder(view, store, secret),
         TypedKey::JsonObject { store, secret } => describe_json_mark(view, store, secret),
         TypedKey::VaultMounts { account } => describe_vault_mounts(view, account),
@@ -173,17 +175,21 @@ fn name_secret(view: &View<'_>, record: &SecretRecord) -> Result<Object, Halt> {
     Ok(Object { scope: GrantScope::Store(record.account, record.store), name })
 }
 
-fn describe_secret(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {
-    let Some(record) = view.read(key::Secret { store, secret })?.filter(|record| !record.deleting) else {
-        return Ok(Vec::new());
-    };
-    let object = name_secret(view, &record)?;
+pub(super) fn describe_secret(
+    view: &View<'_>,
+    secret: SecretId,
+    record: Option<&SecretRecord>,
+    with_scopes: bool,
+) -> Properties {
+    let Some(record) = record.filter(|record| !record.deleting) else { return Ok(Vec::new()) };
+    let object = name_secret(view, record)?;
 
-    let scopes = view.scopes_of(&record)?;
-    let origin = if record.scopes == SecretScopes::from(scopes) { "" } else { " (inherited)" };
-    let scopes = object.property(AuditField::SCOPES.name, AuditValue::Text(join_scopes(scopes) + origin));
-
-    let mut properties = vec![object.text(AuditField::VERSION.name, record.current.get()), scopes];
+    let mut properties = vec![object.text(AuditField::VERSION.name, record.current.get())];
+    if with_scopes {
+        let scopes = view.scopes_of(record)?;
+        let origin = if record.scopes == SecretScopes::from(scopes) { "" } else { " (inherited)" };
+        properties.push(object.property(AuditField::SCOPES.name, AuditValue::Text(join_scopes(scopes) + origin)));
+    }
     properties.extend(record.candidate.map(|candidate| object.text(AuditField::CANDIDATE.name, candidate.get())));
 
     // Only the view after the command has its modifiers. The field's name is part of the value, so it is not logged.
@@ -199,7 +205,7 @@ fn describe_secret(view: &View<'_>, store: StoreId, secret: SecretId) -> Propert
     }
     if !record.comment.as_str().is_empty() {
         let length = object.text(AuditField::COMMENT.name, format!("{} bytes", record.comment.as_str().len()));
-        properties.push(Property { unlogged: Some(Unlogged::Comment(record.comment)), ..length });
+        properties.push(Property { unlogged: Some(Unlogged::Comment(record.comment.clone())), ..length });
     }
     Ok(properties)
 }
