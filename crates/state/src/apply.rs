@@ -272,6 +272,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
                 backups::outdate_after_removal(view)?;
             }
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
+            secrets::history::record(view, &command.body, position)?;
             (Ok(Reply { position, time: view.time, body }), change_set)
         }
         Err(rejection) => {
@@ -291,6 +292,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     rotators::guard::reject_direct_write(view, body)?;
 
     let reply = dispatch(view, identity, body)?;
+    secrets::ingredients::record(view, body)?;
     apps::guard::check_allowed_values(view, identity)?;
     apps::store_orders::update(view)?;
     files::forget_deleted_objects(view);
@@ -324,7 +326,10 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::SetValuesByPlan { account, store, values, create, new_dek, plan } => {
             secrets::set_values(view, *account, *store, values, create, new_dek.as_ref(), Some(plan))
         }
-        CommandBody::WriteSecrets(write) => secrets::store_write::write(view, write),
+        CommandBody::WriteSecrets(write) => secrets::store_write::write(view, identity, write),
+        CommandBody::UndoChange { account, store, change, .. } => {
+            secrets::undo::revert(view, *account, *store, *change)
+        }
         CommandBody::SetDefaultPlan { account, store, plan } => rollouts::set_default(view, *account, *store, plan),
         CommandBody::SteerRollout { account, store, rollout, action, note } => {
             let at = key::Rollout { account: *account, rollout: *rollout };

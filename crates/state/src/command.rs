@@ -54,7 +54,8 @@ pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
 pub use rotators::{RotatorChange, RotatorStep, UserSurvey, UserWatch};
 pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use secrets::{
-    CopiedSecret, NewSecret, NewValue, PointerMove, Reminder, ReportedRead, SealedInput, Stage, StoreWrite,
+    CopiedSecret, NewIngredient, NewSecret, NewValue, PointerMove, Reminder, ReportedRead, SealedInput, Stage,
+    StoreWrite,
 };
 pub use store_edit::StoreEdit;
 pub use workers::{BindingSource, NewBinding, NewDeployment, WorkerCode, WorkerEdit, WorkerUpload};

@@ -216,6 +216,12 @@ features! {
     RotatorNotes: level 11;
     /// A deletion looks at all the bindings that could block it, and not only at the first 1,000.
     CompleteBindingChecks: level 11;
+    /// Each store records its recent changes, and they can be undone.
+    StoreHistory: level 11;
+    /// A value records the secrets that it was built from.
+    Ingredients: level 11;
+    /// A rolled token still counts as the writer of its values.
+    TokenLines: level 11;
 }
 
 impl Feature {

@@ -66,12 +66,12 @@ pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
     AccountEdit, Admission, AppEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
     CommandKind, CopiedSecret, EnrolNode, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit, LimitsEdit,
-    MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin,
-    NewNode, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder,
-    ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
-    RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage,
-    StorageEdit, StoreEdit, StoreWrite, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit, WorkerLimitsEdit,
-    WorkerUpload, properties, target,
+    MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewIngredient,
+    NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove,
+    Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap,
+    RolloutAction, RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit,
+    Stage, StorageEdit, StoreEdit, StoreWrite, TokenHolder, UserSurvey, UserWatch, WorkerCode, WorkerEdit,
+    WorkerLimitsEdit, WorkerUpload, properties, target,
 };
 pub use content::Content;
 pub use digest::bucket_of;
@@ -92,9 +92,9 @@ pub use reads::{Read, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody, WrittenSecret};
 pub use state::{
-    Applied, BoundSecret, DeletedStore, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle, Operator, Page,
-    ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, StorageUse,
-    TrustedIssuer, Unused, Write, read_all_pages,
+    Applied, BoundSecret, DeletedStore, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle, Operator,
+    OutdatedValue, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State,
+    StorageUse, TrustedIssuer, Unused, Write, read_all_pages,
 };
 pub use statement::{
     AccessStatement, BatchStatement, CheckpointStatement, RenewalStatement, RevocationStatement, Signed, Statement,

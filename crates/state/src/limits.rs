@@ -105,6 +105,18 @@ pub const UNDELETE_SECRETS_UNLIMITED: u32 = u32::MAX;
 pub const DELETED_SECRET_BYTES: usize = 256;
 /// Upper bound for an account's limit on the total size of deleted secrets kept for undelete: 1 GiB.
 pub const UNDELETE_BYTES_MAX: u64 = 1 << 30;
+/// Maximum number of changes in a store's history.
+pub const HISTORY_CHANGES_MAX: u32 = 100;
+/// Maximum size of a store's history, unless its newest change alone is larger. That fits about 3,000 changed secrets.
+pub const HISTORY_BYTES_MAX: u64 = 96 << 10;
+/// Maximum size of the deleted names in one change, so that it fits into one record.
+pub const HISTORY_NAME_BYTES_MAX: usize = 32 << 10;
+/// Maximum number of secrets that one value is built from.
+pub const INGREDIENTS_MAX: usize = 100;
+/// Maximum number of ingredients that a secret remembers for all its versions.
+pub const INGREDIENTS_KEPT: usize = 300;
+/// Maximum number of ingredients in a store's newest values. The byte quotas count only what edges store.
+pub const STORE_INGREDIENTS_MAX: usize = 5000;
 /// Maximum number of readers tracked per secret.
 pub const READERS_MAX: usize = 32;
 /// Maximum number of nodes tracked per reader and day. Without a limit, every edge of a large fleet would cause a write

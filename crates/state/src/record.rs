@@ -6,6 +6,8 @@ mod control;
 mod deleted;
 mod enrolment;
 mod files;
+mod history;
+mod ingredients;
 mod issuers;
 mod kek_rotation;
 mod keys;
@@ -35,6 +37,8 @@ pub use control::{
 pub use deleted::{DeletedRecord, DeletedStoreRecord, DeletedUseRecord, ReminderRecord, StoreDeletionRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
 pub use files::{FileIdentity, FileObject, ListingRecord};
+pub use history::{ChangeCause, ChangeRecord, ChangedSecret, HistorySizeRecord, Served};
+pub use ingredients::{IngredientsRecord, VersionRef};
 pub use issuers::{
     AutoRemoval, Claims, ClientSecret, ClusterNameRecord, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord,
     IssuerSettings, IssuersEdition, JoinedRules, LoginRecord, LoginTerms, NODE_NAME_CLAIM, OtherUrlsRecord, Preset,

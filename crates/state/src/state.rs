@@ -9,6 +9,8 @@ mod counted;
 mod deleted;
 mod domains;
 mod evidence;
+mod history;
+mod ingredients;
 mod issuers;
 mod kek_rotation;
 mod lists;
@@ -33,6 +35,7 @@ use types::{
 pub use apps::BoundSecret;
 pub use deleted::DeletedStore;
 pub use evidence::{EdgeEvidence, Evidence, Obstacle, ReaderState, RolloutEvaluation};
+pub use ingredients::OutdatedValue;
 pub use issuers::TrustedIssuer;
 pub use kek_rotation::{KeptSecret, Unused};
 pub(crate) use lists::page;

@@ -114,8 +114,8 @@ fn writes_stay_within_their_memory_budgets() {
     let (_loaded, stats) = count(|| State::from_records(fixture.state.records()).unwrap());
     let bytes_per_secret = (stats.bytes_allocated - stats.bytes_deallocated) / SECRETS as usize;
     // A secret has four records: name, metadata, value and authors. In a large state it needs less memory, because more
-    // records share each bucket.
-    assert!(bytes_per_secret <= 1250, "a secret takes {bytes_per_secret} bytes");
+    // records share each bucket, and the store's history, which takes 23 bytes for each secret here, is bounded.
+    assert!(bytes_per_secret <= 1275, "a secret takes {bytes_per_secret} bytes");
 
     // Fill the version history first, so that each measured write also drops the oldest version.
     for _ in 0..VERSIONS_MAX {

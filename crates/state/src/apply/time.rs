@@ -187,6 +187,7 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     batch.edit::<key::FormerNode>(Keyspace::FormerNode, |record| fix.clamp(&mut record.node.revoked))?;
     batch
         .edit::<key::Origin>(Keyspace::Origin, |record| fix.clamp(record.domains.iter_mut().map(|(_, since)| since)))?;
+    batch.edit::<key::History>(Keyspace::History, |record| fix.clamp([&mut record.time]))?;
     batch.edit::<key::Deleted>(Keyspace::Deleted, |record| fix.clamp_secret(&mut record.secret))?;
     batch.edit::<key::Secret>(Keyspace::Secret, |record| fix.clamp_secret(record))?;
 

@@ -451,6 +451,8 @@ pub enum CommandBody {
     /// Records that an access file lists these objects, and skips those that do not exist. If another file has listed
     /// one, `take_from` must name that file. Since feature level 11.
     RecordFile { account: AccountId, file: FileIdentity, objects: Vec<FileObject>, take_from: Vec<String> },
+    /// Reverts a change in a store's history, whose secrets are `secrets`. Since feature level 11.
+    UndoChange { account: AccountId, store: StoreId, change: Position, secrets: Vec<SecretId> },
 }
 
 impl CommandBody {

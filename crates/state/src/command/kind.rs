@@ -360,6 +360,8 @@ kinds! {
     // This row's right is for stores. For a consumer or member, the caller needs the right to delete that instead.
     RecordFile = 161, "record-file", level 11, needs ManageStores on Account,
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Listing);
+    UndoChange = 162, "undo-change", level 11, needs ManageSecrets on Target,
+        audit Update [MovePointer], retry Reply, issues Nothing, backup Valid, restore Report(Write);
 }
 
 impl CommandKind {

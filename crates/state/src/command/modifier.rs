@@ -5,10 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::{FeatureLevel, Position, PrincipalName, SecretId, SecretName, Version};
+use types::{FeatureLevel, Position, PrincipalName, SecretId, SecretName, StoreId, Version};
 
 use super::access::{IssuerEdit, RuleMatch};
-use crate::{Etag, Feature, StorageEdit, record::OriginRecord};
+use crate::{
+    Etag, Feature, NewIngredient, StorageEdit,
+    record::{ChangeStamp, OriginRecord, VersionRef},
+};
 
 /// An option or precondition attached to a command. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +57,12 @@ pub enum Modifier {
     KeepTokenCopy(Vec<u8>),
     /// The values of an atomic write come from the backup at this position. Each has been in these key domains.
     RecoveredFrom(Position, BTreeMap<SecretId, OriginRecord>),
+    /// The proposer has relied on these secrets, and must plan again if one has changed.
+    ExpectUnchanged(Vec<(StoreId, SecretId, ChangeStamp)>),
+    /// The values of these secrets of the target's store contain those of other secrets.
+    BuiltFrom(BTreeMap<SecretId, BTreeSet<NewIngredient>>),
+    /// The values of an atomic write are copies of these versions, which the app with this store gets.
+    PromotedFrom(StoreId, BTreeMap<SecretId, VersionRef>),
 }
 
 impl Modifier {
@@ -69,7 +78,9 @@ impl Modifier {
             Self::Replace | Self::ExpectEffects(_) => Feature::Previews.level(),
             Self::JsonObjects(_) | Self::MergedFrom(_) => Feature::JsonObjects.level(),
             Self::VersionsFrom(_) => Feature::VaultImports.level(),
-            Self::ExpectEtags(_) | Self::ExpectCandidate(_) => Feature::Etags.level(),
+            Self::ExpectEtags(_) | Self::ExpectCandidate(_) | Self::ExpectUnchanged(_) => Feature::Etags.level(),
+            Self::BuiltFrom(_) => Feature::Ingredients.level(),
+            Self::PromotedFrom(..) => Feature::StoreHistory.level(),
             Self::KeepTokenCopy(_) => Feature::TokenCopies.level(),
             Self::RecoveredFrom(..) => Feature::BackupRecovery.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),

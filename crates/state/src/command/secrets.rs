@@ -54,6 +54,15 @@ pub struct NewValue {
     pub comment: Option<Comment>,
 }
 
+/// A secret whose value is a part of a new value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NewIngredient {
+    pub store: StoreId,
+    pub secret: SecretId,
+    /// `None` stands for the version that it has after the command.
+    pub version: Option<Version>,
+}
+
 /// Whether a new value is served immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {

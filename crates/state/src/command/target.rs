@@ -229,6 +229,11 @@ impl CommandBody {
                     ..Secrets::new(*account, *store, effect)
                 })
             }
+            Self::UndoChange { account, store, secrets: ids, .. } => Target::Secrets(Secrets {
+                ids,
+                also_deletes: true,
+                ..Secrets::new(*account, *store, SecretEffect::Repoint)
+            }),
             Self::DuplicateSecret { account, store, source, item, .. } => Target::Secrets(Secrets {
                 duplicated: Some(*source),
                 items: slice::from_ref(item),

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use types::{AccountId, ConsumerRef, IssuerName, KekEpoch, KeyDomain, Position, StoreId, TokenId, WorkerName};
+use types::{
+    AccountId, ConsumerRef, IssuerName, KekEpoch, KeyDomain, Position, SecretId, StoreId, TokenId, WorkerName,
+};
 
 use super::{BoundTo, Key, Keyspace, codec::Writer};
 use crate::MemberRef;
@@ -32,6 +34,18 @@ impl Prefix {
 
     pub fn rotators(store: StoreId) -> Self {
         Self(Writer::new(Keyspace::Rotator).part(&store).end_prefix())
+    }
+
+    pub(crate) fn history(store: StoreId) -> Self {
+        Self(Writer::new(Keyspace::History).part(&store).end_prefix())
+    }
+
+    pub(crate) fn ingredients(store: StoreId) -> Self {
+        Self(Writer::new(Keyspace::Ingredients).part(&store).end_prefix())
+    }
+
+    pub(crate) fn dependants(ingredient: SecretId) -> Self {
+        Self(Writer::new(Keyspace::Dependant).part(&ingredient).end_prefix())
     }
 
     /// All secrets of a store, by id.

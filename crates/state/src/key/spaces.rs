@@ -310,10 +310,19 @@ keyspaces! {
     0xbc => StoreDeletion { store: StoreId }: record::StoreDeletionRecord,
     /// The access file that lists a store, consumer or member, under the hash of that object's key.
     0xbd => Listing { account: AccountId, object: [u8; 32] }: record::ListingRecord,
+    /// For an operator token that replaced another, the hash of the first token in that line.
+    0xbe => FirstToken { hash: [u8; 32] }: [u8; 32],
     /// The newest backup that was saved, one record.
     0xc0 => LastBackup: record::LastBackupRecord,
     /// The last write that made earlier backups unsafe to restore, one record.
     0xc1 => LastOutdating: record::BackupInvalidationRecord,
+    /// The recent changes to each store's secrets.
+    0xc2 => History { store: StoreId, position: Position }: record::ChangeRecord,
+    0xc3 => HistorySize { store: StoreId }: record::HistorySizeRecord,
+    /// What the values of a secret were built from. A deleted secret keeps this while it can be undeleted.
+    0xc4 => Ingredients { store: StoreId, secret: SecretId }: record::IngredientsRecord,
+    /// The `Ingredients` records, by each secret that they name.
+    0xc5 => Dependant { ingredient: SecretId, store: StoreId, secret: SecretId }: (),
     /// Dashboard sessions and sign-in codes, by hash.
     0xc8 => Session { hash: [u8; 32] }: record::SessionRecord,
     /// Hashes of an operator token's dashboard sessions and sign-in codes, by age.

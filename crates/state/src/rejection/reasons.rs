@@ -236,6 +236,22 @@ reasons! {
          separately, or skip the plan";
     252 NothingToDelete { secrets: List, more: Optional<usize> }: NotFound,
         "cannot delete {secrets}[ and {more} more]: no such secret in this store";
+    253 PlanOutdated: Precondition, "one of these names has changed since the plan was made, so nothing was changed";
+    254 TooManyIngredients { secret: SecretName, max: usize }: TooLarge,
+        "{secret} is built from more than {max} other secrets";
+    255 NoChange { change: Position }: NotFound, "the app's own store has no change {change} in its history";
+    256 UndoOvertaken { secrets: List, more: Optional<usize>, change: Position }: Precondition,
+        "cannot revert {change}, because these have changed since: {secrets}[ and {more} more]. Nothing was changed";
+    257 UndoVersionGone { secrets: List, more: Optional<usize>, change: Position }: Precondition,
+        "cannot revert {change}, because the earlier values of these are gone: {secrets}[ and {more} more]. Nothing \
+         was changed";
+    258 UndoOfRotated { secrets: List, more: Optional<usize>, change: Position }: Precondition,
+        "cannot revert {change}, because these belong to a rotator: {secrets}[ and {more} more]. Nothing was changed";
+    259 NothingToUndo { change: Position }: Precondition, "the change {change} has already been reverted";
+    260 SecretIntoVariable { secret: SecretName }: Precondition,
+        "{secret} is a secret in the source and a plain variable in the target, so copying it would reveal it";
+    261 TooManyReferences { max: usize }: TooLarge,
+        "the store's values would have more than {max} references to other secrets, directly or not";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use types::{
-    AccountId, BindingName, ConsumerRef, SecretId, SecretName, StoreId, UnixMillis,
+    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, SecretId, SecretName, StoreId, UnixMillis,
     variables::{self, Origin, Source, Variable, name_variable},
 };
 
@@ -172,6 +172,20 @@ impl State {
     /// Lists the consumers that are bound to the whole store.
     pub fn list_store_readers(&self, store: StoreId, limit: usize) -> BTreeSet<ConsumerRef> {
         self.bound_by_after(BoundTo::Store(store), None, limit).into_iter().map(|(consumer, _)| consumer).collect()
+    }
+
+    /// Finds the app that owns a store. It has the store's name, so this does not depend on the number of readers.
+    pub fn find_app_of_store(&self, store: StoreId) -> Result<Option<ConsumerRef>, RecordError> {
+        let Some(record) = self.store(store)? else { return Ok(None) };
+        let Ok(name) = ConsumerName::new(record.name.as_str()) else { return Ok(None) };
+
+        for kind in ConsumerKind::all() {
+            let consumer = ConsumerRef { account: record.account, kind, name: name.clone() };
+            if self.app(&consumer)?.is_some_and(|app| app.store == store) {
+                return Ok(Some(consumer));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether another consumer than `owner` is bound to the store, or to one of its secrets.

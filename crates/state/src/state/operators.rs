@@ -114,6 +114,11 @@ impl State {
         Ok(Some(Operator { joined, ..Operator::new(token, terms, Some(member)) }))
     }
 
+    /// Returns the hash that a token had before it was first rolled.
+    pub fn first_token(&self, hash: [u8; 32]) -> Result<[u8; 32], RecordError> {
+        Ok(self.read_control(key::FirstToken { hash })?.unwrap_or(hash))
+    }
+
     /// Like [`State::operator`], by the token's public id.
     pub fn operator_with_id(&self, token: TokenId) -> Result<Option<Operator>, RecordError> {
         self.read_control(key::OperatorTokenId { token })?.map_or(Ok(None), |hash| self.operator(hash))

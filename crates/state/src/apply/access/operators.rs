@@ -189,6 +189,7 @@ pub(crate) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     view.delete(key::OperatorTokenId { token });
     view.delete(key::TokenRolled { token });
     view.delete(key::UsesReadGrants { token });
+    view.delete(key::FirstToken { hash });
     sessions::remove_all(view, token)?;
     if let Some(terms) = terms {
         view.delete(key::TokenTerms { token });
@@ -236,6 +237,9 @@ pub(crate) fn roll(
     insert(view, new.hash, &record, terms.as_ref())?;
     if view.state.uses_read_grants(replaces)? {
         view.put(key::UsesReadGrants { token: new.token }, &());
+    }
+    if view.supports(Feature::TokenLines)? {
+        view.put(key::FirstToken { hash: new.hash }, &view.state.first_token(hash)?);
     }
     let check = new.hash.first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
     Ok(ReplyBody::OperatorTokenRolled { token: new.token, check })

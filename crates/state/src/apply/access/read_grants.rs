@@ -60,6 +60,26 @@ impl State {
         Ok(terms.reach.iter().any(|scope| scope.account() == Some(consumer.account)))
     }
 
+    /// Lists the consumers for which the operator with this token could get a read token at the time `now`.
+    pub fn list_granted_consumers(&self, token: [u8; 32], now: UnixMillis) -> Result<Vec<ConsumerRef>, RecordError> {
+        let mut consumers = Vec::new();
+        let Some(operator) = self.operator(token)? else { return Ok(consumers) };
+        let id = operator.token.token_id;
+        if operator.member().is_none() || !(self.is_login(id)? || self.uses_read_grants(id)?) {
+            return Ok(consumers);
+        }
+
+        for (consumer, member) in self.list_read_grants(None) {
+            if operator.members().any(|own| *own == member)
+                && self.read_grant(&consumer, &member)?.is_some_and(|grant| grant.expires.is_none_or(|end| now < end))
+                && self.is_within_reach(&operator, &consumer)?
+            {
+                consumers.push(consumer);
+            }
+        }
+        Ok(consumers)
+    }
+
     /// Lists the read grants of `consumer`, or of all consumers for `None`. Expired grants are included.
     pub fn list_read_grants(&self, consumer: Option<&ConsumerRef>) -> Vec<(ConsumerRef, MemberRef)> {
         let prefix = consumer.map_or_else(|| Prefix::keyspace(Keyspace::ReadGrant), Prefix::read_grants);

@@ -251,7 +251,7 @@ fn remove_secret(
     view.delete(key);
     view.delete(key::Destroyed { secret });
     view.delete(key::Overdraft { secret });
-    deleted::forget_secret(view, store, secret);
+    deleted::forget_secret(view, store, secret)?;
     Ok(true)
 }
 

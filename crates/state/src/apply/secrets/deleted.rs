@@ -13,7 +13,7 @@
 
 use types::{AccountId, SecretId, StoreId, StoreName, Version};
 
-use super::{SecretRef, find_secret, reminders, reserve_quota, stores, trash, versions};
+use super::{SecretRef, find_secret, history, ingredients, reminders, reserve_quota, stores, trash, versions};
 use crate::{
     Feature, Keyspace, Prefix, Reason, ReplyBody, TypedKey,
     apply::{Halt, Verdict, View, reject, rollouts},
@@ -37,19 +37,21 @@ pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
 
     trash::count_use(view, account, store, -1, -record.bytes.cast_signed())?;
 
-    forget_secret(view, store, secret);
+    forget_secret(view, store, secret)?;
     forget_store(view, account, store);
     Ok(record.secret.versions.len() + 3)
 }
 
 /// Deletes a secret's settings. Does nothing while the secret exists or can still be undeleted.
-pub(crate) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretId) {
+pub(crate) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretId) -> Result<(), Halt> {
     if !view.has(key::Secret { store, secret }) && !view.has(key::Deleted { store, secret }) {
         view.delete(key::PlanExempt { secret });
         view.delete(key::Plain { secret });
         view.delete(key::JsonObject { store, secret });
         view.delete(key::Authors { secret });
+        ingredients::take(view, store, secret)?;
     }
+    Ok(())
 }
 
 pub(crate) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Result<(), Halt> {
@@ -81,6 +83,7 @@ pub(crate) fn forget_store(view: &mut View<'_>, account: AccountId, store: Store
         view.delete(key::DefaultPlan { store });
         view.delete(key::VersionLimit { store });
         view.delete(key::StoreDeletion { store });
+        history::forget(view, store);
     }
 }
 

@@ -52,6 +52,14 @@ fn check_modifier(view: &View<'_>, modifier: &Modifier, body: &CommandBody) -> V
             }
             Ok(())
         }
+        (Modifier::ExpectUnchanged(seen), _) => {
+            for &(store, secret, stamp) in seen {
+                if view.live_secret(store, secret)?.is_none_or(|record| record.stamp() != stamp) {
+                    return reject(Reason::NamesChangedMeanwhile);
+                }
+            }
+            Ok(())
+        }
         (Modifier::ExpectEtags(etags), _) => check_etags(view, body.target(), etags),
         (&Modifier::ExpectCandidate(expected), &CommandBody::MovePointer { account, store, secret, .. }) => {
             let record = find_secret(view, SecretRef { account, store, secret })?;

@@ -2,11 +2,11 @@
 
 use types::{SecretId, Version};
 
-use super::{SecretRef, cascade, check_count, find_secret, set_values};
+use super::{SecretRef, cascade, check_count, copies, find_secret, set_values};
 use crate::{
     AuditChange, AuditValue, GrantScope, Halt, List, Modifier, Reason, ReplyBody, StoreWrite, WrittenSecret,
     apply::{
-        backups, rollouts,
+        Identity, backups, rollouts,
         verdict::{Verdict, reject},
         view::View,
     },
@@ -30,9 +30,12 @@ pub(super) fn check_names_unchanged(view: &View<'_>, write: &StoreWrite) -> Verd
     Ok(())
 }
 
-pub(crate) fn write(view: &mut View<'_>, write: &StoreWrite) -> Verdict<ReplyBody> {
+pub(crate) fn write(view: &mut View<'_>, identity: &Identity, write: &StoreWrite) -> Verdict<ReplyBody> {
     let StoreWrite { account, store, values, create, delete, force, new_dek, plan } = write;
-    check_count(values.len() + create.len() + delete.len())?;
+    // The proposer may have left out every value as unchanged.
+    let relies_on_others = view.modifiers.iter().any(|modifier| matches!(modifier, Modifier::ExpectUnchanged(_)));
+    check_count((values.len() + create.len() + delete.len()).max(relies_on_others.into()))?;
+    copies::check_promotion(view, identity, write)?;
 
     // Delete first, so that the new secrets can use the quota that this frees.
     if !delete.is_empty() {

@@ -14,7 +14,7 @@ use crate::{
     key,
 };
 
-fn is_declared_plain(view: &View<'_>, name: &SecretName) -> bool {
+pub(super) fn is_declared_plain(view: &View<'_>, name: &SecretName) -> bool {
     view.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(names) if names.contains(name)))
 }
 

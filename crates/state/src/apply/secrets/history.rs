@@ -1,0 +1,143 @@
+//! Records what each command does to the secrets of a store, so that people can review a change and undo it.
+//!
+//! Versions do not show a rollback or who deleted a secret, and the audit log is pruned and not part of the state. So a
+//! change is derived from the secret records that its command wrote, whatever its kind:
+//!
+//! ```text
+//! 1.42  ana   DB 3 -> 4,  FLAG none -> 1,  OLD 2 -> none
+//! ```
+//!
+//! A write under a rollout plan counts when it is made. Its promotion is no change, but dropping its candidate is.
+
+use std::collections::BTreeMap;
+
+use types::{Position, SecretId, StoreId};
+
+use crate::{
+    CommandBody, Feature, Keyspace, Modifier, Prefix,
+    apply::{Halt, View, view::WrittenSecretRecord},
+    key::{self, RecordKey},
+    limits::{HISTORY_BYTES_MAX, HISTORY_CHANGES_MAX, HISTORY_NAME_BYTES_MAX},
+    record::{ChangeCause, ChangeRecord, ChangedSecret, SecretRecord, Served},
+    target::{SecretEffect, Target},
+};
+
+/// Adds the change to the history of each store whose secrets the command has changed.
+pub(crate) fn record(view: &mut View<'_>, body: &CommandBody, position: Position) -> Result<(), Halt> {
+    if view.list_writes(Keyspace::Secret).next().is_none() || !view.state.supports(Feature::StoreHistory)? {
+        return Ok(());
+    }
+    let Some(cause) = find_cause(view, body) else { return Ok(()) };
+
+    let mut by_store = BTreeMap::<StoreId, Vec<ChangedSecret>>::new();
+    for written in view.list_written_secrets()? {
+        if let Some(changed) = compare_secret(view, written)? {
+            by_store.entry(written.store).or_default().push(changed);
+        }
+    }
+
+    for (store, mut secrets) in by_store {
+        // A deleted store loses its secrets in steps, which nobody can undo one by one.
+        let is_live = !view.has_changed(key::Store { store }) && secrets.iter().any(|secret| secret.after.is_some());
+        if is_live || view.read(key::Store { store })?.is_some_and(|record| !record.deleting) {
+            drop_excess_names(&mut secrets);
+            let change = ChangeRecord { time: view.time, author: view.author.cloned(), cause, secrets };
+            append(view, key::History { store, position }, &change)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` for the secrets of a Worker, which has a history of its own.
+fn find_cause(view: &View<'_>, body: &CommandBody) -> Option<ChangeCause> {
+    if let CommandBody::UndoChange { change, .. } = body {
+        return Some(ChangeCause::Undo(*change));
+    }
+    for modifier in view.modifiers {
+        if let Modifier::PromotedFrom(store, _) = modifier {
+            return Some(ChangeCause::Promotion(*store));
+        }
+    }
+
+    match body.target() {
+        Target::Worker(..) => None,
+        Target::Secrets(secrets) if secrets.effect == SecretEffect::Rotate => Some(ChangeCause::Rotation),
+        Target::Rollout(..) | Target::Node(_) => Some(ChangeCause::Rollout),
+        _ => Some(ChangeCause::Write),
+    }
+}
+
+fn compare_secret(view: &View<'_>, written: &WrittenSecretRecord) -> Result<Option<ChangedSecret>, Halt> {
+    let id = written.secret;
+    let unchanged = View::new(view.state, view.index, view.time);
+    let old = written.before.as_ref().filter(|record| !record.deleting);
+    let new = written.after.as_ref().filter(|record| !record.deleting);
+    let mut before = old.map(|record| read_served(&unchanged, id, record)).transpose()?;
+    let after = new.map(|record| read_served(view, id, record)).transpose()?;
+    if before == after {
+        return Ok(None);
+    }
+
+    // If the command replaces a candidate, an undo must return to the current version, and not to the untried one.
+    if let (Some(before), Some(old)) = (&mut before, old)
+        && after.is_none_or(|after| after.version != old.current && after.version != before.version)
+    {
+        before.version = old.current;
+    }
+
+    let is_staged = after.zip(new).is_some_and(|(after, new)| after.version != new.current);
+    let deleted_name = if after.is_none() { old.map(|record| record.name.clone()) } else { None };
+    Ok(Some(ChangedSecret { id, before, after, is_staged, deleted_name }))
+}
+
+pub(super) fn read_served(view: &View<'_>, secret: SecretId, record: &SecretRecord) -> Result<Served, Halt> {
+    let staged = if record.candidate.is_some() { view.read(key::Staged { secret })? } else { None };
+    Ok(Served { version: staged.map_or(record.current, |staged| staged.version), scopes: record.scopes })
+}
+
+/// Such names stay known for as long as their secrets can be undeleted.
+fn drop_excess_names(secrets: &mut [ChangedSecret]) {
+    let mut bytes = 0;
+    for secret in secrets {
+        bytes += secret.deleted_name.as_ref().map_or(0, |name| name.as_str().len());
+        if bytes > HISTORY_NAME_BYTES_MAX {
+            secret.deleted_name = None;
+        }
+    }
+}
+
+/// Stores a change, and drops the oldest ones beyond the limits.
+fn append(view: &mut View<'_>, at: key::History, change: &ChangeRecord) -> Result<(), Halt> {
+    let store = at.store;
+    let measure = |view: &View<'_>, at: key::History| view.stored(&at.encode()).map_or(0, <[u8]>::len) as u64;
+    view.put(at.clone(), change);
+
+    let mut size = view.read(key::HistorySize { store })?.unwrap_or_default();
+    size.changes += 1;
+    size.bytes += measure(view, at);
+
+    let state = view.state;
+    let prefix = Prefix::history(store);
+    let mut stored = state.keys_of::<key::History>(&prefix);
+    while (size.changes > HISTORY_CHANGES_MAX || size.bytes > HISTORY_BYTES_MAX)
+        && let Some(oldest) = stored.next()
+    {
+        size.changes -= 1;
+        // A reset of log time may have changed the record's size since it was counted.
+        size.bytes = size.bytes.saturating_sub(measure(view, oldest.clone()));
+        size.is_cut = true;
+        view.delete(oldest);
+    }
+
+    view.put(key::HistorySize { store }, &size);
+    Ok(())
+}
+
+/// Deletes the history of a store that can no longer be undeleted.
+pub(super) fn forget(view: &mut View<'_>, store: StoreId) {
+    let state = view.state;
+    for change in state.keys(&Prefix::history(store)) {
+        view.delete(change);
+    }
+    view.delete(key::HistorySize { store });
+}
