@@ -203,6 +203,7 @@ fn describe_app(view: &View, consumer: &ConsumerRef) -> Result<Option<v1::BoundA
         strict: app.is_strict,
         store_deleted: state.store(app.store)?.is_none(),
         original_bindings,
+        store_id: app.store.to_string(),
     }))
 }
 

@@ -1,6 +1,7 @@
 /// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests
 /// check that the list is complete.
-pub(crate) const CARRIERS: [&str; 24] = [
+pub(crate) const CARRIERS: [&str; 25] = [
+    "cinnabar.v1.SecretChange",
     "cinnabar.v1.WatchedValue",
     "cinnabar.v1.SecretPut",
     "cinnabar.v1.NewSecret",

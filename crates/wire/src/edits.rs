@@ -33,8 +33,16 @@ impl v1::SetValueRequest {
     pub fn with_plain(self, name: String) -> v1::SetVariablesRequest {
         let Self { secret, value, expect_version, allow_empty, request_id, comment, scopes, plan, etag, .. } = self;
         let v1::SecretRef { account, store, secret } = secret.unwrap_or_default();
-        let values =
-            vec![v1::NewValue { secret, value, expect_version, comment, scopes, allow_empty, version: 0, etag }];
+        let values = vec![v1::NewValue {
+            secret,
+            value,
+            expect_version,
+            comment,
+            scopes,
+            allow_empty,
+            etag,
+            ..Default::default()
+        }];
         v1::SetValuesRequest {
             store: Some(v1::StoreRef { account, store }),
             values,

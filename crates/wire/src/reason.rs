@@ -24,6 +24,7 @@ reasons! {
         "The token can access several accounts, and the request does not specify one.";
     ABSENT_OR_HIDDEN = "absent_or_hidden" [] "The resource does not exist, or is not visible to the token.";
     SCOPE_NEEDED = "scope_needed" [store, secret, scope] "The secret lacks the scope that the consumer needs.";
+    CHANGE_IS_SHARED = "change_is_shared" [] "The change to revert was made in another store than the app's own.";
     LEVEL_NEEDED = "level_needed" [needed] "The request needs a higher feature level.";
     UNKNOWN_MEMBER = "unknown_member" [] "No member has this name.";
     UNKNOWN_NODE = "unknown_node" [] "No node has this id or name.";

@@ -26,11 +26,30 @@ macro_rules! redacted_debug {
     };
 }
 
-redacted_debug! { v1::SecretPut { name, value as Length, etag, must_not_exist, comment, scopes, allow_empty, plain } }
-redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment, allow_empty, json_object, version } }
-redacted_debug! { v1::NewValue {
-    secret, value as Length, expect_version, comment, scopes, allow_empty, version, etag
+redacted_debug! { v1::SecretPut {
+    name, value as Length, etag, must_not_exist, comment, scopes, allow_empty, plain, built_from, defaults_for
 } }
+redacted_debug! { v1::NewSecret {
+    name, value as Length, scopes, comment, allow_empty, json_object, version, built_from
+} }
+redacted_debug! { v1::NewValue {
+    secret, value as Length, expect_version, comment, scopes, allow_empty, version, etag, built_from
+} }
+
+impl fmt::Debug for v1::SecretChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let measure = |value: &Option<Vec<u8>>| value.as_ref().map(|value| Length(value.len()));
+        f.debug_struct("SecretChange")
+            .field("name", &self.name)
+            .field("action", &self.action())
+            .field("old_version", &self.old_version)
+            .field("new_version", &self.new_version)
+            .field("old_value", &measure(&self.old_value))
+            .field("new_value", &measure(&self.new_value))
+            .finish_non_exhaustive()
+    }
+}
+
 redacted_debug! { v1::SetValueRequest {
 secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty, etag } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt, warning } }

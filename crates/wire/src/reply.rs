@@ -65,6 +65,34 @@ impl v1::VariableSource {
     }
 }
 
+impl v1::OutdatedValue {
+    /// Says which value contains which version.
+    pub fn describe(&self) -> String {
+        let secret = if self.secret.is_empty() { "a secret of another store" } else { &self.secret };
+        format!("{secret} still contains {}", self.describe_ingredient())
+    }
+
+    /// Names the version that the value contains.
+    pub fn describe_ingredient(&self) -> String {
+        if self.ingredient.is_empty() {
+            return "an old value from another store".to_owned();
+        }
+        format!("version {} of {}", self.version, self.ingredient)
+    }
+}
+
+impl v1::NameInStores {
+    /// Whether one of the stores lacks the name, and its app does not get it from elsewhere either.
+    pub fn is_missing_somewhere(&self) -> bool {
+        (0..self.versions.len()).any(|store| self.versions[store] == 0 && !self.is_shared_in(store))
+    }
+
+    /// Whether the app of the store at this index gets the name from another store. Older nodes do not say.
+    pub fn is_shared_in(&self, store: usize) -> bool {
+        self.shared.get(store).is_some_and(|is_shared| *is_shared)
+    }
+}
+
 impl v1::WaitLiveReply {
     /// Whether every edge has the position. False if there is no edge, or if a control node did not respond, because
     /// its edges are then unknown.
