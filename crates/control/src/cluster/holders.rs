@@ -126,6 +126,34 @@ impl HolderSurvey {
         holders
     }
 
+    /// Lists the instances that hold a replaced version of a secret as a part of another value, each with that secret.
+    /// Destroying the version clears those that are uncertain, as it does for its own holders.
+    pub(crate) fn list_indirect_holders(
+        &self,
+        state: &State,
+        secret: SecretId,
+        record: &SecretRecord,
+    ) -> Result<Vec<(SecretRecord, v1::SecretHolder)>, RecordError> {
+        let mut holders = Vec::new();
+        for (store, id) in state.list_dependants(secret) {
+            let Some(dependant) = state.secret_even_deleted(store, id)? else { continue };
+            let ingredients = state.ingredients(store, id)?;
+
+            for holder in self.list_holders(id, &dependant) {
+                let parts = ingredients.list_for(Version::new(holder.version));
+                for part in parts.filter(|part| part.secret == secret && part.version != record.current) {
+                    let tag = record.version(part.version).map(|entry| entry.value_id.tag());
+                    if holder.certain || tag.is_some() {
+                        let version = part.version.get();
+                        let holder = v1::SecretHolder { version, tag: tag.unwrap_or(0), lost: false, ..holder.clone() };
+                        holders.push((dependant.clone(), holder));
+                    }
+                }
+            }
+        }
+        Ok(holders)
+    }
+
     pub(crate) fn list_denials(&self, secret: SecretId) -> Vec<v1::SecretHolder> {
         let mut denials = Vec::new();
         for node in &self.nodes {

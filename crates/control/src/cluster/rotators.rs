@@ -396,7 +396,15 @@ impl<'a> Rotation<'a> {
             let versions =
                 if user.name == ORIGINAL_USER { Versions::UpTo(*version) } else { Versions::Exactly(*version) };
 
-            let holders = survey.list_holders(secret, record).into_iter();
+            // A value that was built from the secret gives the old login to every service that starts.
+            for outdated in self.state.list_outdated_by(secret)? {
+                if versions.contains(outdated.ingredient.version.get()) {
+                    blockers.certain.insert("a value that was built from it (see `cinnabar secret usage`)".to_owned());
+                }
+            }
+
+            let indirect = survey.list_indirect_holders(self.state, secret, record)?.into_iter();
+            let holders = survey.list_holders(secret, record).into_iter().chain(indirect.map(|(_, holder)| holder));
             for holder in holders.filter(|holder| versions.contains(holder.version)) {
                 let v1::SecretHolder { consumer, node, certain: is_running, .. } = holder;
                 if is_running {

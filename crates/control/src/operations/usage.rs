@@ -16,7 +16,9 @@ use state::{
     limits::{PAGE_MAX, READERS_MAX},
     record::{BoundTo, SecretRecord},
 };
-use types::{BindingName, ConsumerKind, ConsumerRef, Scope, ScopeSet, SecretId, SecretScopes, StoreId};
+use types::{
+    BindingName, ConsumerKind, ConsumerRef, Scope, ScopeSet, SecretId, SecretScopes, StoreId, variables::name_variable,
+};
 use wire::{
     parse,
     parse::{SecretTarget, StoreTarget},
@@ -85,7 +87,14 @@ fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Boun
         nodes: read.nodes,
         last_read_unknown,
         nodes_incomplete: read.nodes_incomplete,
+        hidden: bound.via_store && is_hidden(state, secret, record, &bound.consumer)?,
     })
+}
+
+/// Whether the consumer gets the secret's variable from another secret.
+fn is_hidden(state: &State, secret: SecretId, record: &SecretRecord, consumer: &ConsumerRef) -> Result<bool, ApiError> {
+    let variable = state.variable(consumer, &name_variable(record.name.as_str()))?;
+    Ok(variable.is_some_and(|variable| variable.hidden.iter().any(|source| source.secret.id == secret)))
 }
 
 pub(crate) static USAGE: Operation<v1::ListUsageRequest, v1::ListUsageReply> =

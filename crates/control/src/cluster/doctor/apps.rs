@@ -1,4 +1,5 @@
-//! Finds apps that do not get all their variables, and readers that report a problem.
+//! Finds apps that do not get all their variables, values that contain a replaced secret, and readers that report a
+//! problem.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use types::{
 };
 use wire::v1::{FindingKind, ReaderProblem, SecretHolder};
 
-use crate::{cluster::holders::HolderSurvey, core::Core};
+use crate::{cluster::holders::HolderSurvey, core::Core, operations::secrets::ingredients::show_outdated};
 
 const NAMED_MAX: usize = 5;
 
@@ -36,6 +37,12 @@ pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
                     cases.push((FindingKind::VariableConflict, seen));
                 }
             }
+        }
+    }
+
+    for (store, secret) in state.list_built_secrets() {
+        for outdated in state.list_outdated_in(store, secret)? {
+            cases.push((FindingKind::ValueOutdated, show_outdated(state, None, outdated)?.describe()));
         }
     }
 

@@ -209,6 +209,9 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::AppStoreDeleted,
         "The store was deleted without its app. `exec` does not start the app, or starts a migrated app without its \
          own variables."),
+    warning(FindingKind::ValueOutdated,
+        "A value was built from another secret, which has changed since. Revoking the old version would break its \
+         readers."),
     warning(FindingKind::RestartBlocked,
         "A secret that `exec --only` or `--map` names is missing or unusable, or the program is gone. The command \
          keeps running, and gets no new values."),

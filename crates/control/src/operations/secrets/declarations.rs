@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use import_file::fields::Fields;
-use state::{CommandBody, Modifier, Reason, State};
-use types::SecretId;
+use state::{CommandBody, Feature, Modifier, NewIngredient, NewSecret, Reason, State, record::VersionRef};
+use types::{SecretId, SecretName, StoreId, variables::name_variable};
+use wire::parse::FieldError;
 
 use crate::{
     api::call::PlannedCommand,
@@ -17,6 +18,7 @@ use crate::{
 pub(crate) struct Declarations {
     json_objects: BTreeSet<SecretId>,
     versions: BTreeMap<SecretId, u32>,
+    ingredients: BTreeMap<SecretId, BTreeSet<NewIngredient>>,
 }
 
 impl Declarations {
@@ -44,6 +46,56 @@ impl Declarations {
         }
     }
 
+    /// An older cluster records no ingredients, and the write must work there too.
+    pub(super) fn declare_ingredients(
+        &mut self,
+        state: &State,
+        secret: SecretId,
+        ingredients: &[NewIngredient],
+    ) -> Result<(), ApiError> {
+        if !ingredients.is_empty() && state.supports(Feature::Ingredients)? {
+            self.ingredients.entry(secret).or_default().extend(ingredients);
+        }
+        Ok(())
+    }
+
+    /// Declares ingredients by name. Each is among `created`, or in the store, or a variable of the store's app.
+    pub(super) fn declare_built_from(
+        &mut self,
+        state: &State,
+        store: StoreId,
+        created: &[NewSecret],
+        secret: SecretId,
+        names: &[SecretName],
+    ) -> Result<(), ApiError> {
+        for name in names {
+            let ingredient = match created.iter().find(|new| new.name == *name) {
+                Some(new) => NewIngredient { store, secret: new.id, version: None },
+                None => find_ingredient(state, store, name)?,
+            };
+            self.declare_ingredients(state, secret, &[ingredient])?;
+        }
+        Ok(())
+    }
+
+    /// Gives a copy the ingredients of its source. `counterparts` has the secret that takes the place of each version
+    /// in the copy's store, for example because it is copied too.
+    pub(crate) fn inherit_ingredients(
+        &mut self,
+        state: &State,
+        copy: SecretId,
+        source: VersionRef,
+        counterparts: &BTreeMap<VersionRef, (StoreId, SecretId)>,
+    ) -> Result<(), ApiError> {
+        let translate = |part: VersionRef| match counterparts.get(&part) {
+            Some(&(store, secret)) => NewIngredient { store, secret, version: None },
+            None => NewIngredient { store: part.store, secret: part.secret, version: Some(part.version) },
+        };
+        let parts: Vec<_> =
+            state.ingredients(source.store, source.secret)?.list_for(source.version).map(translate).collect();
+        self.declare_ingredients(state, copy, &parts)
+    }
+
     pub(crate) fn attach_to(self, body: CommandBody) -> PlannedCommand {
         let mut modifiers = Vec::new();
         if !self.json_objects.is_empty() {
@@ -52,6 +104,23 @@ impl Declarations {
         if !self.versions.is_empty() {
             modifiers.push(Modifier::VersionsFrom(self.versions));
         }
+        if !self.ingredients.is_empty() {
+            modifiers.push(Modifier::BuiltFrom(self.ingredients));
+        }
         PlannedCommand { body, modifiers }
     }
+}
+
+fn find_ingredient(state: &State, store: StoreId, name: &SecretName) -> Result<NewIngredient, ApiError> {
+    if let Some((secret, _)) = state.secret_by_name(store, name)? {
+        return Ok(NewIngredient { store, secret, version: None });
+    }
+
+    if let Some(app) = state.find_app_of_store(store)?
+        && let Some(variable) = state.variable(&app, &name_variable(name.as_str()))?
+    {
+        let found = variable.source.secret;
+        return Ok(NewIngredient { store: found.record.store, secret: found.id, version: None });
+    }
+    Err(FieldError::new("built_from", "names a secret that neither this write, its store nor its app has").into())
 }

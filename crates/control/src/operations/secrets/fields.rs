@@ -11,13 +11,15 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use import_file::fields::Fields;
-use state::{CommandKind, Feature, Modifier, Principal, Reason, SecretEdit, Stage, State};
+use state::{
+    CommandKind, Feature, Modifier, NewIngredient, Principal, Reason, SecretEdit, Stage, State, record::VersionRef,
+};
 use tokio::sync::SemaphorePermit;
 use types::{SecretId, Version};
 use wire::{ErrorKind, parse, parse::FieldError, v1};
 use zeroize::Zeroizing;
 
-use super::{ValueTarget, ValueWrite, find_writable_secret};
+use super::{ValueTarget, ValueWrite, find_writable_secret, ingredients};
 use crate::{
     api::{
         call::{Call, PlannedCommand},
@@ -120,7 +122,12 @@ impl FieldWrite {
     fn find_target(&self, state: &State, caller: &Caller) -> Result<ValueTarget, ApiError> {
         let secret = find_writable_secret(state, caller, &self.write.secret)?;
         require_feature(state, Feature::JsonObjects, "changing a field")?;
-        Ok(ValueTarget { is_json_object: state.is_json_object(secret.store.id, secret.id), secret, same_as: None })
+
+        // The other fields still contain what they did.
+        let parts = ingredients::list_present(state, secret.id, &secret.record).into_iter();
+        let keep = |VersionRef { store, secret, version }| NewIngredient { store, secret, version: Some(version) };
+        let is_json_object = state.is_json_object(secret.store.id, secret.id);
+        Ok(ValueTarget { is_json_object, secret, same_as: None, kept: parts.map(keep).collect() })
     }
 
     fn plan(

@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Feature, Modifier, NewDek, NewSecret, NewValue, Principal, ReplyBody, State,
-    record::RolloutPlan,
+    CommandBody, CommandKind, Feature, Modifier, NewDek, NewIngredient, NewSecret, NewValue, Principal, ReplyBody,
+    State,
+    record::{RolloutPlan, SecretRecord},
 };
 use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, Version};
 use wire::{
@@ -18,7 +19,9 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{Declarations, NewItem, check_count, find_same_version, find_writable_store, value_ids};
+use super::{
+    Comparer, Declarations, NewItem, check_count, find_writable_store, ingredients, parse_built_from, value_ids,
+};
 use crate::{
     api::{
         call::Call,
@@ -46,6 +49,7 @@ pub(super) struct RequestedValue {
     pub(super) comment: Option<Comment>,
     /// The requested number of the new version, or 0.
     pub(super) version: u32,
+    pub(super) built_from: Vec<SecretName>,
 }
 
 /// The secret that a [`RequestedValue`] is for.
@@ -55,6 +59,33 @@ pub(super) struct FoundSecret {
     /// The version that already has the new value, if any.
     pub(super) same_as: Option<Version>,
     pub(super) is_json_object: bool,
+    /// The ingredients of the old value that the new one may contain.
+    pub(super) kept: Vec<NewIngredient>,
+    /// All ingredients of the old value, unless the request names those of the new one.
+    pub(super) former: Vec<SecretId>,
+}
+
+impl FoundSecret {
+    pub(super) fn compare(
+        state: &State,
+        comparer: &Comparer<'_>,
+        id: SecretId,
+        record: SecretRecord,
+        new: &RequestedValue,
+    ) -> Self {
+        let needs_version = u64::from(new.version) > record.newest.get();
+        let same_as = if needs_version { None } else { comparer.find_same_version(id, &record, &new.value) };
+
+        let mut kept = Vec::new();
+        let mut former = Vec::new();
+        if new.built_from.is_empty() {
+            former.extend(ingredients::list_present(state, id, &record).iter().map(|part| part.secret));
+        }
+        if !former.is_empty() {
+            kept = comparer.find_kept_ingredients(id, &record, &new.value, same_as);
+        }
+        Self { id, is_json_object: state.is_json_object(record.store, id), name: record.name, same_as, kept, former }
+    }
 }
 
 impl RequestedValue {
@@ -107,10 +138,13 @@ pub(super) async fn set_values(
     let find = |state: &State, caller: &Caller| {
         let store = find_writable_store(state, caller, &target)?;
         check_level(state)?;
-        let found = requested
-            .iter()
-            .map(|new| find_secret(&core, state, caller, &store, new))
-            .collect::<Result<Vec<_>, _>>()?;
+
+        let comparer = Comparer::new(&core, state, caller);
+        let mut found = Vec::with_capacity(requested.len());
+        for new in &requested {
+            let (id, record) = resolve::secret_in_store(state, &store, &new.secret)?;
+            found.push(FoundSecret::compare(state, &comparer, id, record, new));
+        }
         Ok((store, found))
     };
 
@@ -173,22 +207,50 @@ pub(super) fn seal_batch<'a>(
     state: &State,
     writer: Principal,
     store: &ResolvedStore,
-    updates: impl ExactSizeIterator<Item = (&'a RequestedValue, &'a FoundSecret)>,
+    updates: impl ExactSizeIterator<Item = (&'a RequestedValue, &'a FoundSecret)> + Clone,
     items: &[NewItem],
 ) -> Result<SealedBatch, ApiError> {
     let key = SealingKey::for_store(core, state, store.account, store.id, updates.len() + items.len())?;
     let mut declarations = Declarations::default();
 
     let mut values = Vec::with_capacity(updates.len());
-    for (new, found) in updates {
+    for (new, found) in updates.clone() {
         let location = SecretLocation { store: store.id, secret: found.id, name: &found.name };
         declarations.check_value(state, location, &new.value)?;
         declarations.request_version(found.id, new.version);
         values.push(new.seal(core, state, &key, store.id, found, writer)?);
     }
 
-    let create = items.iter().map(|item| item.seal(core, state, &key, store.id, writer, &mut declarations));
-    Ok(SealedBatch { values, create: create.collect::<Result<_, _>>()?, new_dek: key.new_dek, declarations })
+    let create = NewItem::seal_all(items, core, state, &key, store.id, writer, &mut declarations)?;
+
+    for (new, found) in updates.clone() {
+        declarations.declare_built_from(state, store.id, &create, found.id, &new.built_from)?;
+        let kept = list_kept_ingredients(store.id, new, found, updates.clone());
+        declarations.declare_ingredients(state, found.id, &kept)?;
+    }
+    Ok(SealedBatch { values, create, new_dek: key.new_dek, declarations })
+}
+
+/// Adds the former ingredients that the same batch writes, and that the new value contains. Both values are the caller's
+/// own, so this needs no permission.
+fn list_kept_ingredients<'a>(
+    store: StoreId,
+    new: &RequestedValue,
+    found: &FoundSecret,
+    batch: impl Iterator<Item = (&'a RequestedValue, &'a FoundSecret)>,
+) -> Vec<NewIngredient> {
+    let mut kept = found.kept.clone();
+    if found.former.is_empty() {
+        return kept;
+    }
+
+    for (part, secret) in batch.filter(|(_, secret)| found.former.contains(&secret.id)) {
+        if ingredients::contains(&new.value, &part.value) {
+            kept.retain(|older| older.secret != secret.id);
+            kept.push(NewIngredient { store, secret: secret.id, version: None });
+        }
+    }
+    kept
 }
 
 /// Builds the command that sets several values. Without a rollout plan, `apply` uses the store's default plan.
@@ -217,6 +279,7 @@ pub(super) fn parse_value(message: v1::NewValue) -> Result<RequestedValue, Field
         scopes: message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?,
         comment: message.comment.map(|text| parse::name("comment", text)).transpose()?,
         version: message.version,
+        built_from: parse_built_from(message.built_from)?,
     })
 }
 
@@ -231,18 +294,4 @@ fn check_level(state: &State) -> Result<(), ApiError> {
         return Err(ApiError::new(ErrorKind::Level, message));
     }
     Ok(())
-}
-
-fn find_secret(
-    core: &Core,
-    state: &State,
-    caller: &Caller,
-    store: &ResolvedStore,
-    new: &RequestedValue,
-) -> Result<FoundSecret, ApiError> {
-    let (id, record) = resolve::secret_in_store(state, store, &new.secret)?;
-    let needs_version = u64::from(new.version) > record.newest.get();
-    let same_as =
-        if needs_version { None } else { find_same_version(core, state, caller, store, id, &record, &new.value) };
-    Ok(FoundSecret { id, name: record.name, same_as, is_json_object: state.is_json_object(store.id, id) })
 }

@@ -13,7 +13,8 @@
 //!                SHA-256 of the writer's token
 //! ```
 //!
-//! For a login, a hash of the log index and time of its rule's creation replaces the token's hash.
+//! For a login, a hash of the log index and time of its rule's creation replaces the token's hash. A rolled token keeps
+//! the hash that it first had.
 //!
 //! Edges know these ids, but no hash of an operator's token. At most they could find out which rule has written a
 //! value.
@@ -27,25 +28,27 @@ use crate::core::Core;
 /// Generates an id for a value that `writer` sets.
 pub(crate) fn generate(core: &Core, state: &State, secret: SecretId, writer: Principal) -> ValueId {
     let mut id = core.entropy.id();
-    if let Some(mark) = compute_mark(id, secret, merge_logins(state, writer)) {
+    if let Some(mark) = compute_mark(id, secret, identify_writer(state, writer)) {
         id[8..].copy_from_slice(&mark);
     }
     ValueId::from_bytes(id)
 }
 
 pub(crate) fn is_written_by(state: &State, id: ValueId, secret: SecretId, writer: Principal) -> bool {
-    has_mark_of(id, secret, merge_logins(state, writer))
+    has_mark_of(id, secret, identify_writer(state, writer))
 }
 
 fn has_mark_of(id: ValueId, secret: SecretId, writer: Principal) -> bool {
     compute_mark(*id.as_bytes(), secret, writer).is_some_and(|mark| id.as_bytes()[8..] == mark)
 }
 
-/// Maps all logins of one issuer rule to the same writer. Read errors are ignored, because at worst an unchanged value
-/// gets a new version.
-fn merge_logins(state: &State, writer: Principal) -> Principal {
+/// Maps all logins of one issuer rule to the same writer, and a rolled token to its first. Read errors are ignored,
+/// because at worst an unchanged value gets a new version.
+fn identify_writer(state: &State, writer: Principal) -> Principal {
     let Principal::Operator { token } = writer else { return writer };
-    let Ok(Some(rule)) = state.rule_of_login(token) else { return writer };
+    let Ok(Some(rule)) = state.rule_of_login(token) else {
+        return Principal::Operator { token: state.first_token(token).unwrap_or(token) };
+    };
     let hash = Sha256::new().chain_update(rule.made.get().to_be_bytes()).chain_update(rule.created.get().to_be_bytes());
     Principal::Operator { token: hash.finalize().into() }
 }

@@ -3,17 +3,19 @@
 
 use std::sync::Arc;
 
-use state::{RecordError, Right, State, record::SecretRecord};
+use state::{GrantScope, RecordError, Right, State, record::SecretRecord};
 use types::{SecretId, Version};
 use wire::{PAGE_MAX, parse::SecretTarget, v1};
 
 use super::{Call, Core, IntoApi, Need, Operation, parse_required, resolve, run_scan};
 use crate::{
+    api::caller::Caller,
     cluster::{
         holders::{HolderSurvey, Versions},
         live::find_counted_domain,
     },
     error::ApiError,
+    operations::secrets::ingredients::show_outdated,
 };
 
 pub(crate) static HOLDERS: Operation<v1::ListHoldersRequest, v1::ListHoldersReply> =
@@ -28,8 +30,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> R
     }
     let sees_instances = caller.may(Right::ReadAudit, secret.store.reach());
 
-    let mut reply =
-        run_scan(move || build_reply(&core, &state, secret.id, &secret.record, &message).into_api()).await?;
+    let build = move || build_reply(&core, &state, &caller, secret.id, &secret.record, &message).into_api();
+    let mut reply = run_scan(build).await?;
 
     if !sees_instances {
         for holder in &mut reply.holders {
@@ -42,6 +44,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> R
 fn build_reply(
     core: &Core,
     state: &State,
+    caller: &Caller,
     secret: SecretId,
     record: &SecretRecord,
     request: &v1::ListHoldersRequest,
@@ -52,11 +55,16 @@ fn build_reply(
     let mut unreported: Vec<_> =
         survey.list_gaps(state, secret, record, versions, domain.as_ref()).collect::<Result<_, _>>()?;
 
+    let mut outdated_values = Vec::new();
     let mut holders = if request.denied {
         unreported.extend(survey.list_denial_gaps());
         survey.list_denials(secret)
     } else {
-        survey.list_holders(secret, record)
+        let outdated = state.list_outdated_by(secret)?.into_iter();
+        for found in outdated.filter(|found| versions.contains(found.ingredient.version.get())).take(PAGE_MAX) {
+            outdated_values.push(show_outdated(state, Some(caller), found)?);
+        }
+        [survey.list_holders(secret, record), list_indirect(state, caller, &survey, secret, record)?].concat()
     };
     holders.retain(|holder| versions.contains(holder.version));
 
@@ -65,5 +73,32 @@ fn build_reply(
     holders.sort_by_key(|holder| (holder.version == current_version && !holder.lost, holder.version, !holder.certain));
     let left_out = holders.drain(holders.len().min(PAGE_MAX)..).count() as u32;
     let unreported_left_out = unreported.drain(unreported.len().min(PAGE_MAX)..).count() as u32;
-    Ok(v1::ListHoldersReply { holders, left_out, unreported, unreported_left_out, current_version })
+    Ok(v1::ListHoldersReply { holders, left_out, unreported, unreported_left_out, current_version, outdated_values })
+}
+
+/// The readers of another store are not named to a caller who may not see that.
+fn list_indirect(
+    state: &State,
+    caller: &Caller,
+    survey: &HolderSurvey,
+    secret: SecretId,
+    record: &SecretRecord,
+) -> Result<Vec<v1::SecretHolder>, RecordError> {
+    let mut holders = Vec::new();
+    for (dependant, mut holder) in survey.list_indirect_holders(state, secret, record)? {
+        let SecretRecord { account, store, name, .. } = dependant;
+        if !caller.may(Right::ReadAudit, GrantScope::Store(account, store)) {
+            holder.instance.clear();
+        }
+
+        match state.store(store)? {
+            Some(found) if caller.sees_store(account, store) => holder.via = format!("{}/{name}", found.name),
+            _ => {
+                holder.via = "another secret".to_owned();
+                holder.consumer = "another consumer".to_owned();
+            }
+        }
+        holders.push(holder);
+    }
+    Ok(holders)
 }

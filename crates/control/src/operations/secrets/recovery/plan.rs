@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use state::{CommandBody, Etag, Modifier, NewSecret, NewValue, State, StoreWrite, record::SecretRecord};
+use state::{
+    CommandBody, Etag, Modifier, NewSecret, NewValue, State, StoreWrite,
+    record::{SecretRecord, VersionRef},
+};
 use types::{ScopeSet, SecretId, SecretScopes, StoreId, ValueId};
 use wire::v1::{self, RecoveryAction};
 
@@ -115,6 +118,7 @@ impl Plan {
         let mut create = Vec::new();
         let mut plain = BTreeSet::new();
         let mut origins = BTreeMap::new();
+        let mut counterparts = BTreeMap::new();
         for item in items {
             let saved = &source.secrets[item.saved];
             let SecretRecord { name, comment, .. } = saved.record.clone();
@@ -124,6 +128,8 @@ impl Plan {
             // With a random value id, the caller does not count as the value's writer.
             let value = key.seal(core, location, ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
 
+            let original = VersionRef { store: source.store, secret: saved.id, version: saved.current.version };
+            counterparts.insert(original, (store, secret));
             origins.insert(secret, source.state.origin(saved.id, &saved.current, &saved.value.domain)?);
             if source.state.is_plain(saved.id) && (item.existing.is_none() || live.is_plain(secret)) {
                 plain.insert(name.clone());
@@ -137,6 +143,10 @@ impl Plan {
                 }
                 create.push(NewSecret { id: secret, name, scopes: self.choose_scopes(live, saved)?, comment, value });
             }
+        }
+
+        for (original, (_, secret)) in &counterparts {
+            declarations.inherit_ingredients(&source.state, *secret, *original, &counterparts)?;
         }
 
         let write = StoreWrite {

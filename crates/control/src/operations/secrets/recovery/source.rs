@@ -232,11 +232,13 @@ impl StoreFilter {
             TypedKey::Value { secret, .. }
             | TypedKey::Origin { secret, .. }
             | TypedKey::JsonObject { secret, .. }
+            | TypedKey::Ingredients { secret, .. }
             | TypedKey::Plain { secret }
             | TypedKey::SecretOwner { secret }
             | TypedKey::Rotated { secret } => self.secrets.contains(&secret),
             TypedKey::Dek { account, .. } => account == self.account,
-            TypedKey::KekEpoch { .. }
+            TypedKey::Settings
+            | TypedKey::KekEpoch { .. }
             | TypedKey::Envelope { .. }
             | TypedKey::Rotator { .. }
             | TypedKey::StoreDomain { .. }

@@ -1,0 +1,196 @@
+//! Values that were built from other secrets, such as a URL with a password. Warns their writers, and describes those
+//! that still contain a replaced version.
+
+use std::collections::BTreeSet;
+
+use state::{
+    Command, Modifier, OutdatedValue, RecordError, State,
+    record::{SecretRecord, VersionRef},
+    target::{SecretEffect, Target},
+};
+use types::{SecretId, StoreId};
+use wire::v1;
+
+use crate::{
+    api::{call::Call, caller::Caller},
+    core::Core,
+};
+
+/// Warnings travel in a response header, whose size gRPC clients limit.
+const WARNINGS_MAX: usize = 4;
+
+/// Lists the ingredients of the value that a secret serves. If they cannot be read, a new value just has no links.
+pub(super) fn list_present(state: &State, id: SecretId, record: &SecretRecord) -> Vec<VersionRef> {
+    let ingredients = state.ingredients(record.store, id).unwrap_or_default();
+    if ingredients.versions.is_empty() {
+        return Vec::new();
+    }
+    ingredients.list_for(state.served_version(id, record).unwrap_or(record.current)).collect()
+}
+
+/// Only text is built from other values.
+pub(super) fn contains(value: &[u8], part: &[u8]) -> bool {
+    match (str::from_utf8(value), str::from_utf8(part)) {
+        (Ok(value), Ok(part)) => !part.is_empty() && value.contains(part),
+        _ => false,
+    }
+}
+
+/// Returns `STORE/NAME`, or `None` if the secret is gone or the caller may not see it. Without a caller, all are seen.
+pub(crate) fn name_secret(
+    state: &State,
+    caller: Option<&Caller>,
+    store: StoreId,
+    secret: SecretId,
+) -> Result<Option<String>, RecordError> {
+    let Some(record) = state.secret_even_deleted(store, secret)? else { return Ok(None) };
+    if caller.is_some_and(|caller| !caller.sees_store(record.account, store)) {
+        return Ok(None);
+    }
+    Ok(state.store(store)?.map(|store| format!("{}/{}", store.name, record.name)))
+}
+
+pub(crate) fn show_outdated(
+    state: &State,
+    caller: Option<&Caller>,
+    outdated: OutdatedValue,
+) -> Result<v1::OutdatedValue, RecordError> {
+    let name = |of: VersionRef| name_secret(state, caller, of.store, of.secret).map(Option::unwrap_or_default);
+    Ok(v1::OutdatedValue {
+        secret: name(outdated.value)?,
+        ingredient: name(outdated.ingredient)?,
+        version: outdated.ingredient.version.get(),
+    })
+}
+
+/// The secrets of a command that are built from others, or that others are built from.
+pub(crate) struct LinkedSecrets {
+    store: StoreId,
+    secrets: BTreeSet<SecretId>,
+    /// The links of these secrets before the command, in both directions.
+    links: BTreeSet<Link>,
+}
+
+/// A served value contains another secret.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Link {
+    value: (StoreId, SecretId),
+    ingredient: (StoreId, SecretId),
+}
+
+/// Lists the links from a value to the secrets that exist. Settings in plain variables are left out.
+fn list_links(state: &State, store: StoreId, secret: SecretId) -> Vec<Link> {
+    let Ok(Some(record)) = state.secret(store, secret) else { return Vec::new() };
+    let is_secret = |part: &VersionRef| {
+        !state.is_plain(part.secret) && state.secret(part.store, part.secret).is_ok_and(|found| found.is_some())
+    };
+    let parts = list_present(state, secret, &record).into_iter().filter(is_secret);
+    parts.map(|part| Link { value: (store, secret), ingredient: (part.store, part.secret) }).collect()
+}
+
+impl LinkedSecrets {
+    /// Returns `None` if there are none, as for most commands.
+    pub(crate) fn find(state: &State, command: &Command) -> Option<Self> {
+        let target = match command.body.target() {
+            Target::Secrets(secrets) if secrets.effect != SecretEffect::Maintain => secrets,
+            Target::NewApp(new) => new.target_secrets(),
+            _ => return None,
+        };
+
+        let store = target.store;
+        let is_linked = |secret: &SecretId| {
+            !state.list_dependants(*secret).is_empty()
+                || state.ingredients(store, *secret).is_ok_and(|record| !record.versions.is_empty())
+        };
+        let mut secrets: BTreeSet<_> = target.existing().filter(is_linked).collect();
+        for modifier in &command.modifiers {
+            if let Modifier::BuiltFrom(built) = modifier {
+                secrets.extend(built.keys());
+            }
+        }
+        if secrets.is_empty() {
+            return None;
+        }
+
+        let dependants = secrets.iter().flat_map(|secret| state.list_dependants(*secret));
+        let values: BTreeSet<_> = secrets.iter().map(|secret| (store, *secret)).chain(dependants).collect();
+        let links = values.into_iter().flat_map(|(store, secret)| list_links(state, store, secret)).collect();
+        Some(Self { store, secrets, links })
+    }
+
+    /// Adds the warnings to the call. The command has been applied, so a failure here must not fail the call.
+    pub(crate) fn report(self, core: &Core, call: &Call, after: &State) {
+        let Ok(caller) = Caller::identify(after, call, core.now()) else { return };
+        let mut warnings = match self.describe(after, &caller) {
+            Ok(warnings) => warnings,
+            Err(error) => vec![format!("the values that are built from others could not be checked: {error}")],
+        };
+
+        if warnings.len() > WARNINGS_MAX {
+            let more = warnings.drain(WARNINGS_MAX - 1..).count();
+            warnings.push(format!("{more} more warnings about values that contain others: see `cinnabar app show`"));
+        }
+        call.lock_trace().warnings.extend(warnings);
+    }
+
+    fn describe(&self, state: &State, caller: &Caller) -> Result<Vec<String>, RecordError> {
+        let mut warnings = Vec::new();
+        let mut outdated = BTreeSet::new();
+        for &secret in &self.secrets {
+            warnings.extend(self.describe_exposure(state, caller, secret)?);
+            outdated.extend(state.list_outdated_by(secret)?);
+            outdated.extend(state.list_outdated_in(self.store, secret)?);
+        }
+
+        for found in outdated {
+            warnings.push(format!("{}: write it again too", show_outdated(state, Some(caller), found)?.describe()));
+        }
+        for link in &self.links {
+            warnings.extend(Self::describe_lost_link(state, caller, link)?);
+        }
+        Ok(warnings)
+    }
+
+    /// Without its link, nobody is told that a value has an old password.
+    fn describe_lost_link(state: &State, caller: &Caller, link: &Link) -> Result<Option<String>, RecordError> {
+        let (store, secret) = link.value;
+        if state.secret(store, secret)?.is_none() || list_links(state, store, secret).contains(link) {
+            return Ok(None);
+        }
+
+        let name = |(store, secret)| {
+            let name = name_secret(state, Some(caller), store, secret)?;
+            Ok::<_, RecordError>(name.unwrap_or_else(|| "another secret".to_owned()))
+        };
+        Ok(Some(format!(
+            "{} was built from {}, and that link has ended. If it still has such a password, import both with \
+             `--references expand`, so that a change is reported",
+            name(link.value)?,
+            name(link.ingredient)?
+        )))
+    }
+
+    /// Names the secrets that a value reveals to more people: in a plain variable, or in a copy to another store.
+    fn describe_exposure(&self, state: &State, caller: &Caller, secret: SecretId) -> Result<Vec<String>, RecordError> {
+        let Some(record) = state.secret(self.store, secret)? else { return Ok(Vec::new()) };
+        let name = |store, secret| {
+            let name = name_secret(state, Some(caller), store, secret)?;
+            Ok::<_, RecordError>(name.unwrap_or_else(|| "from another store".to_owned()))
+        };
+
+        let value = name(self.store, secret)?;
+        let mut warnings = Vec::new();
+        for part in list_present(state, secret, &record).into_iter().filter(|part| !state.is_plain(part.secret)) {
+            let part_name = name(part.store, part.secret)?;
+            if state.is_plain(secret) {
+                warnings.push(format!(
+                    "the plain variable {value} contains the secret {part_name}, so anyone with a role in its store \
+                     can read that"
+                ));
+            } else if part.store != self.store {
+                warnings.push(format!("{value} contains the secret {part_name}"));
+            }
+        }
+        Ok(warnings)
+    }
+}
