@@ -50,12 +50,12 @@ pub(crate) fn list_faults_of_rollout(
 }
 
 /// Adds a warning to a write that has started a rollout with faults. The write has been applied, so this cannot fail.
-pub(crate) fn warn_writer(core: &Core, call: &Call, reply: &Reply) {
+pub(crate) fn warn_writer(core: &Core, call: &Call, after: &State, reply: &Reply) {
     if let ReplyBody::RolloutStarted { rollout, .. } | ReplyBody::SecretsWritten { rollout: Some(rollout), .. } =
         reply.body
     {
         let describe = |fault: &String| format!("the rollout's plan has a problem: {}", escape_invisible(fault));
-        let warnings = match list_faults_by_id(core, &core.consensus.local_state(), rollout) {
+        let warnings = match list_faults_by_id(core, after, rollout) {
             Ok(faults) => faults.iter().map(describe).collect(),
             Err(error) => vec![format!("the rollout's plan could not be checked: {error}")],
         };

@@ -18,6 +18,8 @@ pub(super) struct Deletion {
     store: StoreId,
     /// `None` for the whole store.
     secrets: Option<Vec<SecretId>>,
+    /// The deletion is a part of another change, so the caller may not expect it to be permanent.
+    is_incidental: bool,
 }
 
 impl Deletion {
@@ -27,6 +29,11 @@ impl Deletion {
             CommandBody::WriteSecrets(write) if !write.delete.is_empty() => {
                 (write.account, write.store, Some(write.delete.clone()))
             }
+            CommandBody::UndoChange { account, store, change, .. } => {
+                let created =
+                    state.change(*store, *change).ok()??.secrets.into_iter().filter(|secret| secret.before.is_none());
+                (*account, *store, Some(created.map(|secret| secret.id).collect()))
+            }
             CommandBody::DeleteStore { account, store, .. } => (*account, *store, None),
             CommandBody::DeleteApp { consumer } => {
                 let app = state.app(consumer).ok()?.filter(|app| !state.is_bound_by_others(app.store, consumer))?;
@@ -34,7 +41,8 @@ impl Deletion {
             }
             _ => return None,
         };
-        Some(Box::new(Self { before: state.clone(), account, store, secrets }))
+        let is_incidental = matches!(body, CommandBody::WriteSecrets(_) | CommandBody::UndoChange { .. });
+        Some(Box::new(Self { before: state.clone(), account, store, secrets, is_incidental }))
     }
 
     /// Adds the warning to the call. The command has been applied, so a failure here must not fail the call.
@@ -45,9 +53,12 @@ impl Deletion {
     }
 
     fn describe(&self, caller: &Caller) -> Option<String> {
-        let destroyed = self.before.preview_deletion(self.account, self.store, self.secrets.as_deref()).ok()?.destroyed;
+        let preview = self.before.preview_deletion(self.account, self.store, self.secrets.as_deref()).ok()?;
+        let destroyed = preview.destroyed;
         if destroyed.is_empty() {
-            return None;
+            let is_permanent = self.is_incidental && preview.kept < preview.secrets;
+            return is_permanent
+                .then(|| "the account keeps no deleted secrets, so this deletion is permanent".to_owned());
         }
 
         let names = name_destroyed(caller, self.account, &destroyed);

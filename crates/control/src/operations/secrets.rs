@@ -3,11 +3,16 @@
 //! A value is sealed while its command is planned, before anything is proposed. Its plaintext is wiped when the
 //! operation ends.
 
+pub(super) mod changes;
+pub(super) mod comparison;
 mod copies;
 mod declarations;
 pub(crate) mod deleted;
 pub(crate) mod edits;
 mod fields;
+pub(crate) mod ingredients;
+pub(super) mod plans;
+pub(super) mod promotion;
 pub(super) mod recovery;
 mod store_write;
 mod together;
@@ -18,12 +23,12 @@ pub(crate) mod watch;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use state::{
-    CommandBody, CommandKind, Feature, GrantScope, Modifier, NewSecret, NewValue, PointerMove, Principal, Reminder,
+    CommandBody, CommandKind, Feature, Modifier, NewIngredient, NewSecret, NewValue, PointerMove, Principal, Reminder,
     Reply, ReplyBody, Right, SecretEdit, Stage, State,
-    limits::ITEMS_MAX,
+    limits::{INGREDIENTS_MAX, ITEMS_MAX},
     record::{RolloutPlan, SecretRecord},
 };
-use types::{Comment, Position, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
+use types::{Comment, Position, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, Version};
 use wire::{
     ErrorKind, parse,
     parse::{FieldError, IdOrName, SecretTarget, StoreTarget},
@@ -31,6 +36,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
+use self::comparison::Comparer;
 pub(crate) use self::{
     copies::{COPY_ACROSS, DUPLICATE},
     declarations::Declarations,
@@ -58,7 +64,7 @@ use crate::{
     },
     core::Core,
     error::{ApiError, broken, wrong_reply},
-    keys::{self, SealingKey, SecretLocation},
+    keys::{SealingKey, SecretLocation},
     node::recent::identify_history,
     operations::{
         legacy::{self, scopes::scopes_for_level},
@@ -78,16 +84,18 @@ pub(super) struct NewItem {
     is_json_object: bool,
     /// The requested number of the first version, or 0.
     version: u32,
+    built_from: Vec<SecretName>,
 }
 
 impl NewItem {
     /// Parses the list in the request's `field`.
     pub(super) fn parse_all(field: &str, messages: Vec<v1::NewSecret>) -> Result<Vec<Self>, FieldError> {
-        let parse = |(index, message): (usize, v1::NewSecret)| {
+        let parse = |(index, mut message): (usize, v1::NewSecret)| {
+            let locate = |error: FieldError| error.under(format_args!("{field}[{index}]"));
             let is_json_object = message.json_object;
             let version = message.version;
-            let (parsed, value) =
-                parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{index}]")))?;
+            let built_from = parse_built_from(std::mem::take(&mut message.built_from)).map_err(locate)?;
+            let (parsed, value) = parse::new_secret(message).map_err(locate)?;
             Ok(Self {
                 name: parsed.name,
                 scopes: parsed.scopes,
@@ -95,13 +103,31 @@ impl NewItem {
                 value: Zeroizing::new(value),
                 is_json_object,
                 version,
+                built_from,
             })
         };
         messages.into_iter().enumerate().map(parse).collect()
     }
 
-    /// Gives the secret an id, and seals its value.
-    pub(super) fn seal(
+    /// Gives each secret an id, and seals its value.
+    pub(super) fn seal_all(
+        items: &[Self],
+        core: &Core,
+        state: &State,
+        key: &SealingKey,
+        store: StoreId,
+        writer: Principal,
+        declarations: &mut Declarations,
+    ) -> Result<Vec<NewSecret>, ApiError> {
+        let created = items.iter().map(|item| item.seal(core, state, key, store, writer, declarations));
+        let created = created.collect::<Result<Vec<_>, _>>()?;
+        for (item, new) in items.iter().zip(&created) {
+            declarations.declare_built_from(state, store, &created, new.id, &item.built_from)?;
+        }
+        Ok(created)
+    }
+
+    fn seal(
         &self,
         core: &Core,
         state: &State,
@@ -141,6 +167,13 @@ impl NewItem {
             show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment, version };
         show::created(core, store, &requested, written)
     }
+}
+
+fn parse_built_from(names: Vec<String>) -> Result<Vec<SecretName>, FieldError> {
+    if names.len() > INGREDIENTS_MAX {
+        return Err(FieldError::too_large("built_from", format_args!("has more than {INGREDIENTS_MAX} entries")));
+    }
+    names.into_iter().map(|name| parse::name("built_from", name)).collect()
 }
 
 /// Finds the store, if the caller may change secrets in it.
@@ -232,10 +265,7 @@ async fn create(
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, items.len())?;
         let mut declarations = Declarations::default();
-        let items = items
-            .iter()
-            .map(|item| item.seal(&core, state, &key, store.id, writer, &mut declarations))
-            .collect::<Result<Vec<_>, _>>()?;
+        let items = NewItem::seal_all(&items, &core, state, &key, store.id, writer, &mut declarations)?;
 
         let account = store.account;
         let store = store.id;
@@ -308,6 +338,8 @@ struct ValueTarget {
     /// The version that already has the new value, if any.
     same_as: Option<Version>,
     is_json_object: bool,
+    /// The ingredients of the old value that the new one still contains.
+    kept: Vec<NewIngredient>,
 }
 
 impl ValueWrite {
@@ -335,12 +367,14 @@ impl ValueWrite {
         let is_staged = state.staged(secret.id)?.is_some();
         let is_expected = is_staged || self.expect.is_none_or(|expect| expect == secret.record.current);
 
+        let comparer = Comparer::new(core, state, caller);
         let same_as = if self.stage == Stage::Current && is_expected {
-            find_same_version(core, state, caller, &secret.store, secret.id, &secret.record, &self.value)
+            comparer.find_same_version(secret.id, &secret.record, &self.value)
         } else {
             None
         };
-        Ok(ValueTarget { is_json_object: state.is_json_object(secret.store.id, secret.id), secret, same_as })
+        let kept = comparer.find_kept_ingredients(secret.id, &secret.record, &self.value, same_as);
+        Ok(ValueTarget { is_json_object: state.is_json_object(secret.store.id, secret.id), secret, same_as, kept })
     }
 
     /// Seals `plaintext` and builds the command.
@@ -377,6 +411,7 @@ impl ValueWrite {
         let location = SecretLocation { store, secret, name: &found.record.name };
         let mut declarations = Declarations::default();
         declarations.check_value(state, location, plaintext)?;
+        declarations.declare_ingredients(state, secret, &target.kept)?;
         let value = key.seal(core, location, value_id, plaintext)?;
 
         // An empty plan means "skip the rollout". Drop it at feature levels without rollouts, where every value becomes
@@ -443,48 +478,6 @@ fn parse_stage(number: i32, plan: Option<&RolloutPlan>) -> Result<Stage, FieldEr
         )),
         Err(_) => Err(FieldError::malformed("stage", format_args!("unknown stage number {number}"))),
     }
-}
-
-/// Returns the current version or the rollout candidate if it already has this value, so that no new version is
-/// written. Otherwise a job that sets the same value every night would evict the versions that a rollback needs.
-///
-/// A caller who may write but not read could use this to guess a value. So values are compared only for callers who
-/// wrote the stored one, or who could read it by binding it to a consumer of their own.
-fn find_same_version(
-    core: &Core,
-    state: &State,
-    caller: &Caller,
-    store: &ResolvedStore,
-    id: SecretId,
-    record: &SecretRecord,
-    value: &[u8],
-) -> Option<Version> {
-    // Treat the value as changed while a running Worker is pinned to another version of the secret.
-    let pinned = state.list_pinned_values(store.id, id, |version| core.runners.is_running(version)).ok()?;
-    if pinned.iter().any(|version| *version != record.current) {
-        return None;
-    }
-
-    let is_staged = record.candidate.is_some() && state.staged(id).is_ok_and(|staged| staged.is_some());
-    let staged = if is_staged { record.candidate } else { None };
-
-    let has_value = |stored: ValueId| {
-        let may_compare = value_ids::is_written_by(state, stored, id, caller.principal())
-            || may_read(caller, store)
-            || state.is_plain(id);
-        may_compare
-            && keys::open_value(core, state, id, record, stored).is_ok_and(|plaintext| plaintext.expose() == value)
-    };
-
-    std::iter::once(record.current)
-        .chain(staged)
-        .find(|version| record.version(*version).is_some_and(|entry| has_value(entry.value_id)))
-}
-
-/// Whether the caller could read the store's values, by binding them to a consumer of their own.
-fn may_read(caller: &Caller, store: &ResolvedStore) -> bool {
-    caller.may(CommandKind::Bind.right(), store.reach())
-        && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(store.account))
 }
 
 pub(crate) static LIST: Operation<v1::ListSecretsRequest, v1::ListSecretsReply> =

@@ -38,6 +38,7 @@ use crate::{
         deletions::Deletion,
         legacy,
         planning::{Planned, Planning},
+        secrets::ingredients::LinkedSecrets,
     },
 };
 
@@ -253,24 +254,28 @@ pub(crate) fn rehearse_command(
     convert_check_result(state.dry_run_body(caller.principal(), body, core.now()))
 }
 
-/// Applies a command to a copy of the state, with the errors and warnings that proposing it would give.
+/// Applies a command to a copy of the state, with the errors and warnings that proposing it would give. Returns the copy.
 pub(super) async fn dry_run(
     core: &Core,
     call: &Call,
     state: &State,
     principal: Principal,
     planned: PlannedCommand,
-) -> Result<Reply, ApiError> {
+) -> Result<(Reply, State), ApiError> {
     let mut after = state.clone();
     let (command, reply) = apply_to_copy(core, call, &mut after, principal, planned)?;
 
     if let Some(change) = VariableChange::expect(state, &command.body) {
-        change.report(core, call, after).await;
+        change.report(core, call, after.clone()).await;
     }
     if let Some(deletion) = Deletion::expect(state, &command.body) {
         deletion.report(core, call).await;
     }
-    Ok(reply)
+    if let Some(linked) = LinkedSecrets::find(state, &command) {
+        linked.report(core, call, &after);
+    }
+    plan_faults::warn_writer(core, call, &after, &reply);
+    Ok((reply, after))
 }
 
 pub(super) fn apply_to_copy(
@@ -339,6 +344,7 @@ impl Core {
             legacy::checks::reject_own_secret_write(&state, &command)?;
             let change = VariableChange::expect(&state, &command.body);
             let deletion = Deletion::expect(&state, &command.body);
+            let linked = LinkedSecrets::find(&state, &command);
             drop(state);
 
             let planned = first_planned_id(&command.body);
@@ -360,7 +366,11 @@ impl Core {
             if let Some(deletion) = deletion {
                 deletion.report(self, call).await;
             }
-            plan_faults::warn_writer(self, call, &reply);
+            let after = self.consensus.local_state();
+            if let Some(linked) = linked {
+                linked.report(self, call, &after);
+            }
+            plan_faults::warn_writer(self, call, &after, &reply);
             Ok(reply)
         })
     }

@@ -143,14 +143,18 @@ async fn plan_stages_updates_but_not_creations_and_excludes_deletions() {
 async fn neither_dry_run_nor_full_quota_confirms_a_guess() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let client = node.operator();
-    with_store(&client).await;
+    let operator = node.operator();
+    with_store(&operator).await;
+    let grant = v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), ..Default::default() };
+    let request = v1::CreateTokenRequest { name: "writer".into(), grants: vec![grant], ..Default::default() };
+    let client = node.client(&operator.create_token(request).await.unwrap().token);
+
     client.write_secrets(write(&[("PIN", "1234")], &[])).await.unwrap();
     let [right, wrong] = ["1234", "4321"].map(|guess| write(&[("PIN", guess)], &[]));
     assert_eq!(client.write_secrets(dry(&right)).await.unwrap(), client.write_secrets(dry(&wrong)).await.unwrap());
 
     let full = v1::SetQuotaRequest { account: ACCOUNT.into(), bytes_max: Some(1), ..Default::default() };
-    client.set_quota(full).await.unwrap();
+    operator.set_quota(full).await.unwrap();
     let outcome = async |request| client.write_secrets(request).await.map(drop).map_err(|failed| failed.error.message);
     assert_eq!(outcome(right).await, outcome(wrong).await);
     node.stop().await;

@@ -1,0 +1,293 @@
+//! Decides what each name of an atomic write means in one state, and which values are left out as unchanged.
+
+use std::collections::BTreeSet;
+
+use state::{BoundSecret, Feature, List, Reason, State, record::SecretRecord};
+use types::{
+    ConsumerRef, SecretId, SecretName, StoreId, join_first,
+    variables::{Origin, name_variable},
+};
+use wire::v1::{self, ChangeAction};
+
+use super::request::{Condition, Deletion, Put, Request};
+use crate::{
+    api::caller::Caller,
+    core::Core,
+    error::{ApiError, from_rejection},
+    operations::{
+        resolve::ResolvedStore,
+        secrets::{
+            Comparer, NewItem, find_writable_store,
+            plans::{Base, describe_target},
+            together::FoundSecret,
+        },
+        write::require_feature,
+    },
+};
+
+const NAMED_MAX: usize = 5;
+
+pub(super) struct Update<'a> {
+    pub(super) put: &'a Put,
+    pub(super) found: FoundSecret,
+    pub(super) may_read: bool,
+    rollout: Rollout,
+    /// The secret has the requested value, type, scopes and comment, and the caller may know that.
+    is_unchanged: bool,
+}
+
+/// How a put relates to its secret's running rollout.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rollout {
+    None,
+    /// The value is the candidate.
+    Repeated,
+    Replaced,
+}
+
+pub(super) struct Resolved<'a> {
+    pub(super) store: ResolvedStore,
+    pub(super) updates: Vec<Update<'a>>,
+    /// The puts for the store's own secrets that are left out.
+    pub(super) skipped: Vec<Update<'a>>,
+    pub(super) creations: Vec<NewItem>,
+    pub(super) deletions: Vec<SecretId>,
+    /// `None` unless the request has or asks for a plan, or leaves values out.
+    pub(super) base: Option<Base>,
+    /// Only for a dry run.
+    pub(super) notes: Vec<v1::SecretChange>,
+    pub(super) warnings: Vec<String>,
+}
+
+struct Resolver<'a, 'b> {
+    request: &'a Request,
+    state: &'b State,
+    comparer: Comparer<'b>,
+    /// The store's app, if the request needs it.
+    app: Option<ConsumerRef>,
+    /// The secrets that an import gives their previous values, as an outdated export would.
+    restored: Vec<String>,
+    resolved: Resolved<'a>,
+}
+
+impl Request {
+    pub(super) fn resolve(&self, core: &Core, state: &State, caller: &Caller) -> Result<Resolved<'_>, ApiError> {
+        let store = find_writable_store(state, caller, &self.store)?;
+        require_feature(state, Feature::Etags, "this call")?;
+        self.check_conditions(state, store.id)?;
+
+        let has_base = self.is_dry_run || self.skips_unchanged || !self.base.is_empty();
+        let needs_app = has_base || self.puts.iter().any(|put| !put.defaults_for.is_empty());
+        let app = if needs_app { state.find_app_of_store(store.id)? } else { None };
+        let resolved = Resolved {
+            store,
+            updates: Vec::new(),
+            skipped: Vec::new(),
+            creations: Vec::new(),
+            deletions: Vec::new(),
+            base: has_base.then(Base::default),
+            notes: Vec::new(),
+            warnings: Vec::new(),
+        };
+        let comparer = Comparer::new(core, state, caller);
+        Resolver { request: self, state, comparer, app, restored: Vec::new(), resolved }.resolve()
+    }
+
+    fn check_conditions(&self, state: &State, store: StoreId) -> Result<(), ApiError> {
+        let puts = self.puts.iter().map(|put| (&put.name, put.condition));
+        let deletions = self.deletions.iter().map(|deletion| (&deletion.name, deletion.condition));
+
+        let mut failed = Vec::new();
+        for (name, condition) in puts.chain(deletions).filter(|(_, condition)| !matches!(condition, Condition::None)) {
+            if !condition.holds(state, state.secret_by_name(store, name)?.as_ref()) {
+                failed.push(name.clone());
+            }
+        }
+        if failed.is_empty() {
+            return Ok(());
+        }
+
+        let (secrets, more) = List::fit_names(&failed);
+        Err(from_rejection(Reason::ConditionFailed { secrets, more }.into()))
+    }
+}
+
+impl<'a> Resolver<'a, '_> {
+    fn resolve(mut self) -> Result<Resolved<'a>, ApiError> {
+        let request = self.request;
+        let missing = self.add_deletions()?;
+        for put in &request.puts {
+            self.add_put(put)?;
+        }
+
+        // A name that has gone since the plan is a reason to plan again, and not a mistake.
+        if let Some(base) = &self.resolved.base {
+            base.check(&request.base)?;
+        }
+        if !missing.is_empty() {
+            let (secrets, more) = List::fit_names(&missing);
+            return Err(from_rejection(Reason::NothingToDelete { secrets, more }.into()).with_subject("secret"));
+        }
+
+        if request.skips_unchanged {
+            self.skip_unchanged()?;
+        }
+        self.warn_of_defaults()?;
+        if !self.restored.is_empty() {
+            let names = join_first(&self.restored, NAMED_MAX);
+            self.resolved
+                .warnings
+                .push(format!("this puts back the previous value of {names}, which undoes a later change"));
+        }
+        Ok(self.resolved)
+    }
+
+    /// Returns the names that the store lacks.
+    fn add_deletions(&mut self) -> Result<Vec<SecretName>, ApiError> {
+        let mut missing = Vec::new();
+        for Deletion { name, .. } in &self.request.deletions {
+            let found = self.state.secret_by_name(self.resolved.store.id, name)?;
+            self.add_to_plan(name, found.as_ref().map(|(id, record)| (*id, record)), ChangeAction::Removed)?;
+            match found {
+                Some((id, _)) => self.resolved.deletions.push(id),
+                None => missing.push(name.clone()),
+            }
+        }
+        Ok(missing)
+    }
+
+    fn add_put(&mut self, put: &'a Put) -> Result<(), ApiError> {
+        if let Some((id, record)) = self.state.secret_by_name(self.resolved.store.id, &put.name)? {
+            return self.add_update(put, id, record);
+        }
+
+        let skips_unchanged = self.request.skips_unchanged;
+        let supplier = self.find_supplier(put.name.as_str())?;
+        let mut action = ChangeAction::Added;
+        match supplier {
+            Some((Origin::OwnStore, found)) if skips_unchanged => return self.add_update(put, found.id, found.record),
+            Some((_, ref found)) if skips_unchanged && self.has_value(found, put) => action = ChangeAction::Unchanged,
+            _ => self.resolved.creations.push(put.to_new_item()),
+        }
+
+        let shared = supplier.as_ref().filter(|(origin, _)| *origin != Origin::OwnStore);
+        self.add_to_plan(&put.name, shared.map(|(_, found)| (found.id, &found.record)), action)
+    }
+
+    /// Finds the secret from which the store's app gets a variable.
+    fn find_supplier(&self, name: &str) -> Result<Option<(Origin, BoundSecret)>, ApiError> {
+        let Some(app) = &self.app else { return Ok(None) };
+        let variable = self.state.variable(app, &name_variable(name))?;
+        Ok(variable
+            .filter(|variable| variable.rivals.is_empty())
+            .map(|found| (found.source.origin, found.source.secret)))
+    }
+
+    /// Whether a secret of another store has all that the put asks for on some edge, and the caller may know that.
+    fn has_value(&self, found: &BoundSecret, put: &Put) -> bool {
+        let wants_own_secret =
+            put.new.comment.is_some() || put.new.scopes.is_some() || put.is_plain && !self.state.is_plain(found.id);
+        !wants_own_secret
+            && self.comparer.may_read(found.id, &found.record)
+            && self.comparer.find_same_version(found.id, &found.record, &put.new.value).is_some()
+    }
+
+    fn add_update(&mut self, put: &'a Put, id: SecretId, record: SecretRecord) -> Result<(), ApiError> {
+        let may_read = self.comparer.may_read(id, &record);
+        let served = self.state.served_version(id, &record)?;
+        let is_staged = served != record.current;
+        let edits_metadata = put.edits_metadata(&record);
+        let is_type_wrong = put.is_plain && !self.state.is_plain(id);
+
+        // Only a plan needs the record afterwards.
+        let planned = self.resolved.base.is_some().then(|| record.clone());
+        let mut found = FoundSecret::compare(self.state, &self.comparer, id, record, &put.new);
+        if self.request.is_dry_run && !may_read {
+            found.same_as = None;
+        }
+
+        let is_served = found.same_as == Some(served);
+        let rollout = match (is_staged, is_served) {
+            (false, _) => Rollout::None,
+            (true, true) => Rollout::Repeated,
+            (true, false) => Rollout::Replaced,
+        };
+        let is_unchanged = may_read && is_served && !edits_metadata && !is_type_wrong;
+        self.resolved.updates.push(Update { put, found, may_read, rollout, is_unchanged });
+
+        let Some(record) = planned else { return Ok(()) };
+        if self.request.skips_unchanged && !is_served && self.is_previous_value(id, &record, put) {
+            self.restored.push(record.name.to_string());
+        }
+
+        let has_written =
+            [record.current, served].iter().any(|version| self.comparer.has_written(id, &record, *version));
+        let action = match (may_read, has_written) {
+            (true, _) if is_unchanged => ChangeAction::Unchanged,
+            (true, _) => ChangeAction::Changed,
+            (false, true) => ChangeAction::Set,
+            (false, false) => ChangeAction::Rewritten,
+        };
+        self.add_to_plan(&record.name, Some((id, &record)), action)
+    }
+
+    /// Settings such as a log level go back and forth on purpose.
+    fn is_previous_value(&self, id: SecretId, record: &SecretRecord, put: &Put) -> bool {
+        let previous = record.previous.and_then(|previous| self.comparer.open(id, record, previous));
+        !self.state.is_plain(id) && previous.is_some_and(|previous| previous.expose() == *put.new.value)
+    }
+
+    fn add_to_plan(
+        &mut self,
+        name: &SecretName,
+        found: Option<(SecretId, &SecretRecord)>,
+        action: ChangeAction,
+    ) -> Result<(), ApiError> {
+        let Resolved { store, base, notes, .. } = &mut self.resolved;
+        if let Some(base) = base {
+            base.add(self.state, name.as_str(), found);
+        }
+        if self.request.is_dry_run {
+            notes.push(describe_target(self.state, store.id, name.as_str(), found, action)?);
+        }
+        Ok(())
+    }
+
+    /// A value that is being rolled out stays in the write if that ends its rollout, which would drop the value.
+    fn skip_unchanged(&mut self) -> Result<(), ApiError> {
+        let Resolved { updates, skipped, deletions, .. } = &mut self.resolved;
+        let mut ends_rollout = self.request.plan.is_some()
+            || updates.iter().any(|update| update.rollout != Rollout::None && !update.is_unchanged);
+        for secret in deletions {
+            ends_rollout |= self.state.staged(*secret)?.is_some();
+        }
+
+        let is_skipped =
+            |update: &mut Update<'_>| update.is_unchanged && (update.rollout == Rollout::None || !ends_rollout);
+        skipped.extend(updates.extract_if(.., is_skipped));
+        Ok(())
+    }
+
+    fn warn_of_defaults(&mut self) -> Result<(), ApiError> {
+        let mut hidden = BTreeSet::new();
+        for put in &self.request.puts {
+            for name in put.defaults_for.iter().take(state::limits::INGREDIENTS_MAX) {
+                let Ok(secret) = SecretName::new(name.as_str()) else { continue };
+                let is_known = self.state.secret_by_name(self.resolved.store.id, &secret)?.is_some()
+                    || self.find_supplier(name)?.is_some();
+                if is_known && secret != put.name {
+                    hidden.insert(format!("{name} in {}", put.name));
+                }
+            }
+        }
+
+        if !hidden.is_empty() {
+            self.resolved.warnings.push(format!(
+                "a default is used although {} has the variable, because references see only their own file: {}",
+                self.resolved.store.record.name,
+                join_first(&Vec::from_iter(hidden), NAMED_MAX)
+            ));
+        }
+        Ok(())
+    }
+}
