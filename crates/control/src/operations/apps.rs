@@ -1,5 +1,7 @@
 //! Apps: create, change, delete and undelete them.
 
+mod compare;
+mod history;
 mod inspect;
 pub(super) mod view;
 pub(super) mod warnings;
@@ -21,7 +23,12 @@ use wire::{
     v1,
 };
 
-pub(crate) use self::inspect::{LIST, SHOW};
+pub(crate) use self::{
+    compare::COMPARE,
+    history::{HISTORY, ROLL_BACK},
+    inspect::{LIST, SHOW},
+};
+pub(crate) use super::secrets::promotion::PROMOTE;
 use super::{
     outcome,
     resolve::{self, parse_required},
@@ -72,10 +79,7 @@ async fn create(
                 state.default_domain(consumer.account)?
             };
             let key = SealingKey::choose(&core, state, consumer.account, &domain, items.len())?;
-            new.secrets = items
-                .iter()
-                .map(|item| item.seal(&core, state, &key, store, writer, &mut declarations))
-                .collect::<Result<_, _>>()?;
+            new.secrets = NewItem::seal_all(&items, &core, state, &key, store, writer, &mut declarations)?;
             new.new_dek = key.new_dek;
         }
         Ok(declarations.attach_to(CommandBody::CreateApp(Box::new(new))))

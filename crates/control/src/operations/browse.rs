@@ -1,6 +1,6 @@
 //! Lists for people who page through secrets: sorted by name, with numbered pages and a total.
 //!
-//! An unfiltered page reads only its own entries. A filter or a comparison reads every secret, so it runs on a blocking
+//! An unfiltered page reads only its own entries. A filter reads every secret, so it runs on a blocking
 //! thread like the other [scans](lists::run_scan).
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use state::{RecordError, Right, State, limits::PAGE_MAX, record::SecretRecord};
 use types::{SecretId, SecretName, StoreId, UnixMillis};
 use wire::{
-    parse::{AccountTarget, FieldError, IdOrName, StoreTarget},
+    parse::{AccountTarget, FieldError, StoreTarget},
     v1,
 };
 
@@ -29,14 +29,17 @@ use crate::{
     error::ApiError,
 };
 
-fn parse_window(skip: u64, take: u32) -> Result<Window, FieldError> {
+pub(super) fn parse_window(skip: u64, take: u32) -> Result<Window, FieldError> {
     if take as usize > PAGE_MAX {
         return Err(FieldError::too_large("take", format_args!("is {take}; a page has at most {PAGE_MAX} entries")));
     }
     Ok(Window { skip, take: take.into(), ..Window::default() })
 }
 
-fn read_by_name(state: &State, store: StoreId) -> impl Iterator<Item = Result<(SecretId, SecretRecord), RecordError>> {
+pub(super) fn read_by_name(
+    state: &State,
+    store: StoreId,
+) -> impl Iterator<Item = Result<(SecretId, SecretRecord), RecordError>> {
     state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX))
 }
 
@@ -207,95 +210,4 @@ fn select_deleted(
     let mut all = all.collect::<Result<Vec<_>, _>>()?;
     all.sort_by(|(_, one), (_, other)| one.secret.name.cmp(&other.secret.name).then(other.deleted.cmp(&one.deleted)));
     window.select(all.into_iter().map(Ok), |(id, record)| show::deleted(state, id, &record))
-}
-
-pub(crate) static COMPARE: Operation<v1::CompareStoresRequest, v1::CompareStoresReply> =
-    Operation::read("stores.compare", Need::Of(Right::ReadMetadata), &compare);
-
-async fn compare(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::CompareStoresRequest,
-) -> Result<v1::CompareStoresReply, ApiError> {
-    let left: StoreTarget = parse_required("left", message.left)?;
-    let right: StoreTarget = parse_required("right", message.right)?;
-    let window = parse_window(message.skip, message.take)?;
-
-    let (caller, state) = core.identify_on_newest(&call).await?;
-    let left = resolve::store(&state, &caller, &left)?.id;
-    let right = resolve::store(&state, &caller, &right)?.id;
-
-    lists::run_scan(move || {
-        let mut reply = v1::CompareStoresReply::default();
-        let is_in_both = |pair: &v1::ComparedName| pair.left_version > 0 && pair.right_version > 0;
-        let to_pair = |row: v1::NameInStores| v1::ComparedName {
-            name: row.name,
-            left_version: row.versions[0],
-            right_version: row.versions[1],
-        };
-
-        let pairs = join_by_name(&state, vec![left, right]).map(|row| row.map(to_pair)).inspect(|pair| {
-            if let Ok(pair) = pair {
-                count_pair(pair, &mut reply);
-            }
-        });
-        let page =
-            window.select(pairs.filter(|pair| !(message.only_missing && pair.as_ref().is_ok_and(is_in_both))), Ok)?;
-        Ok(v1::CompareStoresReply { names: page.items, total: page.total, ..reply })
-    })
-    .await
-}
-
-fn count_pair(pair: &v1::ComparedName, reply: &mut v1::CompareStoresReply) {
-    match (pair.left_version, pair.right_version) {
-        (_, 0) => reply.only_left += 1,
-        (0, _) => reply.only_right += 1,
-        _ => reply.both += 1,
-    }
-}
-
-pub(crate) static COMPARE_MANY: Operation<v1::CompareManyStoresRequest, v1::CompareManyStoresReply> =
-    Operation::read("stores.compare_many", Need::Of(Right::ReadMetadata), &compare_many);
-
-async fn compare_many(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::CompareManyStoresRequest,
-) -> Result<v1::CompareManyStoresReply, ApiError> {
-    if !(1..=8).contains(&message.stores.len()) {
-        return Err(FieldError::new("stores", "must have one to eight entries").into());
-    }
-    let account = AccountTarget::parse_optional("account", message.account)?;
-    let window = parse_window(message.skip, message.take)?;
-
-    let (caller, state) = core.identify_on_newest(&call).await?;
-    let find = |store| {
-        let target = StoreTarget { account: account.clone(), store: IdOrName::parse("stores", store)? };
-        Ok(resolve::store(&state, &caller, &target)?.id)
-    };
-    let stores = message.stores.into_iter().map(find).collect::<Result<_, ApiError>>()?;
-
-    lists::run_scan(move || {
-        let rows = join_by_name(&state, stores)
-            .filter(|row| !message.only_missing || row.iter().all(|row| row.versions.contains(&0)));
-        window.select(rows, Ok).map(|page| v1::CompareManyStoresReply { names: page.items, total: page.total })
-    })
-    .await
-}
-
-/// Merge-joins the stores by secret name. Each is already sorted, so none has to be held in memory.
-fn join_by_name(state: &State, stores: Vec<StoreId>) -> impl Iterator<Item = Result<v1::NameInStores, RecordError>> {
-    let mut stores: Vec<_> = stores.into_iter().map(|store| read_by_name(state, store).peekable()).collect();
-    // An error has no name, so it sorts first.
-    let name_of = |found: &Result<(SecretId, SecretRecord), RecordError>| {
-        found.as_ref().ok().map(|(_, record)| record.name.to_string())
-    };
-
-    std::iter::from_fn(move || {
-        let name = stores.iter_mut().filter_map(|store| store.peek().map(name_of)).min()?;
-        let found = stores.iter_mut().map(|store| store.next_if(|found| name_of(found) == name));
-        let versions: Result<_, _> =
-            found.map(|found| found.map_or(Ok(0), |found| found.map(|(_, record)| record.current.get()))).collect();
-        Some(versions.map(|versions| v1::NameInStores { name: name.unwrap_or_default(), versions }))
-    })
 }

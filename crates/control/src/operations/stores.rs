@@ -1,5 +1,7 @@
 //! Stores: a store is a named group of secrets in an account.
 
+mod compare;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use state::{
@@ -14,10 +16,8 @@ use wire::{
     v1,
 };
 
-pub(crate) use super::{
-    browse::{COMPARE, COMPARE_MANY},
-    usage::PREVIEW_EDIT,
-};
+pub(crate) use self::compare::{COMPARE, COMPARE_MANY};
+pub(crate) use super::usage::PREVIEW_EDIT;
 use super::{lists, page_token, parse_page, secrets, usage};
 use crate::{
     api::{

@@ -252,6 +252,17 @@ async fn change_apps(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, create_app_with_values, CreateAppWithValuesRequest { consumer: app(), secrets: [secret()] });
     send!(client, sent, change_app, ChangeAppRequest { consumer: app(), project: "shop".to_owned() });
 
+    let other = || v1::ConsumerRef { name: "other".into(), ..app() };
+    send!(client, sent, create_app_with_values, CreateAppWithValuesRequest { consumer: other() });
+    send!(
+        client,
+        sent,
+        promote_app,
+        PromoteAppRequest { source: app(), target: other(), variables: ["KEY".to_owned()] }
+    );
+    send!(client, sent, roll_back_app, RollBackAppRequest { consumer: other() });
+    send!(client, sent, delete_app, DeleteAppRequest { consumer: other() });
+
     let file = v1::FileIdentity { name: "shop".into(), patterns_tag: 1 };
     let listed = v1::FileObject { object: Some(v1::file_object::Object::Consumer(app())) };
     send!(client, sent, record_file, RecordFileRequest { account: ACCOUNT, file: file, objects: [listed] });

@@ -334,6 +334,20 @@ fn apps() -> Vec<Call> {
             v1::ListAppsRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
         }),
         call("Apps.Show", |tenant, _| v1::ShowAppRequest { consumer: tenant.app() }.encode_to_vec()),
+        call("Apps.History", |tenant, _| {
+            v1::ListAppHistoryRequest { consumer: tenant.app(), before: None }.encode_to_vec()
+        }),
+        call("Apps.RollBack", |tenant, _| {
+            v1::RollBackAppRequest { consumer: tenant.app(), dry_run: true, ..Default::default() }.encode_to_vec()
+        }),
+        call("Apps.Compare", |tenant, _| {
+            v1::CompareAppsRequest { source: tenant.app(), target: tenant.app() }.encode_to_vec()
+        }),
+        call("Apps.Promote", |tenant, _| {
+            let variables = vec!["MISSING".to_owned()];
+            v1::PromoteAppRequest { source: tenant.app(), target: tenant.app(), variables, ..Default::default() }
+                .encode_to_vec()
+        }),
         call("Apps.Delete", |tenant, _| {
             v1::DeleteAppRequest { consumer: no_app(tenant), ..Default::default() }.encode_to_vec()
         }),

@@ -32,12 +32,13 @@ use crate::{
         lists::run_scan,
         page_token, parse_page,
         resolve::{self, parse_required},
+        secrets::ingredients::show_outdated,
         write::require_feature,
     },
 };
 
 /// An edge lists no more names than this either.
-const VARIABLES_MAX: usize = 10_000;
+pub(super) const VARIABLES_MAX: usize = 10_000;
 
 pub(crate) static LIST: Operation<v1::ListAppsRequest, v1::ListAppsReply> =
     Operation::read("apps.list", Need::Of(Right::ReadMetadata), &list);
@@ -96,6 +97,9 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowAppRequest) -> Resul
     run_scan(show).await
 }
 
+/// The replaced versions that a value contains, by its secret and version.
+type OutdatedValues = BTreeMap<(SecretId, u64), Vec<v1::OutdatedValue>>;
+
 /// An app as one caller may see it.
 struct AppView<'a> {
     state: &'a State,
@@ -117,7 +121,8 @@ impl AppView<'_> {
 
         let survey = HolderSurvey::take(core, self.state)?;
         let instances = survey.list_instances_of(self.state, consumer)?;
-        let mut outdated = self.list_outdated(&variables, &instances)?;
+        let outdated_values = self.list_outdated_values(&variables)?;
+        let mut outdated = self.list_outdated(&variables, &outdated_values, &instances)?;
         outdated.append(&mut self.list_lacking(&all_variables, &instances)?);
         outdated.sort_by_key(|entry| !entry.holder.as_ref().is_some_and(|holder| holder.certain));
 
@@ -132,6 +137,7 @@ impl AppView<'_> {
             variables: variables.iter().map(|variable| self.show_variable(variable)).collect::<Result<_, _>>()?,
             left_out: (all_variables.len() - variables.len()) as u32,
             outdated,
+            outdated_values: outdated_values.into_values().flatten().collect(),
             failing,
             instances_left_out: instances_left_out as u32,
             nodes: Vec::from_iter(survey.list_nodes_of(consumer)),
@@ -182,10 +188,28 @@ impl AppView<'_> {
         Ok(())
     }
 
+    /// Finds the variables that contain a replaced version of another secret.
+    fn list_outdated_values(&self, variables: &[&Variable<BoundSecret>]) -> Result<OutdatedValues, RecordError> {
+        let mut found = OutdatedValues::new();
+        for source in variables.iter().filter_map(|variable| variable.passed_source()) {
+            let BoundSecret { id, record, .. } = &source.secret;
+            if !self.sources.sees_store(record.store) {
+                continue;
+            }
+
+            for outdated in self.state.list_outdated_in(record.store, *id)? {
+                let shown = show_outdated(self.state, Some(self.sources.caller), outdated)?;
+                found.entry((*id, outdated.value.version.get())).or_default().push(shown);
+            }
+        }
+        Ok(found)
+    }
+
     /// Lists the instances that hold an old version, or a secret that has since been hidden or removed.
     fn list_outdated(
         &self,
         variables: &[&Variable<BoundSecret>],
+        outdated_values: &OutdatedValues,
         instances: &[ConsumerInstance],
     ) -> Result<Vec<v1::OutdatedHolder>, RecordError> {
         let mut by_secret: BTreeMap<SecretId, (&str, &Source<BoundSecret>)> = BTreeMap::new();
@@ -213,7 +237,9 @@ impl AppView<'_> {
             let is_served =
                 [Some(record.current), record.candidate].contains(&Some(types::Version::new(holder.version)));
             let is_replaced = holder.certain && !in_use.contains(secret);
-            if is_served && !lost && !is_replaced || !self.sources.sees_store(record.store) {
+            let outdated_value = outdated_values.get(&(*secret, holder.version)).and_then(|all| all.first()).cloned();
+            if is_served && !lost && !is_replaced && outdated_value.is_none() || !self.sources.sees_store(record.store)
+            {
                 continue;
             }
 
@@ -222,6 +248,7 @@ impl AppView<'_> {
                 source: Some(self.sources.show_source(source)?),
                 holder: Some(v1::SecretHolder { lost, ..self.show_holder(holder, record.store) }),
                 current_version: record.current.get(),
+                outdated_value,
             });
         }
         Ok(outdated)
@@ -258,6 +285,7 @@ impl AppView<'_> {
                     source: Some(self.sources.show_source(&variable.source)?),
                     holder: Some(self.show_holder(&instance.holder, record.store)),
                     current_version: record.current.get(),
+                    outdated_value: None,
                 });
             }
         }
@@ -289,7 +317,7 @@ impl AppView<'_> {
                 variable: name_variable(record.name.as_str()),
                 source: Some(source),
                 holder: Some(self.show_holder(holder, store)),
-                current_version: 0,
+                ..Default::default()
             }));
         }
         Ok(Some(v1::OutdatedHolder {

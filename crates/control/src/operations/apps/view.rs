@@ -1,13 +1,21 @@
 //! Decides how much of an app or consumer a caller may see.
 
-use state::{BoundSecret, GrantScope, RecordError, Right, State, record::AppRecord};
+use state::{BoundSecret, Feature, GrantScope, RecordError, Right, State, record::AppRecord};
 use types::{
     ConsumerRef, StoreId,
     variables::{Origin, Source},
 };
-use wire::v1;
+use wire::{
+    ErrorKind,
+    parse::{ConsumerTarget, FieldError},
+    v1,
+};
 
-use crate::api::caller::Caller;
+use crate::{
+    api::caller::Caller,
+    error::ApiError,
+    operations::resolve::{self, ResolvedStore},
+};
 
 pub(crate) struct ResolvedApp {
     pub(crate) consumer: ConsumerRef,
@@ -19,6 +27,27 @@ impl ResolvedApp {
     pub(crate) fn reach(&self) -> GrantScope {
         GrantScope::Store(self.consumer.account, self.record.store)
     }
+
+    pub(crate) fn find_store(&self, state: &State) -> Result<ResolvedStore, ApiError> {
+        let id = self.record.store;
+        let deleted = || ApiError::new(ErrorKind::Precondition, format!("the store of {} was deleted", self.consumer));
+        Ok(ResolvedStore { account: self.consumer.account, id, record: state.store(id)?.ok_or_else(deleted)? })
+    }
+}
+
+/// Finds two different apps of one account.
+pub(crate) fn resolve_pair(
+    state: &State,
+    caller: &Caller,
+    source: &ConsumerTarget,
+    target: &ConsumerTarget,
+) -> Result<(ResolvedApp, ResolvedApp), ApiError> {
+    let source = resolve::app(state, caller, source)?;
+    let target = resolve::app(state, caller, target)?;
+    if source.consumer.account != target.consumer.account || source.consumer == target.consumer {
+        return Err(FieldError::new("target", "must be another app of the source's account").into());
+    }
+    Ok((source, target))
 }
 
 /// The sources of a consumer's variables, as one caller may see them.
@@ -61,8 +90,16 @@ impl SourceView<'_> {
         }
         if self.sees_store(record.store) {
             shown.secret_id = id.to_string();
-            shown.version = self.state.staged(*id)?.map_or(record.current, |staged| staged.version).get();
             shown.plain = self.state.is_plain(*id);
+
+            let version = self.state.served_version(*id, record)?;
+            shown.version = version.get();
+            shown.written_ms = record.version(version).map_or(0, |entry| entry.created.get());
+            shown.author =
+                self.state.authors(*id)?.find_run(version).map(|(_, name)| name.to_string()).unwrap_or_default();
+            if self.state.supports(Feature::Etags)? {
+                shown.etag = self.state.compute_etag(*id, record.stamp()).to_string();
+            }
         }
         Ok(shown)
     }

@@ -1,9 +1,10 @@
 //! Copies secrets within a store or across stores. Their values do not leave the node.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use state::{
-    CommandBody, CommandKind, CopiedSecret, NewSecret, Principal, ReplyBody, Right, State, record::SecretRecord,
+    CommandBody, CommandKind, CopiedSecret, NewSecret, Principal, ReplyBody, Right, State,
+    record::{SecretRecord, VersionRef},
 };
 use types::{Comment, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, ValueId, Version};
 use wire::{
@@ -12,10 +13,10 @@ use wire::{
     v1,
 };
 
-use super::{check_count, find_writable_secret, find_writable_store, parse_secret_refs, with_subject};
+use super::{Declarations, check_count, find_writable_secret, find_writable_store, parse_secret_refs, with_subject};
 use crate::{
     api::{
-        call::Call,
+        call::{Call, PlannedCommand},
         caller::Caller,
         operation::{KeyUse, Need, Operation},
     },
@@ -32,7 +33,7 @@ use crate::{
 };
 
 /// The limit on the total size of the values in one change set.
-const BYTES_MAX: usize = 4 << 20;
+pub(super) const BYTES_MAX: usize = 4 << 20;
 
 fn seal_copy(
     core: &Core,
@@ -79,7 +80,19 @@ async fn duplicate(
         let CopiedSecret { source, version: source_version, copy } =
             seal_copy(&core, state, &key, store, secret.id, &secret.record, &name)?;
         let item = NewSecret { scopes: scopes_for_level(state, scopes)?, comment: comment.clone(), ..copy };
-        Ok(CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek: key.new_dek })
+
+        let mut declarations = Declarations::default();
+        let original = VersionRef { store, secret: source, version: source_version };
+        declarations.inherit_ingredients(state, item.id, original, &BTreeMap::new())?;
+        let new_dek = key.new_dek;
+        Ok(declarations.attach_to(CommandBody::DuplicateSecret {
+            account,
+            store,
+            source,
+            source_version,
+            item,
+            new_dek,
+        }))
     };
 
     let (source, reply) = match (commit(&core, &call, find, plan).await, &store) {
@@ -173,7 +186,7 @@ fn plan_copy(
     copy: &ResolvedCopy,
     name: Option<&SecretName>,
     scopes: Option<SecretScopes>,
-) -> Result<CommandBody, ApiError> {
+) -> Result<PlannedCommand, ApiError> {
     let ResolvedCopy { from, to, secrets } = copy;
     let key = SealingKey::for_store(core, state, to.account, to.id, secrets.len())?;
     let read_scopes = |store| state.store_scopes(store).map(|scopes| scopes.unwrap_or(ScopeSet::WORKERS)).into_api();
@@ -196,5 +209,19 @@ fn plan_copy(
         items.push(item);
     }
 
-    Ok(CommandBody::CopySecrets { account: to.account, from: *from, store: to.id, items, new_dek: key.new_dek })
+    let find_original = |item: &CopiedSecret| VersionRef { store: *from, secret: item.source, version: item.version };
+    let counterparts = items.iter().map(|item| (find_original(item), (to.id, item.copy.id))).collect();
+    let mut declarations = Declarations::default();
+    for item in &items {
+        declarations.inherit_ingredients(state, item.copy.id, find_original(item), &counterparts)?;
+    }
+
+    let new_dek = key.new_dek;
+    Ok(declarations.attach_to(CommandBody::CopySecrets {
+        account: to.account,
+        from: *from,
+        store: to.id,
+        items,
+        new_dek,
+    }))
 }

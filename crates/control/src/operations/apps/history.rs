@@ -1,0 +1,266 @@
+//! Lists the changes to an app's variables, and reverts one of them.
+//!
+//! An app's history merges those of the stores that it reads. Only a change to its own store can be reverted, so that a
+//! rollback never reaches another environment.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use state::{
+    CommandBody, CommandKind, Feature, Principal, Reason, Right, State,
+    limits::ITEMS_MAX,
+    record::{BindingTarget, ChangeCause, ChangeRecord, ChangedSecret},
+};
+use types::{Position, ScopeSet, SecretId, StoreId};
+use wire::{ErrorKind, parse::ConsumerTarget, v1};
+
+use super::view::ResolvedApp;
+use crate::{
+    api::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{ApiError, from_rejection},
+    operations::{
+        lists::run_scan,
+        resolve::{self, parse_required},
+        secrets::{
+            changes::ChangeView,
+            plans::{self, Base, Draft},
+        },
+        write::{commit_confirmed, require_feature},
+    },
+};
+
+const CHANGES_SHOWN: usize = 50;
+
+pub(crate) static HISTORY: Operation<v1::ListAppHistoryRequest, v1::ListAppHistoryReply> =
+    Operation::read("apps.history", Need::Of(Right::ReadMetadata), &list);
+
+async fn list(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ListAppHistoryRequest,
+) -> Result<v1::ListAppHistoryReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    require_feature(&state, Feature::StoreHistory, "an app's history")?;
+    let app = resolve::app(&state, &caller, &target)?;
+
+    let before = message.before.map(Position::from);
+    run_scan(move || AppHistory::new(&state, &caller, &app)?.list(&core, before)).await
+}
+
+/// Which secrets of a store an app reads.
+enum Reads {
+    All,
+    Only(BTreeSet<SecretId>),
+}
+
+/// The history of an app, as one caller may see it.
+struct AppHistory<'a> {
+    state: &'a State,
+    caller: &'a Caller,
+    app: &'a ResolvedApp,
+    stores: BTreeMap<StoreId, Reads>,
+}
+
+impl<'a> AppHistory<'a> {
+    fn new(state: &'a State, caller: &'a Caller, app: &'a ResolvedApp) -> Result<Self, ApiError> {
+        let mut stores = BTreeMap::new();
+        for (_, target) in state.list_binding_targets(&app.consumer)? {
+            if !caller.sees_store(app.consumer.account, target.store()) {
+                continue;
+            }
+
+            let reads = stores.entry(target.store()).or_insert_with(|| Reads::Only(BTreeSet::new()));
+            match (target, reads) {
+                (BindingTarget::Store { .. }, reads) => *reads = Reads::All,
+                (BindingTarget::Secret { secret, .. }, Reads::Only(secrets)) => _ = secrets.insert(secret),
+                (BindingTarget::Secret { .. }, Reads::All) => {}
+            }
+        }
+        Ok(Self { state, caller, app, stores })
+    }
+
+    fn list(&self, core: &Core, before: Option<Position>) -> Result<v1::ListAppHistoryReply, ApiError> {
+        let mut reply = v1::ListAppHistoryReply::default();
+        let mut all = BTreeSet::new();
+        for &store in self.stores.keys() {
+            all.extend(self.state.list_changes(store).into_iter().map(|position| (position, store)));
+            reply.incomplete |= self.state.is_history_cut(store)?;
+        }
+
+        let hidden = self.list_hidden()?;
+        let mut rows = 0;
+        for (position, store) in all.into_iter().rev().filter(|(at, _)| before.is_none_or(|before| *at < before)) {
+            let Some(change) = self.read_change(store, position, &hidden)? else { continue };
+            rows += change.secrets.len();
+            if reply.changes.len() == CHANGES_SHOWN || rows > ITEMS_MAX && !reply.changes.is_empty() {
+                reply.more = true;
+                break;
+            }
+
+            let account = self.app.consumer.account;
+            let view = ChangeView { core, caller: self.caller, account, store, states: &[self.state] };
+            let variables = view.describe(&change)?;
+            reply.changes.push(v1::AppChange { variables, ..self.show_change(store, position, &change)? });
+        }
+        Ok(reply)
+    }
+
+    /// Lists the secrets that the app does not get, because others of their names take precedence.
+    fn list_hidden(&self) -> Result<BTreeSet<SecretId>, ApiError> {
+        let variables = self.state.variables(&self.app.consumer)?;
+        Ok(variables.iter().flat_map(|variable| &variable.hidden).map(|source| source.secret.id).collect())
+    }
+
+    /// Returns all of a change to the app's own store, and of any other the part that concerns the app.
+    fn read_change(
+        &self,
+        store: StoreId,
+        position: Position,
+        hidden: &BTreeSet<SecretId>,
+    ) -> Result<Option<ChangeRecord>, ApiError> {
+        let Some(mut change) = self.state.change(store, position)? else { return Ok(None) };
+        if store == self.app.record.store {
+            return Ok(Some(change));
+        }
+
+        let of_store = self.state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+        let concerns_app = |secret: &ChangedSecret| {
+            let is_bound = !matches!(self.stores.get(&store), Some(Reads::Only(ids)) if !ids.contains(&secret.id));
+            let mut scopes = secret.before.iter().chain(&secret.after).map(|served| served.scopes.within(of_store));
+            is_bound && !hidden.contains(&secret.id) && scopes.any(|scopes| scopes.admits(self.app.consumer.kind))
+        };
+        change.secrets.retain(concerns_app);
+        Ok(if change.secrets.is_empty() { None } else { Some(change) })
+    }
+
+    fn show_change(
+        &self,
+        store: StoreId,
+        position: Position,
+        change: &ChangeRecord,
+    ) -> Result<v1::AppChange, ApiError> {
+        let mut shown = v1::AppChange {
+            id: Some(position.into()),
+            time_ms: change.time.get(),
+            author: change.author.clone().map(String::from).unwrap_or_default(),
+            ..Default::default()
+        };
+        if store != self.app.record.store {
+            shown.shared_store = self.name_store(store)?;
+        }
+
+        let cause = match change.cause {
+            ChangeCause::Write => v1::ChangeCause::Write,
+            ChangeCause::Rotation => v1::ChangeCause::Rotation,
+            ChangeCause::Rollout => v1::ChangeCause::Rollout,
+            ChangeCause::Undo(reverted) => {
+                shown.reverted = Some(reverted.into());
+                v1::ChangeCause::Rollback
+            }
+            ChangeCause::Promotion(from) => {
+                if self.caller.sees_store(self.app.consumer.account, from) {
+                    shown.promoted_from = self.name_store(from)?;
+                }
+                v1::ChangeCause::Promotion
+            }
+        };
+        Ok(v1::AppChange { cause: cause.into(), ..shown })
+    }
+
+    fn name_store(&self, store: StoreId) -> Result<String, ApiError> {
+        Ok(self.state.store(store)?.map_or_else(|| "(deleted)".to_owned(), |store| store.name.into()))
+    }
+
+    /// Finds a change to the app's own store: the one at `position`, or else the newest.
+    fn find_own_change(&self, position: Option<Position>) -> Result<(Position, ChangeRecord), ApiError> {
+        let own = self.app.find_store(self.state)?.id;
+        let Some(position) = position.or_else(|| self.state.list_changes(own).pop()) else {
+            let message = format!("{} has no recorded change to its own store", self.app.consumer);
+            return Err(ApiError::new(ErrorKind::Precondition, message));
+        };
+        if let Some(change) = self.state.change(own, position)? {
+            return Ok((position, change));
+        }
+
+        for &store in self.stores.keys() {
+            if self.state.change(store, position)?.is_some() {
+                let store = self.name_store(store)?;
+                let message = format!("{position} changed the store {store}, which other apps may read too");
+                return Err(ApiError::new(ErrorKind::Precondition, message).with_reason(wire::reason::CHANGE_IS_SHARED));
+            }
+        }
+        Err(from_rejection(Reason::NoChange { change: position }.into()))
+    }
+}
+
+pub(crate) static ROLL_BACK: Operation<v1::RollBackAppRequest, v1::AppWriteReply> =
+    Operation::change("apps.roll_back", Need::Of(CommandKind::UndoChange.right()), &roll_back);
+
+async fn roll_back(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RollBackAppRequest,
+) -> Result<v1::AppWriteReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let position = message.change.map(Position::from);
+    let find = |state: &State, caller: &Caller| Undo::resolve(state, caller, &target, position, &message.base);
+
+    if message.dry_run {
+        let (caller, state) = core.identify_on_newest(&call).await?;
+        let Undo { app, reverted, command, base } = find(&state, &caller)?;
+        let draft =
+            Draft { account: app.consumer.account, store: app.record.store, command, base: &base, notes: Vec::new() };
+        let plan = plans::rehearse(&core, &call, &caller, &state, draft).await?.plan;
+        return Ok(v1::AppWriteReply { plan: Some(plan), reverted: Some(reverted), ..Default::default() });
+    }
+
+    // A stale node would take an older change for the newest.
+    let plan = |_: &State, _: Principal, undo: &Undo| Ok(undo.command.clone());
+    let (_, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
+    Ok(v1::AppWriteReply { receipt: Some(reply.position.into()), ..Default::default() })
+}
+
+struct Undo {
+    app: ResolvedApp,
+    reverted: v1::AppChange,
+    command: PlannedCommand,
+    base: Base,
+}
+
+impl Undo {
+    fn resolve(
+        state: &State,
+        caller: &Caller,
+        target: &ConsumerTarget,
+        position: Option<Position>,
+        expected_base: &str,
+    ) -> Result<Self, ApiError> {
+        require_feature(state, Feature::StoreHistory, "reverting a change")?;
+        let app = resolve::app(state, caller, target)?;
+        caller.require(app.reach())?;
+
+        let store = app.record.store;
+        let history = AppHistory::new(state, caller, &app)?;
+        let (position, change) = history.find_own_change(position)?;
+        let reverted = history.show_change(store, position, &change)?;
+
+        let secrets: Vec<_> = change.secrets.iter().map(|secret| secret.id).collect();
+        let mut base = Base::default();
+        base.add(state, &position.to_string(), None);
+        for &id in &secrets {
+            base.add(state, &id.to_string(), state.secret(store, id)?.as_ref().map(|record| (id, record)));
+        }
+        base.check(expected_base)?;
+
+        let body = CommandBody::UndoChange { account: app.consumer.account, store, change: position, secrets };
+        Ok(Self { app, reverted, command: PlannedCommand { body, modifiers: vec![base.to_modifier()] }, base })
+    }
+}
