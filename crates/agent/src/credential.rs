@@ -42,10 +42,11 @@ impl Credential {
             Self::Variable => runtime::text_variable(TOKEN_VARIABLE).unwrap_or_default(),
             Self::GitHub(github, audience) => github.fetch_token(audience, timeout).await?,
             Self::Login(session) => {
-                let reply = session
-                    .control()?
-                    .create_read_token(v1::CreateReadTokenRequest { consumer: Some(consumer.clone()) })
-                    .await?;
+                let request = v1::CreateReadTokenRequest { consumer: Some(consumer.clone()) };
+                let reply = match session.control()?.create_read_token(request).await {
+                    Ok(reply) => reply,
+                    Err(error) => return Err(session.suggest_app(&[&consumer.name], error.into()).await),
+                };
                 trust::refresh(session).await;
                 return Ok(reply);
             }

@@ -40,6 +40,10 @@ pub(crate) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<Edg
 
     match (context_edge, wanted) {
         (_, None) if !context.edge_urls.is_empty() => parse_urls(&context.edge_urls.join(",")),
+        // A context that was copied from a server names that server's socket.
+        (Some(edge), None) if has_control_nodes && !is_on_this_machine(&edge.socket) => {
+            Ok(EdgeChoice::Remote(Vec::new()))
+        }
         (Some(edge), _) => Ok(EdgeChoice::Socket(edge.socket.clone())),
         (None, Some(path)) if Path::new(&path).exists() => Ok(EdgeChoice::Socket(path.into())),
         (None, None) if has_control_nodes && !(is_local && has_local_edge()) => Ok(EdgeChoice::Remote(Vec::new())),
@@ -53,6 +57,11 @@ pub(crate) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<Edg
             )))
         }
     }
+}
+
+/// An edge that is stopped or starting has no socket, but its directory or its configuration exists.
+fn is_on_this_machine(socket: &Path) -> bool {
+    socket.with_file_name("").try_exists().unwrap_or(true) || has_local_edge()
 }
 
 /// Whether this machine has an edge. During boot it may not have started yet, so its configuration counts too.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cli_core::{AppExport, ExportForm, Failure, Session};
+use cli_core::{AppExport, Failure, FileForm, Session};
+use import_file::ExportMark;
 use wire::ReaderKind;
 use zeroize::Zeroizing;
 
@@ -14,6 +15,7 @@ use crate::{
 struct Exported {
     variable: Variable,
     value: Zeroizing<String>,
+    tag: u64,
 }
 
 pub(crate) async fn run(session: &Session, arguments: AppExport) -> Result<(), Failure> {
@@ -35,18 +37,31 @@ pub(crate) async fn run(session: &Session, arguments: AppExport) -> Result<(), F
                 variable.name
             )));
         };
-        exported.push(Exported { variable, value: Zeroizing::new(text) });
+        exported.push(Exported { variable, value: Zeroizing::new(text), tag: found.tag });
     }
 
     for reason in &skipped {
         session.out.warn(reason);
     }
-    if arguments.form == Some(ExportForm::Json) || arguments.form.is_none() && session.out.is_json() {
+    let form = arguments.form.unwrap_or(if session.out.is_json() { FileForm::Json } else { FileForm::Env });
+    if form == FileForm::Json {
         let values = exported.iter().map(|entry| (entry.variable.name.as_str(), entry.value.as_str()));
         return session.out.json(&BTreeMap::from_iter(values));
     }
-    let text = format_env(&exported)?;
-    warn_about_other_parsers(session, &exported);
+
+    let mut text = format_lines(form, &exported)?;
+    if form == FileForm::Env {
+        warn_about_other_parsers(session, &exported);
+    }
+
+    // People pass Docker's form to `xargs`, which knows no comments.
+    if form != FileForm::Docker {
+        let is_whole = arguments.names.only.is_empty() && arguments.names.map.is_empty();
+        if let Some(app) = listed.app.filter(|app| is_whole && !app.store_id.is_empty() && !exported.is_empty()) {
+            let tags = exported.iter().map(|entry| (entry.variable.name.clone(), entry.tag));
+            text.push_str(&ExportMark::new(&app.store_id, tags).to_string());
+        }
+    }
     session.out.value(text.as_bytes(), false)
 }
 
@@ -64,17 +79,28 @@ fn warn_about_other_parsers(session: &Session, exported: &[Exported]) {
     }
 }
 
-/// Formats a `.env` file, with each variable's source in a comment.
-fn format_env(exported: &[Exported]) -> Result<Zeroizing<String>, Failure> {
+/// In a `.env` file, each variable has its source in a comment. Other lines have no comments.
+fn format_lines(form: FileForm, exported: &[Exported]) -> Result<Zeroizing<String>, Failure> {
     let mut text = Zeroizing::new(String::new());
-    for Exported { variable, value } in exported {
-        let line = import_file::format_env_line(&variable.name, value).ok_or_else(|| {
+    for Exported { variable, value, .. } in exported {
+        let line = import_file::format_line(form.into(), &variable.name, value).ok_or_else(|| {
+            let [file, other_forms] = match form {
+                FileForm::Docker => ["Docker's env file", "--as json"],
+                FileForm::Export => ["a shell's file", "--as json"],
+                FileForm::Env | FileForm::Json => ["a .env file", "--as export or --as json"],
+            };
             Failure::usage(format!(
-                "{} cannot be written unambiguously in a .env file, so nothing was exported: add --as json",
+                "{} cannot be written unambiguously in {file}, so nothing was exported: use {other_forms}, or export \
+                 the others with --only",
                 variable.name
             ))
         })?;
-        text.extend([line.as_str(), " # ", &variable.path(), "\n"]);
+
+        text.push_str(&line);
+        if form == FileForm::Env {
+            text.extend([" # ", &variable.path()]);
+        }
+        text.push('\n');
     }
     Ok(text)
 }

@@ -1,10 +1,15 @@
 //! Reads values for a person to compare. The edge does not count this process as their holder.
 
+use std::collections::BTreeMap;
+
 use cli_core::{EdgeArgs, Failure, Session};
 use wire::{ReaderKind, v1};
 use zeroize::Zeroizing;
 
-use crate::edge_reader::EdgeReader;
+use crate::{
+    edge_reader::EdgeReader,
+    variables::{self, Selection, Variable},
+};
 
 /// A secret's value before and after its last change.
 pub struct LastChange {
@@ -20,8 +25,7 @@ pub async fn read_last_change(
     wanted: v1::Wanted,
     version: u64,
 ) -> Result<LastChange, Failure> {
-    let source = EdgeArgs { edge: None, ca: None, token_file: None };
-    let edge = EdgeReader::new(session, consumer, &source, ReaderKind::Inspection, String::new()).await?;
+    let edge = connect(session, consumer).await?;
 
     let which = Some(v1::wanted::Which::Pointer(v1::Pointer::Previous.into()));
     let previous = v1::Wanted { which, ..wanted.clone() };
@@ -39,4 +43,29 @@ pub async fn read_last_change(
         return Err(Failure::failed("the edge serves another version"));
     }
     Ok(LastChange { previous, current })
+}
+
+/// A variable's value at an edge.
+pub struct ServedValue {
+    pub value: Zeroizing<Vec<u8>>,
+    pub tag: u64,
+}
+
+/// Reads the variables that `exec` would pass, from its edge and with its credential.
+pub async fn read_variables(
+    session: &Session,
+    consumer: v1::ConsumerRef,
+) -> Result<BTreeMap<String, ServedValue>, Failure> {
+    let edge = connect(session, consumer).await?;
+    let variables = variables::choose(&edge.list_bound().await?, &Selection::default(), None)?.variables;
+    let outcomes = edge.get_many(variables.iter().map(Variable::to_wanted).collect()).await?;
+
+    let found =
+        variables.into_iter().zip(outcomes).filter_map(|(variable, outcome)| Some((variable.name, outcome.ok()?)));
+    Ok(found.map(|(name, found)| (name, ServedValue { value: Zeroizing::new(found.value), tag: found.tag })).collect())
+}
+
+async fn connect(session: &Session, consumer: v1::ConsumerRef) -> Result<EdgeReader, Failure> {
+    let source = EdgeArgs { edge: None, ca: None, token_file: None };
+    EdgeReader::new(session, consumer, &source, ReaderKind::Inspection, String::new()).await
 }

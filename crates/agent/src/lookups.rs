@@ -25,10 +25,26 @@ struct ValueRow<'a> {
 pub(crate) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
     let edge = connect(session, &arguments, String::new()).await?;
     let request = build_request(session, &arguments)?;
-    let found = edge.call(async |client| client.get(request.clone()).await).await?;
+    let found = match edge.call(async |client| client.get(request.clone()).await).await {
+        Ok(found) => found,
+        Err(failure) => return Err(suggest_variable(&edge, &arguments, failure).await),
+    };
     let found = select_field(found, arguments.field.as_deref())?;
     edge.mask([&found])?;
     print_value(session, found, arguments.raw)
+}
+
+/// Adds the similar names that the consumer has, if it lacks the requested one.
+async fn suggest_variable(edge: &EdgeReader, arguments: &LookupArgs, failure: Failure) -> Failure {
+    if !matches!(failure.kind(), Some(ErrorKind::NotFound | ErrorKind::NotBound)) {
+        return failure;
+    }
+
+    // Suggestions are optional, so ignore a failure to list the names.
+    let bound = edge.list_bound().await.unwrap_or_default().bound;
+    let names = bound.into_iter().map(|found| if found.secret.is_empty() { found.binding } else { found.secret });
+    let wanted = arguments.secret.as_deref().or(arguments.binding.rsplit('/').next()).unwrap_or_default();
+    failure.with_near_names(wanted, names)
 }
 
 pub(crate) async fn watch(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {

@@ -15,12 +15,14 @@
 //!
 //! **Files for `docker run --env-file`.** The value is the rest of the line verbatim, including quotes.
 
+use std::cell::RefCell;
+
 use types::{CURLY_QUOTES, describe_invisible, is_visible};
 use zeroize::Zeroizing;
 
 use crate::{
     Entry, FileForm, ParseError, ParsedFile, References, check_name, is_surely_name,
-    references::{expand, has_reference, take_reference},
+    references::{Uses, expand, has_reference, take_reference},
 };
 
 pub(super) fn parse(text: &str, form: FileForm, references: Option<References>) -> ParsedFile {
@@ -35,7 +37,10 @@ pub(super) fn parse(text: &str, form: FileForm, references: Option<References>) 
         match rest.peek() {
             None => break,
             Some('\n') => rest.advance(1),
-            Some('#') => rest.skip_line(),
+            Some('#') => {
+                parsed.mark.read_comment(rest.line_text());
+                rest.skip_line();
+            }
             // Skip `export NAME` without `=`, which sets no value.
             Some(_) if form == FileForm::Export && strip_export(rest.line_text()).is_some_and(is_name) => {
                 rest.skip_line()
@@ -220,7 +225,8 @@ fn read_entry(
 
     // What looks like a name may be one line of a multi-line secret. If in doubt, messages show the placeholder `NAME`.
     let shown = if is_valid || is_surely_name(name) { name } else { "NAME" };
-    let scope = ReferenceScope { references, earlier: &parsed.entries };
+    let uses = RefCell::default();
+    let scope = ReferenceScope { references, earlier: &parsed.entries, uses: &uses };
     let value = match form {
         FileForm::Docker => read_to_line_end(rest),
         FileForm::Export => read_shell_word(rest, scope),
@@ -234,6 +240,7 @@ fn read_entry(
         }
     };
 
+    let Uses { built_from, defaults_for } = uses.into_inner();
     match value {
         Ok(value) if is_valid => parsed.entries.push(Entry {
             name: name.to_owned(),
@@ -241,6 +248,8 @@ fn read_entry(
             scopes: None,
             comment: None,
             line,
+            built_from: Vec::from_iter(built_from),
+            defaults_for: Vec::from_iter(defaults_for),
         }),
         Ok(_) => {}
         Err(what) => parsed.errors.push(ParseError::new(line, format!("{shown}: {what}"))),
@@ -252,13 +261,14 @@ fn read_entry(
 struct ReferenceScope<'a> {
     references: Option<References>,
     earlier: &'a [Entry],
+    uses: &'a RefCell<Uses>,
 }
 
 impl ReferenceScope<'_> {
     /// `quoting` explains how to keep a `$` literal by editing the file.
     fn apply(self, text: &str, quoting: &str) -> Result<String, String> {
         match self.references {
-            Some(References::Expand) => expand(text, self.earlier),
+            Some(References::Expand) => expand(text, self.earlier, &mut self.uses.borrow_mut()),
             None if has_reference(text) => Err(advise_on_reference(quoting)),
             Some(References::Keep) | None => Ok(text.to_owned()),
         }

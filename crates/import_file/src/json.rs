@@ -23,10 +23,10 @@ const UNKNOWN_SHOWN: usize = 3;
 
 pub(super) fn parse(text: &str) -> ParsedFile {
     let mut parsed = ParsedFile::default();
-    let line = Cell::new(1);
-    let mut json = serde_json::Deserializer::from_reader(LineCounter { rest: text.as_bytes(), line: &line });
+    let progress = Progress { text: text.as_bytes(), read: Cell::new(0), line: Cell::new(1) };
+    let mut json = serde_json::Deserializer::from_reader(&progress);
 
-    match TreeReader(&line).deserialize(&mut json).and_then(|tree| json.end().map(|()| tree)) {
+    match TreeReader(&progress).deserialize(&mut json).and_then(|tree| json.end().map(|()| tree)) {
         Ok(Part { line, node: Node::Object(members) }) => {
             if let Some(advice) = recognise_other_file(&members) {
                 parsed.errors.push(ParseError::new(line, advice));
@@ -98,7 +98,7 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
                 errors.push("the key is already the secret's name, so delete `name`".to_owned())
             }
             ("name", Node::Text(text)) => name = Some(text.to_string()),
-            ("value", Node::Text(text)) => value = Some(text),
+            ("value", Node::Text(text) | Node::Number(text) | Node::Bool(text)) => value = Some(text),
             ("comment", Node::Text(text)) => comment = Some(text.to_string()),
             ("comment" | "scopes", Node::Null) => {}
             ("scopes", Node::Array(parts)) => match parts.into_iter().map(|part| part.node.text()).collect() {
@@ -107,9 +107,6 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
             },
             ("scopes", other) => {
                 errors.push(format!("`scopes` is {}, but must be a list such as [\"workers\"]", other.kind()))
-            }
-            ("value", other @ (Node::Number | Node::Bool)) => {
-                errors.push(format!("the value is {}: put it in quotes", other.kind()))
             }
             (known, other) if KNOWN_FIELDS.contains(&known) => {
                 errors.push(format!("its {known} is {}, but must be a string", other.kind()))
@@ -134,7 +131,7 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
             Some(error) => parsed.errors.push(error),
             None => {
                 let value = Zeroizing::new(value.as_bytes().to_vec());
-                parsed.entries.push(Entry { name: name.clone(), value, scopes, comment, line });
+                parsed.entries.push(Entry { name: name.clone(), value, scopes, comment, line, ..Entry::default() });
             }
         },
         _ => {}
@@ -170,15 +167,28 @@ fn explain_syntax_error(text: &str, error: &serde_json::Error) -> ParseError {
     ParseError::new(line, format!("invalid JSON at {column}: {why}"))
 }
 
-/// Counts lines while feeding the parser, which reads one byte at a time.
-struct LineCounter<'a> {
-    rest: &'a [u8],
-    line: &'a Cell<usize>,
+/// Feeds the parser, which reads one byte at a time, and knows how far it has come.
+struct Progress<'a> {
+    text: &'a [u8],
+    read: Cell<usize>,
+    line: Cell<usize>,
 }
 
-impl io::Read for LineCounter<'_> {
+impl Progress<'_> {
+    /// Returns the number that was just parsed, as it was written: `1.10` is a version, and not 1.1. The parser has
+    /// also read the byte after it.
+    fn copy_last_number(&self) -> Zeroizing<String> {
+        let is_part = |byte: &u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
+        let read = &self.text[..self.read.get()];
+        let number = read.rsplit(|byte| !is_part(byte)).find(|part| !part.is_empty()).unwrap_or_default();
+        Zeroizing::new(String::from_utf8_lossy(number).into_owned())
+    }
+}
+
+impl io::Read for &Progress<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.rest.read(buffer)?;
+        let read = (&self.text[self.read.get()..]).read(buffer)?;
+        self.read.set(self.read.get() + read);
         self.line.set(self.line.get() + buffer[..read].iter().filter(|byte| **byte == b'\n').count());
         Ok(read)
     }
@@ -192,8 +202,8 @@ struct Part {
 
 enum Node {
     Null,
-    Bool,
-    Number,
+    Bool(Zeroizing<String>),
+    Number(Zeroizing<String>),
     Text(Zeroizing<String>),
     Array(Vec<Part>),
     /// The members in file order, including duplicates.
@@ -204,8 +214,8 @@ impl Node {
     fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",
-            Self::Bool => "true or false",
-            Self::Number => "a number",
+            Self::Bool(_) => "true or false",
+            Self::Number(_) => "a number",
             Self::Text(_) => "a string",
             Self::Array(_) => "a list",
             Self::Object(_) => "an object",
@@ -217,13 +227,13 @@ impl Node {
     }
 }
 
-/// Deserializes one [`Part`]. The cell holds the parser's current line.
+/// Deserializes one [`Part`].
 #[derive(Clone, Copy)]
-struct TreeReader<'a>(&'a Cell<usize>);
+struct TreeReader<'a>(&'a Progress<'a>);
 
 impl TreeReader<'_> {
     fn at_current_line(self, node: Node) -> Part {
-        Part { line: self.0.get(), node }
+        Part { line: self.0.line.get(), node }
     }
 }
 
@@ -246,20 +256,20 @@ impl<'de> Visitor<'de> for TreeReader<'_> {
         Ok(self.at_current_line(Node::Null))
     }
 
-    fn visit_bool<E: Error>(self, _: bool) -> Result<Part, E> {
-        Ok(self.at_current_line(Node::Bool))
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Part, E> {
+        Ok(self.at_current_line(Node::Bool(Zeroizing::new(value.to_string()))))
     }
 
     fn visit_i64<E: Error>(self, _: i64) -> Result<Part, E> {
-        Ok(self.at_current_line(Node::Number))
+        Ok(self.at_current_line(Node::Number(self.0.copy_last_number())))
     }
 
     fn visit_u64<E: Error>(self, _: u64) -> Result<Part, E> {
-        Ok(self.at_current_line(Node::Number))
+        Ok(self.at_current_line(Node::Number(self.0.copy_last_number())))
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<Part, E> {
-        Ok(self.at_current_line(Node::Number))
+        Ok(self.at_current_line(Node::Number(self.0.copy_last_number())))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Part, E> {
@@ -267,7 +277,7 @@ impl<'de> Visitor<'de> for TreeReader<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Part, A::Error> {
-        let line = self.0.get();
+        let line = self.0.line.get();
         let mut parts = Vec::new();
         while let Some(part) = sequence.next_element_seed(self)? {
             parts.push(part);
@@ -276,10 +286,10 @@ impl<'de> Visitor<'de> for TreeReader<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Part, A::Error> {
-        let line = self.0.get();
+        let line = self.0.line.get();
         let mut members = Vec::new();
         while let Some(name) = map.next_key()? {
-            let line = self.0.get();
+            let line = self.0.line.get();
             members.push((name, Part { line, ..map.next_value_seed(self)? }));
         }
         Ok(Part { line, node: Node::Object(members) })
@@ -289,6 +299,15 @@ impl<'de> Visitor<'de> for TreeReader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_and_booleans_keep_their_text() {
+        let parsed = parse(
+            "{\"A\":3000,\"B\": 1.10 ,\"C\":-1E+3\n,\"D\":true,\"E\":{\"value\":123456789012345678901234567890}}",
+        );
+        let values: Vec<_> = parsed.entries.iter().map(|entry| str::from_utf8(&entry.value).unwrap()).collect();
+        assert_eq!(values, ["3000", "1.10", "-1E+3", "true", "123456789012345678901234567890"]);
+    }
 
     #[test]
     fn secrets_are_parsed_from_json_objects_and_arrays() {
@@ -305,7 +324,7 @@ mod tests {
                 vec![("A", "1", Some(&both), None), ("B", "2", None, Some(""))],
             ),
         ] {
-            let ParsedFile { entries, errors } = parse(text);
+            let ParsedFile { entries, errors, .. } = parse(text);
             assert!(errors.is_empty(), "{text}: {errors:?}");
 
             let shown: Vec<_> = entries
@@ -326,7 +345,6 @@ mod tests {
     #[test]
     fn json_errors_are_explained_without_revealing_values() {
         for (text, line, words) in [
-            (r#"{"A": 5273}"#, 1, "A: the value is a number: put it in quotes"),
             ("{\n\"A\": null}", 2, "A: its value is null"),
             (r#"{"A": ["s3cret"]}"#, 1, "A: its value is a list"),
             (r#"{"A": {"value": "s3cret", "valeu": "s3cret"}}"#, 1, "A: unknown fields: `valeu`"),
@@ -355,17 +373,14 @@ mod tests {
             let ParsedFile { errors, .. } = parse(text);
             assert_eq!(errors.len(), 1, "{text}: {errors:?}");
             let ParseError { line: at, what } = &errors[0];
-            assert!(
-                *at == line && what.contains(words) && !what.contains("s3") && !what.contains("5273"),
-                "{text}: {errors:?}"
-            );
+            assert!(*at == line && what.contains(words) && !what.contains("s3"), "{text}: {errors:?}");
         }
     }
 
     #[test]
     fn every_json_error_is_reported() {
-        let ParsedFile { entries, errors } = parse(
-            "[{\"name\": \"A\", \"value\": 1},\n{\"name\": \"B\", \"value\": \"b\"},\n\n{\"name\": \"c.d\", \
+        let ParsedFile { entries, errors, .. } = parse(
+            "[{\"name\": \"A\", \"value\": null},\n{\"name\": \"B\", \"value\": \"b\"},\n\n{\"name\": \"c.d\", \
              \"value\": \"e\"}]",
         );
         assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), [1, 4]);

@@ -8,6 +8,7 @@
 //! 2. The result depends only on the file, never on the environment.
 
 mod env;
+mod export_mark;
 pub mod fields;
 mod json;
 pub mod locked;
@@ -20,7 +21,8 @@ use std::collections::BTreeMap;
 use types::{escape_invisible, sizes::SecretSize};
 use zeroize::Zeroizing;
 
-pub use write::format_env_line;
+pub use export_mark::ExportMark;
+pub use write::format_line;
 
 /// The form of a file of secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +37,7 @@ pub enum FileForm {
 }
 
 /// A secret as a file describes it.
+#[derive(Clone, Default)]
 pub struct Entry {
     /// A valid name for a secret.
     pub name: String,
@@ -45,6 +48,10 @@ pub struct Entry {
     pub comment: Option<String>,
     /// The line on which the entry begins, counted from 1. It is 0 if the value is the content of a whole file.
     pub line: usize,
+    /// The earlier entries whose values were expanded into this one.
+    pub built_from: Vec<String>,
+    /// The names that no earlier entry had, so that their defaults were used. They may be parts of a password.
+    pub defaults_for: Vec<String>,
 }
 
 impl Entry {
@@ -71,6 +78,7 @@ impl ParseError {
 struct ParsedFile {
     entries: Vec<Entry>,
     errors: Vec<ParseError>,
+    mark: ExportMark,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -101,7 +109,7 @@ pub fn parse(bytes: &[u8], options: ReadOptions) -> Result<Vec<Entry>, Vec<Parse
         )]
     })?;
 
-    let ParsedFile { mut entries, mut errors } = match options.form {
+    let ParsedFile { mut entries, mut errors, .. } = match options.form {
         None if begins_like_json(&text) => json::parse(&text),
         Some(FileForm::Json) => json::parse(&text),
         form => env::parse(&text, form.unwrap_or(FileForm::Env), options.references),
@@ -122,6 +130,13 @@ pub fn parse(bytes: &[u8], options: ReadOptions) -> Result<Vec<Entry>, Vec<Parse
     if errors.is_empty() { Ok(entries) } else { Err(errors) }
 }
 
+/// Returns the mark of a `.env` file that was exported from the store with this id.
+pub fn find_export_mark(bytes: &[u8], store_id: &str) -> Option<ExportMark> {
+    let text = Zeroizing::new(types::decode_text(bytes).ok()?);
+    let marks = [FileForm::Env, FileForm::Export].map(|form| env::parse(&text, form, Some(References::Keep)).mark);
+    marks.into_iter().find(|mark| mark.is_of_store(store_id))
+}
+
 /// Whether the file is meant as JSON, even if comments precede its first brace. A first line such as `[default]` is an
 /// INI or TOML section instead.
 fn begins_like_json(text: &str) -> bool {
@@ -139,7 +154,7 @@ fn begins_like_json(text: &str) -> bool {
 /// Checks what the cluster would reject, so that a dry run finds it too.
 fn check_entries(entries: &[Entry], errors: &mut Vec<ParseError>) {
     let mut seen = BTreeMap::new();
-    for Entry { name, value, line, scopes, comment } in entries {
+    for Entry { name, value, line, scopes, comment, .. } in entries {
         let mut report = |what| errors.push(ParseError::new(*line, what));
         if value.len() > types::VALUE_BYTES_MAX {
             report(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));

@@ -1,11 +1,20 @@
 //! Expands `${NAME}` from the earlier lines of the same file, as most `.env` loaders do. The environment of the import
 //! is never read, because it is not the environment in which the program will run.
 
+use std::collections::BTreeSet;
+
 use zeroize::Zeroizing;
 
 use crate::Entry;
 
 const KEEP_ADVICE: &str = "or add `--references keep` to store it literally";
+
+/// The references of one value. See [`Entry`].
+#[derive(Default)]
+pub(super) struct Uses {
+    pub(super) built_from: BTreeSet<String>,
+    pub(super) defaults_for: BTreeSet<String>,
+}
 
 /// Returns whether some programs would replace a `$` by a variable's value.
 pub(super) fn has_reference(text: &str) -> bool {
@@ -18,7 +27,7 @@ fn begins_reference(c: char) -> bool {
 
 /// Expands `$NAME`, `${NAME}`, `${NAME:-default}` and `${NAME-default}`. An error never quotes the text, because what
 /// looks like a name may be part of a password.
-pub(super) fn expand(text: &str, earlier: &[Entry]) -> Result<String, String> {
+pub(super) fn expand(text: &str, earlier: &[Entry], uses: &mut Uses) -> Result<String, String> {
     let mut value = Zeroizing::new(String::new());
     let mut rest = text;
 
@@ -34,7 +43,7 @@ pub(super) fn expand(text: &str, earlier: &[Entry]) -> Result<String, String> {
         }
 
         let (reference, after) = split_reference(after)?;
-        value.push_str(resolve(reference, earlier)?);
+        value.push_str(resolve(reference, earlier, uses)?);
         rest = after;
 
         // References can multiply a value's size with each line.
@@ -69,10 +78,15 @@ fn split_name(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()))
 }
 
-fn resolve<'a>(reference: &'a str, earlier: &'a [Entry]) -> Result<&'a str, String> {
+fn resolve<'a>(reference: &'a str, earlier: &'a [Entry], uses: &mut Uses) -> Result<&'a str, String> {
     let (name, suffix) = split_name(reference);
     let entry = earlier.iter().rfind(|entry| entry.name == name);
     let value = entry.and_then(|entry| std::str::from_utf8(&entry.value).ok());
+    match value {
+        None => _ = uses.defaults_for.insert(name.to_owned()),
+        Some("") => {}
+        Some(_) => _ = uses.built_from.insert(name.to_owned()),
+    }
 
     if let Some(default) = suffix.strip_prefix(":-") {
         return Ok(value.filter(|value| !value.is_empty()).unwrap_or(default));
@@ -108,6 +122,18 @@ mod tests {
             ("A=${EMPTY:-a}${EMPTY-b}${NONE-c}${HOST:-d}", "acdb"),
         ] {
             assert_eq!(read_last(line, FileForm::Env, Some(References::Expand)).as_deref(), Ok(wanted), "{line}");
+        }
+    }
+
+    #[test]
+    fn entry_names_its_references_and_defaults() {
+        for form in [FileForm::Env, FileForm::Export] {
+            let options = ReadOptions { form: Some(form), references: Some(References::Expand), skip_empty: false };
+            let text = "PW=x\nEMPTY=\nURL=\"$PW${PW}${EMPTY}${HOST:-localhost}\"\nRAW='$PW'";
+            let entries = parse(text.as_bytes(), options).unwrap_or_else(|errors| panic!("{errors:?}"));
+
+            assert_eq!((&entries[2].built_from, &entries[2].defaults_for), (&vec!["PW".into()], &vec!["HOST".into()]));
+            assert!(entries[3].built_from.is_empty());
         }
     }
 
