@@ -13,7 +13,7 @@ use clap::{
 
 use crate::{
     Cli, ExecArgs, Failure, GetArgs, Global, LookupArgs, RenderArgs, ServerArgs, ServerCommand,
-    empty_arguments::reject_empty_arguments, overview::group_commands,
+    empty_arguments::reject_empty_arguments, overview::group_commands, secret_paths::respell_secret,
 };
 
 /// Shown when the user may have passed a value as an argument.
@@ -56,6 +56,10 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
         "`cinnabar app export APP` prints the variables of an app that you may read",
     ),
     ("secret", &["bind"], "use `cinnabar consumer bind APP STORE/NAME`"),
+    ("app", &["undelete", "restore"], "use `cinnabar app delete APP --undo`"),
+    ("app", &["undo", "revert"], "`cinnabar app rollback APP` reverts the last change"),
+    ("app", &["compare", "diff"], "`cinnabar app promote SOURCE TARGET` compares two apps"),
+    ("app", &["import", "edit"], "use `cinnabar secret import APP FILE --update`"),
     ("app", &["bind"], "use `cinnabar consumer bind APP STORE/NAME`"),
     ("store", &["rename"], "stores cannot be renamed. Create another, and fill it with `cinnabar secret copy`"),
     ("app", &["rename"], "apps cannot be renamed. Pass the output of `cinnabar app export` to `cinnabar app create`"),
@@ -107,7 +111,11 @@ impl Cli {
     pub fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
         let parsed = Self::parse_with(build_small_grammar(arguments), arguments)
             .or_else(|_| Self::parse_with(Self::command(), arguments))
-            .or_else(|_| Self::parse_with(group_commands(Self::command()), arguments));
+            .or_else(|_| Self::parse_with(group_commands(Self::command()), arguments))
+            .or_else(|error| {
+                let respelt = if error.use_stderr() { respell_secret(arguments) } else { None };
+                respelt.and_then(|arguments| Self::parse_with(Self::command(), &arguments).ok()).ok_or(error)
+            });
 
         parsed.map_err(|error| {
             if is_secret_version_request(&error, arguments) {

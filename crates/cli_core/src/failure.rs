@@ -70,6 +70,15 @@ impl Failure {
         Self { message: format!("{prefix}{}", self.message), ..self }
     }
 
+    /// Inserts `text` below the message's first line, above any advice.
+    pub(crate) fn with_second_line(self, text: &str) -> Self {
+        let message = match self.message.split_once('\n') {
+            Some((first, rest)) => format!("{first}\n  {text}\n{rest}"),
+            None => format!("{}\n  {text}", self.message),
+        };
+        Self { message, ..self }
+    }
+
     /// Adds the selected context and account to each command that the message suggests. Without them, following the
     /// advice could change a secret of the same name in another account or cluster.
     pub(crate) fn with_options_of(self, global: &Global) -> Self {

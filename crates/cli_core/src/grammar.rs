@@ -41,7 +41,7 @@ pub use accounts::{
     AccountCommand, BindArgs, BindingsArgs, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand,
     QuotaSet, StoreCommand, UnbindArgs,
 };
-pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, ExportForm};
+pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, AppPromote, AppRollback, ReviewArgs};
 pub use apply::ApplyArgs;
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
@@ -56,7 +56,9 @@ pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 pub use rotator::{RotatorCommand, RotatorRunArgs};
-pub use secret::{FieldArgs, FileArgs, FileForm, ImportArgs, References, SecretCommand, SourceArgs, UsageArgs};
+pub use secret::{
+    FieldArgs, FileArgs, FileForm, ImportArgs, References, RollbackTarget, SecretCommand, SourceArgs, UsageArgs,
+};
 pub use secrets_store::{
     AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs,
 };

@@ -18,6 +18,7 @@ mod failure;
 mod grammar;
 pub mod job_identity;
 mod keyboard;
+mod near_names;
 mod new_token;
 pub mod option_values;
 mod output;
@@ -25,6 +26,7 @@ mod overview;
 mod pages;
 mod prompt;
 mod saved_backup;
+mod secret_paths;
 mod session;
 pub mod system;
 mod terminal;
@@ -36,20 +38,22 @@ pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused, rejects_caller};
 pub use grammar::{
     AccessCommand, AccessTarget, AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand,
-    AppCreate, AppDelete, AppExport, ApplyArgs, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify,
-    BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindArgs, BindingsArgs,
-    CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerGrantCommand,
-    ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs, ExecArgs, ExportForm,
-    FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs, GetArgs, Global, ImportArgs, InitArgs, IssuerCommand,
-    IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings,
-    LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, MovedCommand, NameArgs, NodeCommand, NodeKind,
-    OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs, RoleCommand,
-    RolloutCommand, RotateCommand, RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate,
-    SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand, SnapshotCommand, SnapshotRecover,
-    SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand,
-    TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    AppCreate, AppDelete, AppExport, AppPromote, AppRollback, ApplyArgs, AuditCommand, AuditExport, AuditFilters,
+    AuditList, AuditVerify, BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite,
+    BindArgs, BindingsArgs, CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand,
+    ConsumerGrantCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs,
+    ExecArgs, FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs, GetArgs, Global, ImportArgs, InitArgs,
+    IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand,
+    KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, MovedCommand, NameArgs, NodeCommand,
+    NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs,
+    ReviewArgs, RoleCommand, RollbackTarget, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RotatorCommand,
+    RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand,
+    SnapshotCommand, SnapshotRecover, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs,
+    SteerArgs, StoreCommand, TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease,
+    WorkerRun,
 };
 pub use keyboard::Keyboard;
+pub use near_names::suggest_near_names;
 pub use new_token::deliver_new_token;
 pub use output::Output;
 pub use overview::generate_completion;

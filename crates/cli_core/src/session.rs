@@ -180,7 +180,13 @@ impl Session {
             .with_retries_until_timeout(config, format!("the control node of context {name}"))
             .changes_seen(self.changed.clone());
         let out = self.out;
-        let config = config.on_warning(move |warning| out.relay_warning(warning));
+        // A change has the same warnings as the plan before it.
+        let printed = std::sync::Mutex::new(std::collections::BTreeSet::new());
+        let config = config.on_warning(move |warning| {
+            if printed.lock().is_ok_and(|mut printed| printed.insert(warning.to_owned())) {
+                out.relay_warning(warning);
+            }
+        });
         Client::new(config.expiry_seen(self.token_expires_in_ms.clone())).map_err(explain_bad_context)
     }
 
@@ -360,6 +366,11 @@ impl Session {
     /// Prompts for confirmation of an irreversible action. Without a terminal, `--yes` is required.
     pub fn confirm(&self, what: &str, yes: bool) -> Result<(), Failure> {
         self.prompt_to_continue(&format!("{what} cannot be undone"), yes)
+    }
+
+    /// Prompts for confirmation of a change that can be undone. Without a terminal, it continues.
+    pub fn prompt_in_terminal(&self, what: &str, yes: bool) -> Result<(), Failure> {
+        self.prompt_to_continue(what, yes || !std::io::IsTerminal::is_terminal(&std::io::stdin()))
     }
 
     /// Prints `what` and prompts for confirmation. Without a terminal, `--yes` is required.

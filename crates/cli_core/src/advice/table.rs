@@ -58,9 +58,13 @@ const ADVICE: &[(&[&str], &str)] = &[
         &["rule_lacks_preset_claim"],
         "Delete it with `cinnabar issuer rule delete {rule}`, and create it again afterwards.",
     ),
-    (&["read_needs_login"], "Sign in with `cinnabar login --oidc`, ask for a token from `cinnabar token create --member NAME \
-         --use-read-grants`, or pass a consumer token with --token-file."),
-(&["rule_needs_member"], "To let people read as a consumer, see `cinnabar consumer grant create`."),
+    (
+        &["read_needs_login"],
+        "Sign in with `cinnabar login --oidc`, or pass a consumer token with --token-file. Without SSO, an administrator \
+         runs `cinnabar role grant NAME ROLE`, `cinnabar consumer grant create APP NAME` and `cinnabar token create \
+         --member NAME --use-read-grants`, and you save that token with `cinnabar login`.",
+    ),
+    (&["rule_needs_member"], "To let people read as a consumer, see `cinnabar consumer grant create`."),
     (&["rule_needs_preset"], "Repeat `cinnabar issuer create` with `--preset {preset} --replace`."),
     (
         &["rule_too_wide"],
@@ -88,6 +92,12 @@ const ADVICE: &[(&[&str], &str)] = &[
 
     // Apps.
     (&["no_app"], "`cinnabar app list` shows the apps. `cinnabar app create` turns a plain consumer into one."),
+    (&["plan_outdated"], "Run the command again."),
+    (&["no_change", "nothing_to_undo"], "`cinnabar app history APP` lists the changes."),
+    (&["undo_overtaken"], "Revert the later changes first: `cinnabar app history APP` lists them."),
+    (&["undo_version_gone"], "Write the values again, or retry their rollout. `cinnabar secret rollback` reverts the others one at a time."),
+    (&["undo_of_rotated", reason::CHANGE_IS_SHARED], "`cinnabar secret rollback STORE/NAME VERSION` reverts one secret."),
+    (&["secret_into_variable"], "Leave it out, or delete the target's variable first."),
     (&["consumer_reads_other_stores"], "Ask a Deployer of the account, or of all those stores, to bind it."),
     (&["name_not_risky"], "`exec` passes other names without it. `cinnabar app show APP` lists what is withheld."),
     (&["name_reserved"], "Pass it with `cinnabar exec APP --map NAME=STORE/NAME`."),

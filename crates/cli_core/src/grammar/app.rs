@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 
-use super::{EdgeArgs, FileArgs, NameArgs};
+use super::{EdgeArgs, FileArgs, FileForm, NameArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum AppCommand {
@@ -24,6 +24,21 @@ pub enum AppCommand {
     ///
     /// It reads from an edge as the app, like `exec`. `app create --from` accepts its output.
     Export(AppExport),
+    /// List who changed which of an app's variables, newest first
+    History {
+        /// The app's name, or KIND/NAME
+        app: String,
+    },
+    /// Revert one change to an app, as a new change.
+    ///
+    /// It takes effect at once and atomically, without a rollout. If a value is gone, belongs to a rotator or has changed
+    /// since, nothing is changed.
+    Rollback(AppRollback),
+    /// Compare the variables of two apps, and copy the named ones in one change.
+    ///
+    /// The values are not revealed. A value that you may not read is rewritten even if it is equal. Copying needs
+    /// Deployer in the source and Admin in the target, and follows the target's rollout plan.
+    Promote(AppPromote),
     /// Let a user or systemd unit on this machine read an app's secrets, or let the app use a risky variable name.
     ///
     /// For a user or unit, run it as root on a machine with an edge. That needs no context.
@@ -95,21 +110,50 @@ impl AppAccess {
 pub struct AppExport {
     /// The app or consumer
     pub app: String,
-    /// The format of the output. The default is `env`, or `json` with `--format json`
+    /// The format of the output. The default is `env`, or `json` with `--format json`. `env` and `export` end with a
+    /// comment that keeps an import of the file from undoing later changes
     #[arg(long = "as", value_name = "FORM", value_enum)]
-    pub form: Option<ExportForm>,
+    pub form: Option<FileForm>,
     #[command(flatten)]
     pub names: NameArgs,
     #[command(flatten)]
     pub source: EdgeArgs,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum ExportForm {
-    /// NAME='VALUE' lines, each with its source in a comment
-    Env,
-    /// An object of names and values
-    Json,
+#[derive(Debug, Args)]
+pub struct AppRollback {
+    /// The app's name, or KIND/NAME
+    pub app: String,
+    /// The change from `app history`, such as 1.42. By default it is the newest in the app's own store
+    pub change: Option<String>,
+    #[command(flatten)]
+    pub review: ReviewArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct AppPromote {
+    /// The app to copy from
+    pub source: String,
+    /// The app to change
+    pub target: String,
+    /// The variables to copy. Without any, the apps are only compared
+    #[arg(value_name = "NAME", value_delimiter = ',')]
+    pub variables: Vec<String>,
+    #[command(flatten)]
+    pub review: ReviewArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct ReviewArgs {
+    /// Show the plan without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not prompt for confirmation in a terminal
+    #[arg(long)]
+    pub yes: bool,
+    /// Wait until the change is live at every edge
+    #[arg(long)]
+    pub wait: bool,
 }
 
 #[derive(Debug, Args)]

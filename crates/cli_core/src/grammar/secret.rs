@@ -43,7 +43,8 @@ pub enum SecretCommand {
     },
     /// Update a secret's value, creating a new version.
     ///
-    /// Writing an unchanged value creates no version, so this is safe to run from a scheduled job.
+    /// An unchanged value gets no new version if you wrote it or may read it, so a scheduled job can repeat this. For
+    /// anyone else it is rewritten, and its readers see a change, because they could otherwise guess it.
     Set {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
@@ -162,9 +163,9 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
-        /// The version to roll back to
-        #[arg(value_name = "VERSION")]
-        to: u64,
+        /// The version to roll back to, or `previous`
+        #[arg(value_name = "VERSION", value_parser = parse_rollback_target)]
+        to: RollbackTarget,
         /// Wait until the change is live at every edge
         #[arg(long)]
         wait: bool,
@@ -235,6 +236,20 @@ pub enum SecretCommand {
     },
 }
 
+#[derive(Debug, Clone, Copy)]
+pub enum RollbackTarget {
+    Version(u64),
+    Previous,
+}
+
+/// Accepts a version as tables show it, such as `v3`.
+fn parse_rollback_target(text: &str) -> Result<RollbackTarget, std::num::ParseIntError> {
+    match text {
+        "previous" => Ok(RollbackTarget::Previous),
+        _ => text.strip_prefix('v').unwrap_or(text).parse().map(RollbackTarget::Version),
+    }
+}
+
 #[derive(Debug, Clone, Args)]
 pub struct FieldArgs {
     /// Set only this field of a JSON object, to a string. The other fields are kept, and every write creates a version
@@ -286,9 +301,13 @@ pub struct ImportArgs {
     /// A comment for secrets that have none in the file
     #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
     pub comment: String,
-    /// Also update existing secrets, in the same change. By default the whole import fails if any secret already exists
+    /// Also update existing secrets, in the same change. An equal value is left alone if you wrote it or may read it,
+    /// and is otherwise rewritten. By default the whole import fails if any secret already exists
     #[arg(long)]
     pub update: bool,
+    /// Also delete the secrets that the file lacks. For a file from `app export`, only those that were exported
+    #[arg(long, requires = "update", conflicts_with_all = ["from_vault", "from_file", "skip_empty"])]
+    pub prune: bool,
     /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use
     /// commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
@@ -297,7 +316,7 @@ pub struct ImportArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Import the file even if it looks like a single credential, or its values look like another tool's ciphertext or
-    /// references
+    /// references. Do not prompt for --prune
     #[arg(long)]
     pub yes: bool,
     /// Copy this KV mount, or a directory or secret in it, from the Vault at `VAULT_ADDR`. Its directories become
