@@ -7,24 +7,31 @@ use std::{path::Path, time::Duration};
 
 use cli_core::{Failure, value};
 use import_file::{Entry, ParseError, ReadOptions, locked};
+use zeroize::Zeroizing;
 
 const ERRORS_SHOWN: usize = 40;
+
+pub(crate) struct ImportFile {
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) bytes: Zeroizing<Vec<u8>>,
+}
 
 /// Reads and parses a file, or stdin for `-`.
 ///
 /// # Errors
 /// [`Failure`] with exit code 2. It lists the errors with their line numbers, but never includes a value.
-pub(crate) fn read(path: &Path, options: ReadOptions, timeout: Duration) -> Result<Vec<Entry>, Failure> {
+pub(crate) fn read(path: &Path, options: ReadOptions, timeout: Duration) -> Result<ImportFile, Failure> {
     let bytes = value::read_file(path, timeout)?;
     let file_name = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
 
-    import_file::parse(&bytes, options).map_err(|errors| {
+    let entries = import_file::parse(&bytes, options).map_err(|errors| {
         let rejection = reject_file(&file_name, &errors);
         match locked::explain_locked_file(&bytes) {
             Some(cause) => Failure::usage(format!("{rejection}\n  {cause}")),
             None => rejection,
         }
-    })
+    })?;
+    Ok(ImportFile { entries, bytes })
 }
 
 /// Reads values that each have a file of their own, such as a certificate and its key. Each of `pairs` is `NAME=FILE`.
@@ -56,7 +63,7 @@ pub(crate) fn read_value_files(
         let value = value::read_secret(Some(Path::new(file)), false, &prompt, timeout, |message| {
             notify(&format!("{name}: {message}"))
         })?;
-        entries.push(Entry { name: name.to_owned(), value, scopes: None, comment: None, line: 0 });
+        entries.push(Entry { name: name.to_owned(), value, ..Entry::default() });
     }
     Ok(entries)
 }

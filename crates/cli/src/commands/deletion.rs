@@ -1,6 +1,6 @@
 //! Describes what a deletion permanently destroys. The text is shown in the confirmation prompt and again afterwards.
 
-use cli_core::Failure;
+use cli_core::{Failure, Session};
 use client::Client;
 use wire::{ErrorKind, v1};
 
@@ -12,6 +12,24 @@ pub(super) async fn preview(
     secrets: Vec<String>,
 ) -> Option<v1::PreviewDeleteReply> {
     client.preview_delete(v1::PreviewDeleteRequest { store: Some(store.clone()), secrets }).await.ok()
+}
+
+/// Prompts for a change that deletes these secrets. Without a terminal, it needs `--yes` only if that is permanent.
+pub(super) async fn confirm_within_change(
+    session: &Session,
+    client: &Client,
+    store: &v1::StoreRef,
+    secrets: Vec<String>,
+    what: &str,
+    yes: bool,
+) -> Result<(), Failure> {
+    match preview(client, store, secrets).await {
+        Some(preview) if preview.kept < preview.secrets => {
+            let lost = count_secrets(preview.secrets - preview.kept);
+            session.prompt_to_continue(&format!("{what}, and permanently destroys {lost}"), yes)
+        }
+        _ => session.prompt_in_terminal(what, yes),
+    }
 }
 
 /// The error for a deletion that the cluster would reject. `dependents` names the consumers that still use the target.

@@ -1,5 +1,6 @@
 //! Runs `secret import`, which writes many secrets with one command.
 
+mod update;
 mod vault;
 mod write;
 
@@ -23,6 +24,9 @@ use crate::import::{
 /// Cloudflare API clients read their token from this variable.
 const API_TOKEN: &str = "CLOUDFLARE_API_TOKEN";
 
+const SCOPE_NOTE: &str =
+    "--scope applies only to new secrets. Existing secrets keep their scopes unless the file sets others";
+
 /// The name of the permission that allows no changes.
 const READ_ONLY: &str = "read";
 
@@ -34,6 +38,11 @@ struct ImportRow {
     comment: String,
     id: Option<String>,
     version: Option<u64>,
+    /// Whether the secret gets a new value, scopes or comment. `None` if the values were not compared.
+    changed: Option<bool>,
+    /// What the table shows instead of the action.
+    #[serde(skip)]
+    label: Option<&'static str>,
 }
 
 /// The action for a secret, done or planned.
@@ -42,8 +51,9 @@ struct ImportRow {
 enum Action {
     Create,
     Set,
-    /// The secret exists, and `--update` was not given.
+    /// The secret exists, and `--update` was not given. Or the app already gets the value from a shared store.
     Exists,
+    Delete,
 }
 
 impl Action {
@@ -52,6 +62,7 @@ impl Action {
             Self::Create => "create",
             Self::Set => "set",
             Self::Exists => "exists",
+            Self::Delete => "delete",
         }
     }
 }
@@ -66,7 +77,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         let entries =
             import::read_value_files(&arguments.from_file, session.global.timeout, |message| session.out.say(message))?;
         check_import(&arguments, &entries)?;
-        return import_entries(session, client, &arguments, entries).await.map(drop);
+        return import_entries(session, client, &arguments, entries, None).await.map(drop);
     }
 
     let source = match &arguments.from_api {
@@ -74,8 +85,9 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         None => None,
     };
     let read_options = arguments.reading.into();
-    let entries =
+    let file =
         arguments.file.as_deref().map(|file| import::read(file, read_options, session.global.timeout)).transpose()?;
+    let (entries, bytes) = file.map(|file| (file.entries, file.bytes)).unzip();
 
     let entries = match (source, entries) {
         (Some(source), None) => return show_names(session, source),
@@ -85,7 +97,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
     };
 
     review_file(session, &arguments, &entries)?;
-    import_entries(session, client, &arguments, entries).await.map(drop)
+    import_entries(session, client, &arguments, entries, bytes.as_deref().map(Vec::as_slice)).await.map(drop)
 }
 
 /// Rejects, prompts or warns about entries that the user probably did not mean to store.
@@ -233,7 +245,10 @@ fn match_values(session: &Session, source: Vec<RemoteSecret>, values: Vec<Entry>
         entry.comment = entry.comment.or(remote.comment);
         Some(entry)
     };
-    let entries = source.into_iter().filter_map(with_value).collect();
+    let mut entries: Vec<Entry> = source.into_iter().filter_map(with_value).collect();
+    for entry in &mut entries {
+        entry.built_from.retain(|name| !values.contains_key(name));
+    }
 
     if !values.is_empty() {
         let names: Vec<_> = values.into_keys().collect();
@@ -274,16 +289,27 @@ fn show_names(session: &Session, source: Vec<RemoteSecret>) -> Result<(), Failur
     Ok(())
 }
 
+/// `file` is the text that the entries came from, which may be an export.
 pub(super) async fn import_entries(
     session: &Session,
     client: &Client,
     arguments: &ImportArgs,
     entries: Vec<Entry>,
+    file: Option<&[u8]>,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let store = session.store(&arguments.store)?;
     let names: Vec<_> = entries.iter().map(|entry| entry.name.clone()).collect();
     let stored = fetch::named_secrets(client, &store, &names).await?;
     let stored: BTreeMap<_, _> = stored.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
+
+    let import = update::Import { session, client, arguments, store: &store, stored: &stored };
+    if arguments.update {
+        if let Some(outcome) = import.update(&entries, file).await? {
+            return Ok(outcome.receipt);
+        }
+    } else if stored.is_empty() {
+        import.rehearse_creation(&entries).await?;
+    }
 
     let max_value_len = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
     let (mut existing, new_secrets): (Vec<_>, Vec<_>) =
@@ -307,7 +333,8 @@ pub(super) async fn import_entries(
     }
 
     if arguments.update {
-        review_updates(session, client, arguments, &store, &stored, &existing).await?;
+        check_types(arguments, &stored, &existing)?;
+        warn_of_side_effects(session, client, arguments, &store, &stored, &existing).await?;
     }
 
     if arguments.dry_run {
@@ -328,9 +355,7 @@ pub(super) async fn import_entries(
         return Err(Failure::with_kind(ErrorKind::AlreadyExists, message));
     }
     if !existing.is_empty() && !arguments.scopes.is_empty() {
-        session
-            .out
-            .say("--scope applies only to new secrets. Existing secrets keep their scopes unless the file sets others");
+        session.out.say(SCOPE_NOTE);
     }
 
     write::warn_if_split(session, &calls);
@@ -350,12 +375,9 @@ fn keep_values_of_empty(session: &Session, updates: &mut Vec<Entry>) {
     }
 }
 
-/// Checks the secrets that `--update` would overwrite, and warns about side effects on rollouts and consumers.
-async fn review_updates(
-    session: &Session,
-    client: &Client,
+/// Checks the secrets that `--update` would overwrite.
+fn check_types(
     arguments: &ImportArgs,
-    store: &v1::StoreRef,
     stored: &BTreeMap<String, v1::Secret>,
     existing: &[Entry],
 ) -> Result<(), Failure> {
@@ -363,15 +385,7 @@ async fn review_updates(
     if let Some(Entry { name, .. }) =
         existing.iter().find(|entry| stored[&entry.name].plain != arguments.plain.contains(&entry.name))
     {
-        let advice = if stored[name].plain {
-            "a plain variable: if its value is not secret, add it to"
-        } else {
-            "a secret: remove it from"
-        };
-        return Err(Failure::with_kind(
-            ErrorKind::Precondition,
-            format!("nothing was written, because {name} is {advice} --plain"),
-        ));
+        return Err(reject_type(name, stored[name].plain));
     }
 
     // The server checks this too, but not in a dry run, and not before the first part of a large import.
@@ -382,7 +396,24 @@ async fn review_updates(
             )));
         }
     }
+    Ok(())
+}
 
+fn reject_type(name: &str, is_plain: bool) -> Failure {
+    let advice =
+        if is_plain { "a plain variable: if its value is not secret, add it to" } else { "a secret: remove it from" };
+    Failure::with_kind(ErrorKind::Precondition, format!("nothing was written, because {name} is {advice} --plain"))
+}
+
+/// Warns about the rollouts that overwriting `existing` would end, and the consumers that would lose access.
+async fn warn_of_side_effects(
+    session: &Session,
+    client: &Client,
+    arguments: &ImportArgs,
+    store: &v1::StoreRef,
+    stored: &BTreeMap<String, v1::Secret>,
+    existing: &[Entry],
+) -> Result<(), Failure> {
     let in_rollout: Vec<&str> = existing
         .iter()
         .filter(|entry| stored[&entry.name].staged_version != 0)
@@ -461,6 +492,7 @@ pub(super) fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret 
         scopes: entry.scopes.map_or_else(|| arguments.scopes.clone(), to_request_scopes),
         comment: entry.comment.unwrap_or_else(|| arguments.comment.clone()),
         allow_empty: entry.value.is_empty(),
+        built_from: entry.built_from,
         ..Default::default()
     }
 }
@@ -476,6 +508,7 @@ fn new_value(entry: &Entry, current: &v1::Secret) -> v1::NewValue {
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),
         allow_empty: entry.value.is_empty(),
+        built_from: entry.built_from.clone(),
         ..Default::default()
     }
 }
@@ -490,6 +523,17 @@ fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
         comment: secret.comment,
         id: non_empty(secret.id),
         version,
+        changed: (action != Action::Set).then_some(action != Action::Exists),
+        label: None,
+    }
+}
+
+/// Returns the scopes that a secret gets from those of a request.
+fn show_scopes(scopes: Vec<String>, store_scopes: &[String]) -> Vec<String> {
+    match scopes.as_slice() {
+        [] => store_scopes.to_vec(),
+        [none] if none == SCOPES_NONE => Vec::new(),
+        _ => scopes,
     }
 }
 
@@ -502,25 +546,22 @@ fn show_plan(
     new_secrets: Vec<v1::NewSecret>,
 ) -> Result<(), Failure> {
     let action = if arguments.update { Action::Set } else { Action::Exists };
-    let show_scopes = |scopes: Vec<String>| match scopes.as_slice() {
-        [] => store_scopes.to_vec(),
-        [none] if none == SCOPES_NONE => Vec::new(),
-        _ => scopes,
-    };
-
     let planned = new_secrets.into_iter().map(|new| ImportRow {
         name: new.name,
         action: Action::Create,
-        scopes: show_scopes(new.scopes),
+        scopes: show_scopes(new.scopes, store_scopes),
         comment: new.comment,
         id: None,
         version: None,
+        changed: Some(true),
+        label: None,
     });
 
     let updated = existing.iter().filter_map(|entry| {
         let mut row = make_row(stored.get(&entry.name)?.clone(), action);
         if arguments.update {
-            row.scopes = entry.scopes.clone().map_or(row.scopes, |scopes| show_scopes(to_request_scopes(scopes)));
+            row.scopes =
+                entry.scopes.clone().map_or(row.scopes, |scopes| show_scopes(to_request_scopes(scopes), store_scopes));
             row.comment = entry.comment.clone().unwrap_or(row.comment);
         }
         Some(row)
@@ -550,7 +591,7 @@ fn print_rows(out: Output, rows: &[ImportRow]) -> Result<(), Failure> {
     out.rows(&["name", "action", "version", "scopes", "comment"], rows, |row| {
         vec![
             row.name.clone(),
-            row.action.name().to_owned(),
+            row.label.unwrap_or(row.action.name()).to_owned(),
             some_or_dash(row.version),
             or_dash(&row.scopes.join(",")),
             or_dash(&row.comment),

@@ -45,7 +45,7 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     let import =
         ImportArgs { store: name.clone(), yes: *yes, plain: plain.clone(), reading: *reading, ..Default::default() };
     let entries = match from.as_deref() {
-        Some(file) => import::read(file, (*reading).into(), session.global.timeout)?,
+        Some(file) => import::read(file, (*reading).into(), session.global.timeout)?.entries,
         None => Vec::new(),
     };
     imports::review_file(session, &import, &entries)?;
@@ -69,8 +69,9 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     // Only missing secrets are imported, and they must fit the quota.
     let store = session.store(&name)?;
     let secrets = if creation.found.has_store { fetch::secrets(&client, &store).await? } else { Vec::new() };
-    let (existing, new): (Vec<Entry>, Vec<_>) =
+    let (existing, mut new): (Vec<Entry>, Vec<_>) =
         entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
+    unlink_from_skipped(session, &mut new, &existing);
     let max_value_len = new.iter().map(|entry| entry.value.len()).max().unwrap_or(0);
     let size = display::ImportSize::new(new.iter().map(import_file::Entry::measure), max_value_len);
     imports::check_quota(&client, &store.account, size).await?;
@@ -100,6 +101,21 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
         return Ok(());
     };
     edge.allow(account, receipt.and_then(|receipt| receipt.position).map(Into::into).unwrap_or_default()).await
+}
+
+/// A skipped line may have another value than its secret, so a new value is not known to contain that secret.
+fn unlink_from_skipped(session: &Session, new: &mut [Entry], skipped: &[Entry]) {
+    for entry in new {
+        let is_skipped = |name: &mut String| skipped.iter().any(|other| other.name == *name);
+        let unlinked: Vec<_> = entry.built_from.extract_if(.., is_skipped).collect();
+        if !unlinked.is_empty() {
+            session.out.warn(&format!(
+                "warning: {} gets the file's value of {}, which may differ from the app's",
+                entry.name,
+                unlinked.join(", ")
+            ));
+        }
+    }
 }
 
 /// Checks the names that the cluster would reject, so that a dry run reports them too.
@@ -144,6 +160,16 @@ impl Creation<'_> {
                 .say(&format!("would allow these names, which change how programs run: {}", allowed.join(", ")));
         }
         self.warn_of_withheld(new, &allowed);
+
+        // The cluster gives this warning for a write, but cannot rehearse a new app.
+        let plain = &self.arguments.plain;
+        for entry in new.iter().filter(|entry| plain.contains(&entry.name)) {
+            for part in entry.built_from.iter().filter(|part| !plain.contains(part)) {
+                self.session
+                    .out
+                    .warn(&format!("warning: the plain variable {} would contain the secret {part}", entry.name));
+            }
+        }
         None
     }
 
@@ -188,7 +214,7 @@ impl Creation<'_> {
         if new.is_empty() {
             return Ok(receipt);
         }
-        imports::import_entries(self.session, self.client, self.import, new).await.map_err(explain_race)
+        imports::import_entries(self.session, self.client, self.import, new, None).await.map_err(explain_race)
     }
 
     /// Creates the app and its values in one change. Of a very large file, the rest follows as an ordinary import.
@@ -236,7 +262,7 @@ impl Creation<'_> {
         if rest.is_empty() {
             return Ok(reply.receipt);
         }
-        imports::import_entries(self.session, self.client, self.import, rest).await.map_err(explain_race)
+        imports::import_entries(self.session, self.client, self.import, rest, None).await.map_err(explain_race)
     }
 }
 

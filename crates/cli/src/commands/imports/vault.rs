@@ -225,7 +225,7 @@ fn group_by_store(
 
         let plan = plans.entry(store).or_default();
         plan.metadata.insert(name.clone(), VaultMetadata { version, expires });
-        plan.entries.push(Entry { name, value, scopes: None, comment, line: 0 });
+        plan.entries.push(Entry { name, value, comment, ..Entry::default() });
     }
 
     if plans.is_empty() {

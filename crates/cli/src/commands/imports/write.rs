@@ -12,7 +12,7 @@ use super::{Action, ImportRow, make_row, print_rows};
 use crate::commands::rollouts;
 
 /// The limits per call on the number of secrets and the total size of their values, chosen to fit one change set.
-const CALL_SECRETS_MAX: usize = 1000;
+pub(super) const CALL_SECRETS_MAX: usize = 1000;
 const CALL_BYTES_MAX: usize = 4 << 20;
 
 /// Splits the secrets into as few calls as possible without reordering them. New secrets come before updates.
@@ -133,7 +133,7 @@ pub(super) async fn send_calls(
     }
 }
 
-fn explain_failure(error: ClientError, written: usize, total: usize) -> Failure {
+pub(super) fn explain_failure(error: ClientError, written: usize, total: usize) -> Failure {
     let is_outcome_unknown = matches!(error.kind(), ErrorKind::DeadlineExceeded | ErrorKind::Unavailable);
     let advice = match (written, is_outcome_unknown) {
         (0, false) => "nothing was written".to_owned(),
@@ -170,7 +170,8 @@ impl Writer<'_> {
         for call in calls {
             // Prefer the older RPCs, which every release supports, if they can do the job. One creates several secrets,
             // and the other sets a single value.
-            let needs_newer = !plain.is_empty() || call.protect_shared;
+            let is_built = call.values.iter().any(|new| !new.built_from.is_empty());
+            let needs_newer = !plain.is_empty() || call.protect_shared || is_built;
             let is_simple = call.values.is_empty() || count_secrets(&call) == 1;
             if count_secrets(&call) == 0 || self.is_one_by_one || is_simple && !needs_newer {
                 self.send_separately(call).await?;

@@ -1,0 +1,455 @@
+//! Imports a file by the plan of an atomic write: it asks for the plan, checks it, and sends the write with its base.
+//!
+//! A file from `app export` says which values it had. Importing it never undoes a later change, and `--prune`
+//! deletes only the lines that were removed from it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use cli_core::{Failure, ImportArgs, Session};
+use client::{Client, ClientError};
+use display::{ImportSize, changes::REWRITE_NOTE};
+use import_file::{Entry, ExportMark};
+use types::{join_first, variables::name_variable};
+use wire::{
+    ErrorKind,
+    rpc::Rpc,
+    v1::{self, ChangeAction},
+};
+
+use super::{
+    Action, ImportRow, NAMES_SHOWN, check_quota, count_first_call, keep_values_of_empty, make_row, print_rows,
+    reject_type, to_request_scopes, warn_of_side_effects, write,
+};
+use crate::commands::{deletion, fetch, rollouts};
+
+/// How long an import waits for an edge at which it could compare the values itself.
+const EDGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Import<'a> {
+    pub(super) session: &'a Session,
+    pub(super) client: &'a Client,
+    pub(super) arguments: &'a ImportArgs,
+    pub(super) store: &'a v1::StoreRef,
+    /// The store's secrets that have the name of an entry.
+    pub(super) stored: &'a BTreeMap<String, v1::Secret>,
+}
+
+pub(super) struct Outcome {
+    pub(super) receipt: Option<v1::Receipt>,
+}
+
+/// What to write, and what is known to need no write.
+struct Draft {
+    entries: Vec<Entry>,
+    deletions: Vec<String>,
+    unchanged: Vec<String>,
+}
+
+impl Draft {
+    fn is_too_large(&self) -> bool {
+        count_first_call(&self.entries) < self.entries.len()
+            || self.entries.len() + self.deletions.len() > write::CALL_SECRETS_MAX
+    }
+}
+
+/// Whether a file has lines as `app export` writes them for this store.
+fn has_source_comments(file: &[u8], store: &str) -> bool {
+    let comment = format!("' # {store}/");
+    file.windows(comment.len()).any(|part| part == comment.as_bytes())
+}
+
+impl Import<'_> {
+    /// Gives a file with only new secrets the warnings and denials that its write would have. A real run needs that
+    /// only to learn about hidden defaults.
+    pub(super) async fn rehearse_creation(&self, entries: &[Entry]) -> Result<(), Failure> {
+        let is_needed = self.arguments.dry_run || entries.iter().any(|entry| !entry.defaults_for.is_empty());
+        if !is_needed || count_first_call(entries) < entries.len() {
+            return Ok(());
+        }
+
+        let draft = Draft { entries: entries.to_vec(), deletions: Vec::new(), unchanged: Vec::new() };
+        match self.fetch_plan(&draft).await {
+            Err(error) if !self.cannot_plan(&error).await => Err(self.explain_rejection(error, entries).await),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns `None` if the import has no plan: the cluster is too old, the file too large, or the caller may not write.
+    pub(super) async fn update(&self, entries: &[Entry], file: Option<&[u8]>) -> Result<Option<Outcome>, Failure> {
+        let store = fetch::store(self.client, self.store.clone()).await?;
+        let mark = file.and_then(|file| import_file::find_export_mark(file, &store.id));
+        let mut draft = self.make_draft(entries, mark.as_ref()).await?;
+        if mark.is_none() && file.is_some_and(|file| has_source_comments(file, &store.name)) {
+            self.session.out.warn("warning: this export lacks its last comment, so it may undo later changes");
+        }
+        if draft.is_too_large() && mark.is_some() {
+            self.drop_unedited(&mut draft, &store.name).await;
+        }
+        if draft.is_too_large() {
+            return self.give_up_plan(mark.as_ref(), "the file is too large for one change");
+        }
+
+        let mut plan = self.fetch_plan(&draft).await;
+        if mark.is_some()
+            && plan.as_ref().ok().is_none_or(may_rewrite_unedited)
+            && self.drop_unedited(&mut draft, &store.name).await
+        {
+            plan = self.fetch_plan(&draft).await;
+        }
+        let plan = match plan {
+            Ok(plan) => plan,
+            Err(error) if self.cannot_plan(&error).await => {
+                if mark.is_some() {
+                    self.session.out.warn("warning: there is no plan, so this export may undo later changes");
+                }
+                return self.give_up_plan(None, &error.error.message);
+            }
+            Err(error) => return Err(self.explain_rejection(error, &draft.entries).await),
+        };
+
+        self.review(entries, &draft, &plan, mark.as_ref()).await?;
+        if self.arguments.dry_run {
+            print_rows(self.session.out, &self.list_rows(&draft, &plan, self.stored, &store.scopes))?;
+            self.session.out.say("nothing was written: this was a dry run");
+            return Ok(Some(Outcome { receipt: None }));
+        }
+        self.carry_out(&draft, plan, &store.scopes).await.map(Some)
+    }
+
+    /// Without a plan, an import can neither delete nor tell what has changed since an export.
+    fn give_up_plan(&self, mark: Option<&ExportMark>, cause: &str) -> Result<Option<Outcome>, Failure> {
+        if self.arguments.prune {
+            return Err(Failure::failed(format!("nothing was written, because --prune is not possible: {cause}")));
+        }
+        if mark.is_some() {
+            self.session
+                .prompt_to_continue(&format!("{cause}, so it may undo changes since its export"), self.arguments.yes)?;
+        }
+        Ok(None)
+    }
+
+    async fn make_draft(&self, entries: &[Entry], mark: Option<&ExportMark>) -> Result<Draft, Failure> {
+        let mut draft = Draft { entries: entries.to_vec(), deletions: Vec::new(), unchanged: Vec::new() };
+        if !self.arguments.reading.force_empty {
+            draft.entries.retain(|entry| !self.keeps_value(entry));
+        }
+        if !self.arguments.prune {
+            return Ok(draft);
+        }
+
+        let listed: BTreeSet<_> = entries.iter().map(|entry| name_variable(&entry.name)).collect();
+        for secret in fetch::secrets(self.client, self.store).await? {
+            let variable = name_variable(&secret.name);
+            if !listed.contains(&variable) && mark.is_none_or(|mark| mark.has_variable(&variable)) {
+                draft.deletions.push(secret.name);
+            }
+        }
+        Ok(draft)
+    }
+
+    fn keeps_value(&self, entry: &Entry) -> bool {
+        entry.value.is_empty() && self.stored.contains_key(&entry.name)
+    }
+
+    /// The cluster compares only for those whom it knows as readers, and with the candidate during a rollout. But
+    /// whoever made an export can ask the same edge again. Returns whether that has shortened the draft.
+    async fn drop_unedited(&self, draft: &mut Draft, app: &str) -> bool {
+        let Ok(consumer) = self.session.consumer(app) else { return false };
+        let read = tokio::time::timeout(EDGE_TIMEOUT, Box::pin(agent::read_variables(self.session, consumer)));
+        let Ok(Ok(served)) = read.await else { return false };
+
+        // An edge may be behind, and then its value says nothing about the current one.
+        let is_unedited = |entry: &mut Entry| {
+            let is_current =
+                |tag| self.stored.get(&entry.name).is_none_or(|own| own.tag == tag || own.staged_version > 0);
+            entry.built_from.is_empty()
+                && served.get(&entry.name).is_some_and(|found| found.value == entry.value && is_current(found.tag))
+        };
+        draft.unchanged.extend(draft.entries.extract_if(.., is_unedited).map(|entry| entry.name));
+        !draft.unchanged.is_empty()
+    }
+
+    fn make_request(&self, draft: &Draft) -> v1::WriteSecretsRequest {
+        let delete = draft.deletions.iter().map(|name| v1::SecretDeletion { name: name.clone(), etag: String::new() });
+        v1::WriteSecretsRequest {
+            store: Some(self.store.clone()),
+            put: draft.entries.iter().map(|entry| self.make_put(entry)).collect(),
+            delete: delete.collect(),
+            plan: rollouts::choose_plan(&self.arguments.staging),
+            skip_unchanged: self.arguments.update,
+            protect_shared: !self.arguments.reading.force_empty,
+            ..Default::default()
+        }
+    }
+
+    /// `--scope` and `--comment` apply only to new secrets.
+    fn make_put(&self, entry: &Entry) -> v1::SecretPut {
+        let ImportArgs { scopes, comment, plain, .. } = self.arguments;
+        let is_new = !self.stored.contains_key(&entry.name);
+        let default_scopes = (is_new && !scopes.is_empty()).then(|| scopes.clone());
+        let default_comment = (is_new && !comment.is_empty()).then(|| comment.clone());
+
+        v1::SecretPut {
+            name: entry.name.clone(),
+            value: entry.value.to_vec(),
+            comment: entry.comment.clone().or(default_comment),
+            scopes: entry
+                .scopes
+                .clone()
+                .map(to_request_scopes)
+                .or(default_scopes)
+                .map(|scopes| v1::ScopeList { scopes }),
+            allow_empty: entry.value.is_empty(),
+            plain: plain.contains(&entry.name),
+            built_from: entry.built_from.clone(),
+            defaults_for: entry.defaults_for.clone(),
+            ..Default::default()
+        }
+    }
+
+    async fn fetch_plan(&self, draft: &Draft) -> Result<v1::ChangePlan, ClientError> {
+        if draft.entries.is_empty() && draft.deletions.is_empty() {
+            return Ok(v1::ChangePlan::default());
+        }
+        let request = v1::WriteSecretsRequest { dry_run: true, ..self.make_request(draft) };
+        Ok(self.client.write_secrets(request).await?.plan.unwrap_or_default())
+    }
+
+    async fn cannot_plan(&self, error: &ClientError) -> bool {
+        match error.kind() {
+            ErrorKind::Level | ErrorKind::Unsupported => true,
+            ErrorKind::Denied if self.arguments.dry_run => self.may_only_preview().await,
+            _ => false,
+        }
+    }
+
+    /// A check on a pull request has a token that can list the names, but not write.
+    async fn may_only_preview(&self) -> bool {
+        let v1::StoreRef { account, store } = self.store.clone();
+        let Ok(allowed) = self.client.list_allowed(v1::ListAllowedRequest { account, store }).await else {
+            return false;
+        };
+        let may_write = allowed.operations.iter().any(|operation| operation == v1::WriteSecretsRequest::OPERATION);
+        if !may_write {
+            self.session.out.say("your token may not write to this store, so this dry run checks only the names");
+        }
+        !may_write
+    }
+
+    async fn explain_rejection(&self, error: ClientError, entries: &[Entry]) -> Failure {
+        let name = error.error.argument("secret").unwrap_or_default();
+        match error.error.reason.as_str() {
+            "variable_needs_plain" => return reject_type(name, true),
+            "secret_not_plain" => return reject_type(name, false),
+            "deletion_beside_rollout" => {
+                return Failure::with_advice(&error, "Import without --prune first, or add --now to skip the rollout.");
+            }
+            "secret_in_use" => return Failure::with_advice(&error, "Keep its line, or remove those bindings first."),
+            _ => {}
+        }
+
+        // The quota says by how much the file exceeds it.
+        let new = entries.iter().filter(|entry| !self.stored.contains_key(&entry.name)).map(Entry::measure);
+        let size = ImportSize::new(new, entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default());
+        if matches!(error.kind(), ErrorKind::QuotaExceeded | ErrorKind::TooLarge)
+            && let Err(excess) = check_quota(self.client, &self.store.account, size).await
+        {
+            return Failure::with_code(excess.code(), format!("{excess}\n  nothing was written"));
+        }
+        write::explain_failure(error, 0, 0)
+    }
+
+    /// Warns about what the plan does besides the obvious, and stops before it undoes somebody's change.
+    async fn review(
+        &self,
+        all: &[Entry],
+        draft: &Draft,
+        plan: &v1::ChangePlan,
+        mark: Option<&ExportMark>,
+    ) -> Result<(), Failure> {
+        let Self { session, client, arguments, store, stored } = *self;
+        let changing: Vec<_> = plan.changes.iter().filter(|row| row.action() != ChangeAction::Unchanged).collect();
+        if let Some(mark) = mark {
+            self.check_export_is_current(mark, draft, &changing)?;
+            self.warn_of_removed_lines(mark, all, draft);
+        }
+
+        if !arguments.reading.force_empty {
+            keep_values_of_empty(session, &mut all.iter().filter(|entry| self.keeps_value(entry)).cloned().collect());
+        }
+        if !arguments.scopes.is_empty() && !stored.is_empty() {
+            session.out.say(super::SCOPE_NOTE);
+        }
+        if changing.iter().any(|row| row.action() == ChangeAction::Rewritten) {
+            session.out.say(REWRITE_NOTE);
+        }
+
+        let is_replaced =
+            |entry: &&Entry| stored.contains_key(&entry.name) && changing.iter().any(|row| row.name == entry.name);
+        let replaced: Vec<_> = draft.entries.iter().filter(is_replaced).cloned().collect();
+        warn_of_side_effects(session, client, arguments, store, stored, &replaced).await?;
+
+        let shared = plan.changes.iter().filter(|row| row.shared && row.action() == ChangeAction::Unchanged);
+        if mark.is_none() && shared.count() > 0 {
+            session.out.say("the app already gets the shared values. To give it its own, import them without --update");
+        }
+
+        if !draft.deletions.is_empty() && !arguments.dry_run {
+            let what = format!("this deletes {}", join_first(&draft.deletions, NAMES_SHOWN));
+            deletion::confirm_within_change(session, client, store, draft.deletions.clone(), &what, arguments.yes)
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn check_export_is_current(
+        &self,
+        mark: &ExportMark,
+        draft: &Draft,
+        changing: &[&v1::SecretChange],
+    ) -> Result<(), Failure> {
+        let requested = draft.entries.iter().map(|entry| &entry.name).chain(&draft.deletions);
+        let requested: BTreeSet<_> = requested.map(|name| name_variable(name)).collect();
+        let is_overtaken = |row: &&&v1::SecretChange| {
+            let variable = name_variable(&row.name);
+            requested.contains(&variable) && !mark.had_value(&variable, row.old_tag)
+        };
+
+        let overtaken: Vec<_> = changing.iter().filter(is_overtaken).map(|row| row.name.clone()).collect();
+        if overtaken.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::with_kind(
+            ErrorKind::Precondition,
+            format!(
+                "nothing was written, because these have changed since the file was exported: {}\n  See `cinnabar app \
+                 history {}`. Export again after any rollout. To overwrite them, remove the `# cinnabar-export` lines",
+                join_first(&overtaken, NAMES_SHOWN),
+                self.arguments.store
+            ),
+        ))
+    }
+
+    fn warn_of_removed_lines(&self, mark: &ExportMark, all: &[Entry], draft: &Draft) {
+        let handled = all.iter().map(|entry| &entry.name).chain(&draft.deletions);
+        let handled: BTreeSet<_> = handled.map(|name| name_variable(name)).collect();
+        let removed: Vec<_> =
+            mark.list_variables().filter(|name| !handled.contains(*name)).map(str::to_owned).collect();
+        if removed.is_empty() {
+            return;
+        }
+
+        let advice = if self.arguments.prune { "The app's own store lacks them" } else { "--prune deletes them" };
+        self.session.out.warn(&format!(
+            "warning: these were removed from the export, and are left alone: {}. {advice}",
+            join_first(&removed, NAMES_SHOWN)
+        ));
+    }
+
+    async fn carry_out(
+        &self,
+        draft: &Draft,
+        mut plan: v1::ChangePlan,
+        store_scopes: &[String],
+    ) -> Result<Outcome, Failure> {
+        let Self { session, client, arguments, store, .. } = *self;
+        let mut reply = v1::WriteSecretsReply::default();
+        if !plan.base.is_empty() {
+            let request = v1::WriteSecretsRequest { base: plan.base.clone(), ..self.make_request(draft) };
+            reply = client.write_secrets(request).await.map_err(|error| write::explain_failure(error, 0, 0))?;
+        }
+
+        // Only the write tells whether a value that the caller wrote has kept its version.
+        for written in &reply.secrets {
+            let Some(row) = plan.changes.iter_mut().find(|row| row.name == written.name) else { continue };
+            if row.action() == ChangeAction::Set {
+                row.set_action(if written.version == row.old_version {
+                    ChangeAction::Unchanged
+                } else {
+                    ChangeAction::Changed
+                });
+            }
+            row.new_version = written.version;
+        }
+
+        let names: Vec<_> = plan.changes.iter().map(|row| row.name.clone()).chain(draft.unchanged.clone()).collect();
+        let after = fetch::named_secrets(client, store, &names).await.unwrap_or_default();
+        let after: BTreeMap<_, _> = after.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
+        print_rows(session.out, &self.list_rows(draft, &plan, &after, store_scopes))?;
+
+        let staged = reply.secrets.iter().find(|written| written.staged).and_then(|written| after.get(&written.name));
+        if let (Some(rollout), Some(secret)) = (reply.rollout, staged) {
+            rollouts::report_or_follow(session, client, rollout, secret, arguments.wait).await?;
+            return Ok(Outcome { receipt: None });
+        }
+        session
+            .wait_for_store_if(arguments.wait && reply.receipt.is_some(), client, Some(store.clone()), reply.receipt)
+            .await?;
+        Ok(Outcome { receipt: reply.receipt })
+    }
+
+    /// Lists the new secrets in the file's order, then the file's other names, then the rest.
+    fn list_rows(
+        &self,
+        draft: &Draft,
+        plan: &v1::ChangePlan,
+        secrets: &BTreeMap<String, v1::Secret>,
+        store_scopes: &[String],
+    ) -> Vec<ImportRow> {
+        let unchanged = draft.unchanged.iter().map(|name| v1::SecretChange {
+            name: name.clone(),
+            action: ChangeAction::Unchanged.into(),
+            ..Default::default()
+        });
+        let mut changes: Vec<_> = plan.changes.iter().cloned().chain(unchanged).collect();
+        let places: BTreeMap<_, _> =
+            draft.entries.iter().enumerate().map(|(place, entry)| (&entry.name, place)).collect();
+        changes.sort_by_key(|row| {
+            (row.action() != ChangeAction::Added, places.get(&row.name).copied().unwrap_or(usize::MAX))
+        });
+
+        let make = |change: v1::SecretChange| {
+            let unknown =
+                || v1::Secret { name: change.name.clone(), scopes: store_scopes.to_vec(), ..Default::default() };
+            let mut row = describe_change(&change, secrets.get(&change.name).cloned().unwrap_or_else(unknown));
+            if self.arguments.dry_run
+                && let Some(place) = places.get(&change.name)
+            {
+                let put = self.make_put(&Entry { value: Default::default(), ..draft.entries[*place].clone() });
+                row.scopes = put.scopes.map_or(row.scopes, |list| super::show_scopes(list.scopes, store_scopes));
+                row.comment = put.comment.unwrap_or(row.comment);
+            }
+            row
+        };
+        changes.into_iter().map(make).collect()
+    }
+}
+
+/// Whether a plan could be writing lines that nobody has edited.
+fn may_rewrite_unedited(plan: &v1::ChangePlan) -> bool {
+    plan.changes.iter().any(|row| match row.action() {
+        ChangeAction::Rewritten | ChangeAction::Set => true,
+        ChangeAction::Added => row.shared,
+        ChangeAction::Changed => row.new_version < row.old_version,
+        ChangeAction::Removed | ChangeAction::Unchanged | ChangeAction::Unspecified => false,
+    })
+}
+
+fn describe_change(change: &v1::SecretChange, secret: v1::Secret) -> ImportRow {
+    match change.action() {
+        ChangeAction::Added => make_row(secret, Action::Create),
+        ChangeAction::Removed => ImportRow { scopes: Vec::new(), ..make_row(secret, Action::Delete) },
+        ChangeAction::Unchanged if change.shared => {
+            ImportRow { scopes: Vec::new(), label: Some("shared"), ..make_row(secret, Action::Exists) }
+        }
+        ChangeAction::Unchanged => {
+            ImportRow { changed: Some(false), label: Some("unchanged"), ..make_row(secret, Action::Set) }
+        }
+        ChangeAction::Changed => ImportRow { changed: Some(true), ..make_row(secret, Action::Set) },
+        ChangeAction::Rewritten => ImportRow { label: Some("rewrite"), ..make_row(secret, Action::Set) },
+        ChangeAction::Set | ChangeAction::Unspecified => make_row(secret, Action::Set),
+    }
+}
