@@ -65,7 +65,7 @@ pub fn explain_status(app: &str, variable: &v1::AppVariable) -> Option<String> {
     })
 }
 
-/// Lists the reasons why an app may lack variables that its table does not show.
+/// Lists the reasons why an app may lack variables or have old values, which its table does not show.
 pub fn list_notes(reply: &v1::ShowAppReply) -> Vec<String> {
     let mut notes: Vec<String> = reply.exclusions.iter().map(describe_exclusion).collect();
     if !reply.unreadable.is_empty() {
@@ -73,6 +73,11 @@ pub fn list_notes(reply: &v1::ShowAppReply) -> Vec<String> {
             "these bindings supply nothing, because their target was deleted or lacks the app's scope: {}",
             join_first(&reply.unreadable, NAMED_MAX)
         ));
+    }
+    let outdated = reply.outdated_values.iter().map(|value| format!("{}: write it again", value.describe()));
+    notes.extend(outdated.take(NAMED_MAX));
+    if reply.outdated_values.len() > NAMED_MAX {
+        notes.push(format!("{} more old values are contained in others", reply.outdated_values.len() - NAMED_MAX));
     }
     if reply.left_out > 0 {
         notes.push(format!(
@@ -87,7 +92,9 @@ pub fn list_notes(reply: &v1::ShowAppReply) -> Vec<String> {
 pub fn describe_outdated(entry: &v1::OutdatedHolder) -> String {
     let holder = entry.holder.clone().unwrap_or_default();
     let source = entry.source.as_ref().map_or_else(|| "a secret".to_owned(), v1::VariableSource::describe);
-    let held = if entry.current_version == 0 {
+    let held = if let Some(value) = &entry.outdated_value {
+        format!("{} (old{})", value.describe_ingredient(), if holder.certain { "" } else { ", uncertain" })
+    } else if entry.current_version == 0 {
         format!("{source} (removed)")
     } else if holder.version == 0 {
         "nothing (added since)".to_owned()

@@ -4,6 +4,7 @@
 pub mod access;
 pub mod apps;
 pub mod audit;
+pub mod changes;
 pub mod holders;
 pub mod issuers;
 pub mod remedies;

@@ -200,6 +200,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              STORE/NAME`",
         FindingKind::AppStoreDeleted =>
             "Run `cinnabar store undelete STORE`, or delete the app too: `cinnabar app delete APP`",
+        FindingKind::ValueOutdated =>
+            "Write it again. `cinnabar secret import APP FILE --update --references expand` changes both together",
         FindingKind::ReaderFailing => "Its log has the cause. If a new value is to blame, run `cinnabar secret rollback`",
         FindingKind::RolloutPlanUnusable => "Label an edge with `cinnabar node label`, or change the store's plan",
         FindingKind::RestartBlocked => "Its log has the cause. Restore the secret, or change the options and restart it",

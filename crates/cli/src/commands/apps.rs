@@ -1,8 +1,10 @@
 //! Runs `app`, except `app export`, which reads from an edge and belongs to the agent.
 
+mod changes;
 mod create;
 mod delete;
 mod local_edge;
+mod promote;
 mod show;
 
 use cli_core::{AppAccess, AppCommand, Failure, Session};
@@ -14,7 +16,30 @@ use self::local_edge::LocalEdge;
 use super::fetch;
 
 pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Failure> {
+    let names = list_named_apps(&command);
+    match dispatch(session, command).await {
+        Err(failure) => Err(session.suggest_app(&Vec::from_iter(names.iter().map(String::as_str)), failure).await),
+        done => done,
+    }
+}
+
+/// Lists the apps that must exist for a command.
+fn list_named_apps(command: &AppCommand) -> Vec<String> {
     match command {
+        AppCommand::Show { app } | AppCommand::History { app } => vec![app.clone()],
+        AppCommand::Rollback(arguments) => vec![arguments.app.clone()],
+        AppCommand::Promote(arguments) => vec![arguments.source.clone(), arguments.target.clone()],
+        AppCommand::Allow(access) | AppCommand::Deny(access) => vec![access.app.clone()],
+        AppCommand::Delete(arguments) => vec![arguments.app.clone()],
+        AppCommand::Create(_) | AppCommand::List | AppCommand::Export(_) => Vec::new(),
+    }
+}
+
+async fn dispatch(session: &Session, command: AppCommand) -> Result<(), Failure> {
+    match command {
+        AppCommand::History { app } => changes::list(session, &app).await,
+        AppCommand::Rollback(arguments) => changes::roll_back(session, &arguments).await,
+        AppCommand::Promote(arguments) => promote::run(session, &arguments).await,
         AppCommand::Create(arguments) => create::run(session, &arguments).await,
         AppCommand::List => show::list(session).await,
         AppCommand::Show { app } => show::show(session, &app).await,

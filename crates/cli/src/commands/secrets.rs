@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use cli_core::{Failure, FieldArgs, SecretCommand, Session, option_values, value};
+use cli_core::{Failure, FieldArgs, RollbackTarget, SecretCommand, Session, option_values, value};
 use client::{Client, ClientError};
 use display::{format_time, or_dash, some_or_dash};
 use runtime::RealClock;
@@ -28,7 +28,26 @@ struct VersionRow {
 
 pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(), Failure> {
     let client = session.control()?;
+    let wanted = match &command {
+        SecretCommand::Show { secret }
+        | SecretCommand::Versions { secret }
+        | SecretCommand::Edit { secret, .. }
+        | SecretCommand::Rollback { secret, .. }
+        | SecretCommand::Delete { secret, .. }
+        | SecretCommand::Rotate { secret, .. } => session.secret(secret).ok(),
+        _ => None,
+    };
 
+    match (Box::pin(dispatch(session, client.clone(), command)).await, wanted) {
+        (Err(failure), Some(v1::SecretRef { account, store, secret })) if failure.reason() == Some("no_secret") => {
+            let known = fetch::secrets(&client, &v1::StoreRef { account, store }).await.unwrap_or_default();
+            Err(failure.with_near_names(&secret, known.into_iter().map(|known| known.name)))
+        }
+        (result, _) => result,
+    }
+}
+
+async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> Result<(), Failure> {
     match command {
         SecretCommand::Rotate { secret, leaked, wait } => {
             super::rotators::rotate(session, &client, &secret, leaked, wait).await
@@ -263,10 +282,6 @@ async fn set_value(
 
 /// If the secret does not exist, suggests similar names in its store, and the command that creates it.
 async fn explain_missing(client: &Client, wanted: &v1::SecretRef, error: ClientError) -> Failure {
-    /// The least Jaro similarity of a name that is worth suggesting.
-    const SIMILARITY_MIN: f64 = 0.8;
-    const SUGGESTED_MAX: usize = 3;
-
     let v1::SecretRef { account, store, secret: name } = wanted;
     if error.error.reason != "no_secret" || store.is_empty() {
         return error.into();
@@ -274,13 +289,8 @@ async fn explain_missing(client: &Client, wanted: &v1::SecretRef, error: ClientE
 
     // Suggestions are optional, so ignore a failure to list the store.
     let known = fetch::secrets(client, &v1::StoreRef { account: account.clone(), store: store.clone() }).await;
-    let rate = |known: v1::Secret| (strsim::jaro(&known.name.to_lowercase(), &name.to_lowercase()), known.name);
-    let mut similar: Vec<_> =
-        known.into_iter().flatten().map(rate).filter(|(score, _)| *score >= SIMILARITY_MIN).collect();
-    similar.sort_by(|(one, _), (other, _)| other.total_cmp(one));
-
-    let names: Vec<_> = similar.into_iter().take(SUGGESTED_MAX).map(|(_, name)| name).collect();
-    let guess = if names.is_empty() { String::new() } else { format!("Did you mean {}? ", names.join(" or ")) };
+    let guess = cli_core::suggest_near_names(name, known.into_iter().flatten().map(|known| known.name));
+    let guess = guess.map(|question| question + " ").unwrap_or_default();
     Failure::with_advice(&error, &format!("{guess}To add a new secret, use `cinnabar secret create {store}/{name}`."))
 }
 
@@ -299,13 +309,23 @@ async fn list_versions(session: &Session, client: &Client, secret: &str) -> Resu
     })
 }
 
-async fn roll_back(session: &Session, client: &Client, secret: &str, to: u64, wait: bool) -> Result<(), Failure> {
+async fn roll_back(
+    session: &Session,
+    client: &Client,
+    secret: &str,
+    to: RollbackTarget,
+    wait: bool,
+) -> Result<(), Failure> {
     rollouts::warn_of_siblings(session, client, &session.secret(secret)?).await;
 
+    let (pointer_move, version) = match to {
+        RollbackTarget::Version(version) => (v1::PointerMove::Rollback, version),
+        RollbackTarget::Previous => (v1::PointerMove::Revert, 0),
+    };
     let request = v1::MovePointerRequest {
         secret: Some(session.secret(secret)?),
-        r#move: v1::PointerMove::Rollback.into(),
-        version: to,
+        r#move: pointer_move.into(),
+        version,
         ..Default::default()
     };
     let reply = client.move_pointer(request).await?;

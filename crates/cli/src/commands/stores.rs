@@ -31,6 +31,8 @@ struct ComparedRow {
     name: String,
     left_version: Option<u64>,
     right_version: Option<u64>,
+    left_shared: bool,
+    right_shared: bool,
 }
 
 #[derive(Serialize)]
@@ -199,20 +201,29 @@ async fn compare_stores(
             name: pair.name,
             left_version: present(pair.left_version),
             right_version: present(pair.right_version),
+            left_shared: pair.left_shared,
+            right_shared: pair.right_shared,
         }));
         if !is_full {
             break page;
         }
     };
 
-    let cell = |version: Option<u64>| version.map_or_else(|| "missing".to_owned(), |version| format!("v{version}"));
+    let cell = |version: Option<u64>, is_shared| match version {
+        Some(version) => format!("v{version}"),
+        None => name_absence(is_shared).to_owned(),
+    };
     session.out.rows(&["name", left, right], &rows, |row| {
-        vec![row.name.clone(), cell(row.left_version), cell(row.right_version)]
+        vec![row.name.clone(), cell(row.left_version, row.left_shared), cell(row.right_version, row.right_shared)]
     })?;
     session
         .out
         .say(&format!("{} in both, {} only in {left}, {} only in {right}", last.both, last.only_left, last.only_right));
     Ok(())
+}
+
+const fn name_absence(is_shared: bool) -> &'static str {
+    if is_shared { "shared" } else { "missing" }
 }
 
 async fn compare_many(
@@ -225,6 +236,7 @@ async fn compare_many(
     struct PresenceRow {
         name: String,
         present: Vec<bool>,
+        shared: Vec<bool>,
     }
 
     let request = v1::CompareManyStoresRequest {
@@ -243,8 +255,9 @@ async fn compare_many(
             .await?;
         total = page.total;
         rows.extend(page.names.into_iter().map(|row| PresenceRow {
-            name: row.name,
             present: row.versions.iter().map(|version| *version > 0).collect(),
+            shared: (0..row.versions.len()).map(|store| row.is_shared_in(store)).collect(),
+            name: row.name,
         }));
     }
 
@@ -252,7 +265,12 @@ async fn compare_many(
     session.out.rows(&headers, &rows, |row| {
         [row.name.as_str()]
             .into_iter()
-            .chain(row.present.iter().map(|is_set| if *is_set { "set" } else { "missing" }))
+            .chain(
+                row.present
+                    .iter()
+                    .zip(&row.shared)
+                    .map(|(is_set, is_shared)| if *is_set { "set" } else { name_absence(*is_shared) }),
+            )
             .map(str::to_owned)
             .collect()
     })

@@ -38,6 +38,8 @@ struct UsageRow {
     /// Up to three of the edges at which the consumer read the secret.
     edges: Vec<String>,
     edges_incomplete: bool,
+    /// The app gets the variable from another secret.
+    hidden: bool,
 }
 
 impl From<v1::SecretUse> for UsageRow {
@@ -53,6 +55,7 @@ impl From<v1::SecretUse> for UsageRow {
             last_read_unknown: used.last_read_unknown,
             edges: used.nodes,
             edges_incomplete: used.nodes_incomplete,
+            hidden: used.hidden,
         }
     }
 }
@@ -94,6 +97,7 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
             None => row.binding.clone(),
         };
         let note = row.missing_scope.as_ref().map(|scope| format!("denied: missing scope {scope}"));
+        let note = note.or_else(|| row.hidden.then(|| "overridden".to_owned()));
         vec![
             row.consumer.clone(),
             reads,

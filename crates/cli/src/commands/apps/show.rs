@@ -13,7 +13,7 @@ use wire::{
 };
 
 use super::explain_old_node;
-use crate::commands::access;
+use crate::commands::{access, usage::holders::OutdatedValueRow};
 
 #[derive(Serialize)]
 struct AppRow {
@@ -54,6 +54,7 @@ struct AppJson {
     failing: Vec<FailingRow>,
     unreported: Vec<String>,
     instances_left_out: u32,
+    outdated_values: Vec<OutdatedValueRow>,
 }
 
 #[derive(Serialize)]
@@ -138,6 +139,7 @@ pub(super) async fn show(session: &Session, app: &str) -> Result<(), Failure> {
             failing,
             unreported: reply.unreported,
             instances_left_out: reply.instances_left_out,
+            outdated_values: reply.outdated_values.iter().map(Into::into).collect(),
         });
     }
 
@@ -158,7 +160,9 @@ pub(super) async fn show(session: &Session, app: &str) -> Result<(), Failure> {
     }
 
     print_failing(out, &failing)?;
-    print_outdated(out, &outdated)?;
+    if !outdated.is_empty() || reply.outdated_values.is_empty() {
+        print_outdated(out, &outdated)?;
+    }
     apps::describe_unreported(&reply).map_or(Ok(()), |note| out.line(&note))
 }
 

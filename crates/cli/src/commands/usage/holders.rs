@@ -18,6 +18,21 @@ struct HolderList {
     holders: Vec<HolderRow>,
     unreported: Vec<UnreportedRow>,
     complete: bool,
+    outdated_values: Vec<OutdatedValueRow>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct OutdatedValueRow {
+    secret: Option<String>,
+    contains: Option<String>,
+    version: u64,
+}
+
+impl From<&v1::OutdatedValue> for OutdatedValueRow {
+    fn from(value: &v1::OutdatedValue) -> Self {
+        let secret = non_empty(value.secret.clone());
+        Self { secret, contains: non_empty(value.ingredient.clone()), version: value.version }
+    }
 }
 
 #[derive(Serialize)]
@@ -33,6 +48,7 @@ struct HolderRow {
     last_seen: String,
     instance: Option<String>,
     error: Option<String>,
+    via: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -74,6 +90,7 @@ pub(super) async fn print(
         holders: reply.holders.into_iter().map(make_row).collect(),
         unreported,
         complete: gaps.is_empty(),
+        outdated_values: reply.outdated_values.iter().map(Into::into).collect(),
     };
     if session.out.is_json() {
         return session.out.json(&list);
@@ -90,7 +107,9 @@ pub(super) async fn print(
             &list.holders,
             |row| {
                 let holds = || {
-                    display::holders::describe_holding(row.version.unwrap_or(0), current_version, row.certain, row.lost)
+                    let via = row.via.as_ref().map(|via| format!(" in {via}")).unwrap_or_default();
+                    let version = row.version.unwrap_or(0);
+                    display::holders::describe_holding(version, current_version, row.certain, row.lost) + &via
                 };
                 let instance = or_dash(row.instance.as_deref().unwrap_or_default());
                 vec![
@@ -104,6 +123,9 @@ pub(super) async fn print(
         )?;
     }
 
+    for value in &reply.outdated_values {
+        session.out.warn(&format!("{}, so that is still in use: write it again", value.describe()));
+    }
     for reader in failing {
         session.out.warn(&format!("{reader}: see its log"));
     }
@@ -142,6 +164,7 @@ fn make_row(holder: v1::SecretHolder) -> HolderRow {
         instance,
         error,
         restart_blocked,
+        via,
         ..
     } = holder;
     let (version, tag) = error.is_empty().then(|| (version, format!("{tag:016x}"))).unzip();
@@ -158,5 +181,6 @@ fn make_row(holder: v1::SecretHolder) -> HolderRow {
         last_seen: format_time(last_seen_ms),
         instance: non_empty(instance),
         error: non_empty(error),
+        via: non_empty(via),
     }
 }
