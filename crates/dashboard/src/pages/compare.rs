@@ -69,19 +69,24 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
     let names = || reply.names.iter().map(|row| row.name.clone()).collect();
     let values =
         futures::future::try_join_all(stores.iter().map(|store| variables::fetch(request, store, names()))).await?;
-    let offers_copy = selection::may_copy(request) && reply.names.iter().any(|row| row.versions.contains(&0));
+    let offers_copy = selection::may_copy(request) && reply.names.iter().any(v1::NameInStores::is_missing_somewhere);
 
     let rows = html! {
-        @for v1::NameInStores { name, versions } in &reply.names {
+        @for row in &reply.names {
+            @let name = &row.name;
             tr {
                 td.main.top.selectable[offers_copy] {
-                    @if offers_copy && versions.contains(&0) { (selection::render_checkbox(name)) }
+                    @if offers_copy && row.is_missing_somewhere() { (selection::render_checkbox(name)) }
                     span.name.mono { (name) }
                 }
-                @for ((store, version), values) in stores.iter().zip(versions).zip(&values) {
+                @for (index, (store, version)) in stores.iter().zip(&row.versions).enumerate() {
                     td {
                         span.narrow.faint { (store) " " }
-                        (render_cell(request, store, name, *version > 0, values.get(name)))
+                        @if row.is_shared_in(index) {
+                            (ui::badge(Tone::Plain, "Shared"))
+                        } @else {
+                            (render_cell(request, store, name, *version > 0, values[index].get(name)))
+                        }
                     }
                 }
             }

@@ -1,6 +1,8 @@
 //! Imports a `.env` or JSON file in two steps. First, a preview shows the names of the secrets. When the user confirms,
 //! the browser sends the file again, so the node need not keep the values between the steps.
 
+mod plan;
+
 use std::collections::BTreeMap;
 
 use import_file::{Entry, FileForm, ParseError, ReadOptions, References, locked};
@@ -8,6 +10,8 @@ use maud::{Markup, html};
 use types::variables::{NameRisk, name_variable};
 use wire::{ErrorKind, v1};
 
+use self::plan::ImportPlan;
+use super::apps;
 use crate::{
     problem::Problem,
     request::{PageRequest, PageResult, finish},
@@ -94,12 +98,14 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
     let entries = parse(request)?;
     if request.form.has("confirm") {
-        let reply = write(request, request.store(), entries).await?;
-        return finish(
-            &request.store_url(""),
-            if reply.rollout.is_some() { "imported-staged" } else { "imported" },
-            reply.receipt,
-        );
+        let reply = if request.form.has("base") {
+            plan::write(request, &entries).await?
+        } else {
+            write(request, request.store(), entries).await?
+        };
+        let app = apps::find_url(request, |app| app.store_name == request.store().store).await;
+        let notice = if reply.rollout.is_some() { "imported-staged" } else { "imported" };
+        return finish(&app.unwrap_or_else(|| request.store_url("")), notice, reply.receipt);
     }
 
     let footer = |written| match written {
@@ -178,15 +184,23 @@ pub(super) async fn preview(
     let Destination { store, creates_app } = destination;
     let names = entries.iter().map(|entry| entry.name.clone()).collect();
     let message = v1::BrowseSecretsRequest { store, take: SECRETS_MAX as u32, names, ..Default::default() };
-    let found = if message.store.is_some() { request.call(message).await?.secrets } else { Vec::new() };
+    let has_store = message.store.is_some();
+    let found = if has_store { request.call(message).await?.secrets } else { Vec::new() };
     let existing: BTreeMap<_, _> = found.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
 
     // Work out what the import would change, and whether it fits the quota.
     let is_written = |entry: &&Entry| !existing.contains_key(&entry.name) || replaces_existing(request, entry);
-    let written = entries.iter().filter(is_written).count();
     let longest = entries.iter().filter(is_written).map(|entry| entry.value.len()).max();
     let new_sizes = entries.iter().filter(|entry| !existing.contains_key(&entry.name)).map(import_file::Entry::measure);
     let excess = find_excess(request, display::ImportSize::new(new_sizes, longest.unwrap_or(0))).await?;
+
+    let mut plan = None;
+    if has_store && !creates_app && excess.is_none() {
+        let is_plain = |name: &String| existing.get(name).is_some_and(|secret| secret.plain);
+        plan = ImportPlan::fetch(request, entries.iter().filter(is_written), is_plain).await?;
+    }
+    let is_unchanged = |name: &str| plan.as_ref().is_some_and(|plan| plan.is_unchanged(name));
+    let written = entries.iter().filter(is_written).filter(|entry| !is_unchanged(&entry.name)).count();
 
     let plain = request.form.all("plain");
     let mut lost = BTreeMap::new();
@@ -207,7 +221,7 @@ pub(super) async fn preview(
                 td {
                     // The "plain" box starts unticked even for an existing plain variable, so that the user
                     // must confirm that the new value is not secret.
-                    @if existing.get(name).is_none_or(|secret| secret.plain && updates) {
+                    @if !is_unchanged(name) && existing.get(name).is_none_or(|secret| secret.plain && updates) {
                         input type="checkbox" name="plain" value=(name) aria-label={ (name) " is plain" }
                             checked[plain.contains(name)];
                         @if existing.contains_key(name) { " " small { "required" } }
@@ -215,6 +229,7 @@ pub(super) async fn preview(
                 }
                 td {
                     @match existing.get(name) {
+                        _ if is_unchanged(name) => (ui::badge(Tone::Plain, "Unchanged")),
                         None => { (ui::badge(Tone::Good, "New")) (render_risk(name, creates_app)) }
                         Some(secret) if updates =>
                             (ui::badge(Tone::Warn, format!("Replaces v{}", secret.version_to_replace()))),
@@ -243,6 +258,7 @@ pub(super) async fn preview(
             @for warning in warning.into_iter().chain(masked) {
                 (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } }))
             }
+            @if let Some(plan) = &plan { (plan.render_notes()) }
             p.hint {
                 "Tick Plain for settings such as a port. Anyone with a role in the store can read those, and this \
                  cannot be changed later."
@@ -306,6 +322,11 @@ pub(super) async fn write(
     }
 }
 
+/// Sends "no scopes" explicitly, because for a new secret an empty list means "inherit the store's scopes".
+fn to_request_scopes(scopes: Vec<String>) -> Vec<String> {
+    if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes }
+}
+
 pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: Vec<Entry>) -> v1::SetValuesRequest {
     let seen = request.form.text("seen");
     let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_previewed).collect();
@@ -314,12 +335,9 @@ pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: 
         v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
     for entry in entries {
         let updates = replaces_existing(request, &entry);
-        let Entry { name, value, scopes, comment, .. } = entry;
+        let Entry { name, value, scopes, comment, built_from, .. } = entry;
         let allow_empty = value.is_empty();
-
-        // Send "no scopes" explicitly, because for a new secret an empty list means "inherit the store's scopes".
-        let scopes =
-            scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
+        let scopes = scopes.map(to_request_scopes);
         match seen.get(name.as_str()) {
             None => {
                 let scopes = scopes.unwrap_or_default();
@@ -330,6 +348,7 @@ pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: 
                     scopes,
                     comment,
                     allow_empty,
+                    built_from,
                     ..Default::default()
                 });
             }
@@ -342,6 +361,7 @@ pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: 
                     comment,
                     scopes,
                     allow_empty,
+                    built_from,
                     ..Default::default()
                 });
             }

@@ -221,6 +221,7 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
                 td.top { (link_consumer(request, used.consumer_kind, &used.consumer_name)) }
                 td {
                     code { (used.binding) } @if used.via_store { span.faint { " (whole store)" } }
+                    @if used.hidden { " " (ui::badge(Tone::Plain, "Overridden")) }
                     @if !used.allowed { " " (ui::badge(Tone::Bad, format!("Needs the scope {}", used.scope))) }
                 }
                 td { @if used.last_read_unknown { "unknown" } @else { (ui::day_of_read(used.last_read_ms)) } }
@@ -238,7 +239,7 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
     };
 
     html! {
-        (ui::table(&["Service", "Variable name", "Last read", "~At"], rows))
+        (ui::table(&["Service", "Binding", "Last read", "~At"], rows))
         (ui::pager::by_token(request, &usage.next_page))
     }
 }

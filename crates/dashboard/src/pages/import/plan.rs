@@ -1,0 +1,126 @@
+//! Imports a file by the plan of an atomic write, which knows about shared and unchanged values.
+
+use std::collections::BTreeSet;
+
+use display::changes::REWRITE_NOTE;
+use import_file::Entry;
+use maud::{Markup, html};
+use types::{join_first, variables::name_variable};
+use wire::{
+    ErrorKind,
+    v1::{self, ChangeAction},
+};
+
+use super::{read_previewed, replaces_existing, to_request_scopes};
+use crate::{
+    problem::Problem,
+    request::PageRequest,
+    ui::{self, Tone, value::read_text_or_file},
+};
+
+const NAMES_SHOWN: usize = 20;
+
+pub(super) struct ImportPlan {
+    base: String,
+    /// The names of variables, which may differ from their secrets'.
+    unchanged: BTreeSet<String>,
+    /// The names that have changed since the file was exported.
+    overtaken: Vec<String>,
+    is_rewriting: bool,
+    warnings: Vec<String>,
+}
+
+impl ImportPlan {
+    /// Returns `None` if there is nothing to write, or the cluster is below feature level 11.
+    pub(super) async fn fetch<'a>(
+        request: &PageRequest,
+        entries: impl Iterator<Item = &'a Entry>,
+        is_plain: impl Fn(&String) -> bool,
+    ) -> Result<Option<Self>, Problem> {
+        let message = v1::WriteSecretsRequest { dry_run: true, ..make_request(request, entries, is_plain) };
+        if message.put.is_empty() {
+            return Ok(None);
+        }
+        let plan = match request.call(message).await {
+            Err(problem) if problem.kind == ErrorKind::Level => return Ok(None),
+            reply => reply?.plan.unwrap_or_default(),
+        };
+
+        let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
+        let mark = import_file::find_export_mark(&read_text_or_file(&request.form)?, &store.id);
+        let (unchanged, changing): (Vec<_>, Vec<_>) =
+            plan.changes.iter().partition(|row| row.action() == ChangeAction::Unchanged);
+        let is_overtaken = |row: &&&v1::SecretChange| {
+            mark.as_ref().is_some_and(|mark| !mark.had_value(&name_variable(&row.name), row.old_tag))
+        };
+
+        Ok(Some(Self {
+            unchanged: unchanged.iter().map(|row| name_variable(&row.name)).collect(),
+            overtaken: changing.iter().filter(is_overtaken).map(|row| row.name.clone()).collect(),
+            is_rewriting: changing.iter().any(|row| row.action() == ChangeAction::Rewritten),
+            warnings: request.api.take_warnings(),
+            base: plan.base,
+        }))
+    }
+
+    pub(super) fn is_unchanged(&self, name: &str) -> bool {
+        self.unchanged.contains(&name_variable(name))
+    }
+
+    pub(super) fn render_notes(&self) -> Markup {
+        html! {
+            @if !self.overtaken.is_empty() {
+                (ui::callout(Tone::Bad, html! {
+                    p {
+                        "These have changed since the file was exported, and the import would undo that: "
+                        (join_first(&self.overtaken, NAMES_SHOWN)) ". Export the app again, or remove those lines."
+                    }
+                }))
+            }
+            @for warning in &self.warnings { (ui::callout(Tone::Warn, html! { p { (ui::with_code(warning)) "." } })) }
+            @if self.is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }
+            input type="hidden" name="base" value=(self.base);
+        }
+    }
+}
+
+fn make_request<'a>(
+    request: &PageRequest,
+    entries: impl Iterator<Item = &'a Entry>,
+    is_plain: impl Fn(&String) -> bool,
+) -> v1::WriteSecretsRequest {
+    let make_put = |entry: &Entry| v1::SecretPut {
+        name: entry.name.clone(),
+        value: entry.value.to_vec(),
+        comment: entry.comment.clone(),
+        scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
+        allow_empty: entry.value.is_empty(),
+        plain: is_plain(&entry.name),
+        built_from: entry.built_from.clone(),
+        defaults_for: entry.defaults_for.clone(),
+        ..Default::default()
+    };
+    v1::WriteSecretsRequest {
+        store: Some(request.store()),
+        put: entries.map(make_put).collect(),
+        skip_unchanged: request.form.has("update"),
+        protect_shared: !request.form.has("force_empty"),
+        ..Default::default()
+    }
+}
+
+/// Makes the changes that the preview has listed, or none.
+pub(super) async fn write(request: &PageRequest, entries: &[Entry]) -> Result<v1::SetValuesReply, Problem> {
+    let seen = request.form.text("seen");
+    let existing: BTreeSet<_> = seen.split(' ').filter_map(read_previewed).map(|(name, _)| name).collect();
+    let written = entries.iter().filter(|entry| !existing.contains(&*entry.name) || replaces_existing(request, entry));
+
+    let plain = request.form.all("plain");
+    let message = v1::WriteSecretsRequest {
+        base: request.form.text("base"),
+        request_id: request.form.request_id(),
+        ..make_request(request, written, |name| plain.contains(name))
+    };
+    let reply = request.call(message).await?;
+    Ok(v1::SetValuesReply { receipt: reply.receipt, rollout: reply.rollout, ..Default::default() })
+}
