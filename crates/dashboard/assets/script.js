@@ -89,6 +89,7 @@ async function submit(form, button) {
   form.ariaBusy = "true";
   const answer = await send(form.getAttribute("action") ?? "", fields);
   const next = answer.getResponseHeader("Location");
+  form.toggleAttribute("data-sent", answer.status === 204);
   if (answer.status === 204 && next) return location.assign(next);
   form.ariaBusy = null;
   showOutcome(form, liftPart(answer));
@@ -101,6 +102,8 @@ async function submit(form, button) {
 function showOutcome(form, parts) {
   const outcome = form.querySelector(".outcome");
   outcome?.replaceChildren(...parts);
+  const dialog = outcome?.closest("dialog");
+  if (dialog && !dialog.open) dialog.showModal();
   for (const field of findAll(form, "[aria-invalid]")) field.ariaInvalid = null;
   // The cluster remembers a refusal under its request id. If the outcome is unknown, the id must stay, so that a retry changes nothing twice.
   if (form.querySelector("[data-refused]")) renewRequestId(form);
@@ -108,7 +111,8 @@ function showOutcome(form, parts) {
   if (wrong) wrong.ariaInvalid = "true";
   wrong?.closest("[data-override]")?.removeAttribute("hidden");
   outcome?.scrollIntoView({ block: "nearest" });
-  (wrong ?? findAll(form, ".outcome button, .outcome [type=checkbox]")[0])?.focus();
+  // In a review, a second Enter goes back instead of saving.
+  (wrong ?? findAll(form, ".review[open] > header button, .outcome button, .outcome [type=checkbox]")[0])?.focus();
 }
 
 /** @param {HTMLTextAreaElement} area */
@@ -291,7 +295,7 @@ document.addEventListener("submit", (event) => {
 document.addEventListener("click", ({ target }) => {
   const button = target instanceof Element ? target.closest("button") : null;
   if (!button) return;
-  const area = button.closest(".masked")?.querySelector("textarea");
+  const area = button.closest(".field")?.querySelector("textarea");
   const dialog = document.getElementById(button.getAttribute("commandfor") ?? "");
   if (button.matches("[data-copy]")) void copy(button);
   if (button.matches("[data-confirm]") && button.form) void submit(button.form, button);

@@ -61,12 +61,14 @@ impl Problem {
         }
     }
 
-    pub(crate) fn render(&self) -> Markup {
-        // After a timeout or a similar error, the write may still have been applied. `script.js` then reuses the form's
-        // request id, so that a retry cannot apply the write twice.
-        let is_undecided =
-            self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
+    /// After a timeout or a similar error, the write may still have been applied. `script.js` then reuses the form's
+    /// request id, so that a retry cannot apply the write twice.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal)
+    }
 
+    pub(crate) fn render(&self) -> Markup {
+        let is_undecided = self.is_undecided();
         html! {
             div.callout.bad role="alert" data-field=(self.field) data-refused[!is_undecided] {
                 (ui::icon("warning"))

@@ -64,8 +64,9 @@ static ROUTES: &[Route] = list_routes! {
     GET "/accounts/{account}/new-app" needs CreateAppRequest => apps::create::show;
     POST "/accounts/{account}/new-app" needs CreateAppRequest takes IMPORT_BYTES_MAX => apps::create::send;
     GET "/accounts/{account}/apps/{kind}/{name}" needs ShowAppRequest => apps::detail::show;
-    POST "/accounts/{account}/apps/{kind}/{name}/values" needs SetValuesRequest takes IMPORT_BYTES_MAX
-        => apps::values::save;
+    POST "/accounts/{account}/apps/{kind}/{name}/values" needs WriteSecretsRequest takes IMPORT_BYTES_MAX
+        => apps::draft::send;
+    POST "/accounts/{account}/apps/{kind}/{name}/rollback" needs RollBackAppRequest => apps::history::roll_back;
     POST "/accounts/{account}/apps/{kind}/{name}/edit" needs ChangeAppRequest => apps::detail::edit;
     POST "/accounts/{account}/apps/{kind}/{name}/allow" needs ChangeAppRequest => apps::detail::allow;
     POST "/accounts/{account}/apps/{kind}/{name}/delete" needs DeleteAppRequest => apps::detail::delete;

@@ -2,8 +2,11 @@
 
 pub(crate) mod create;
 pub(crate) mod detail;
+pub(crate) mod draft;
+pub(crate) mod history;
 pub(crate) mod overview;
-pub(crate) mod values;
+mod review;
+mod values;
 
 use maud::{Markup, html};
 use wire::{ErrorKind, v1};
@@ -36,15 +39,45 @@ async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::App>, Problem> {
     Ok(apps)
 }
 
-/// Renders a link to the first app that matches, if there is one.
-pub(super) async fn link_matching(request: &PageRequest, matches: impl Fn(&v1::App) -> bool) -> Markup {
+/// The usual order of environments, by how their names begin. Other names come before `prod`.
+const STAGES: [&str; 5] = ["local", "dev", "test", "qa", "stag"];
+
+fn rank_environment(name: &str) -> usize {
+    let name = name.to_ascii_lowercase();
+    if name.starts_with("prod") {
+        return STAGES.len() + 1;
+    }
+    STAGES.iter().position(|stage| name.starts_with(stage)).unwrap_or(STAGES.len())
+}
+
+/// Names an app among those of its project: by its environment, if that tells it from the others.
+fn label_in_project(app: &v1::App, project: &[v1::App]) -> String {
+    let is_unique = project.iter().filter(|other| other.environment == app.environment).count() == 1;
+    if is_unique && !app.environment.is_empty() { app.environment.clone() } else { name_of(app) }
+}
+
+fn shows_history(request: &PageRequest) -> bool {
+    request.query.text("view") == "history"
+}
+
+fn render_views(request: &PageRequest) -> Markup {
+    let is_history = shows_history(request);
+    let views = [
+        ("Variables", make_url(request, ""), !is_history),
+        ("History", make_url(request, "?view=history"), is_history),
+    ];
+    ui::tabs("Views", &views)
+}
+
+/// Returns the URL of the first app that matches, if there is one.
+pub(super) async fn find_url(request: &PageRequest, matches: impl Fn(&v1::App) -> bool) -> Option<String> {
     // The page works without the link, and reports its own errors.
     let apps = fetch_all(request).await.unwrap_or_default();
-    html! {
-        @if let Some(app) = apps.iter().find(|app| matches(app)) {
-            a.button href=(url_of(request, app)) { "Open app" }
-        }
-    }
+    apps.iter().find(|app| matches(app)).map(|app| url_of(request, app))
+}
+
+pub(super) async fn link_matching(request: &PageRequest, matches: impl Fn(&v1::App) -> bool) -> Markup {
+    html! { @if let Some(url) = find_url(request, matches).await { a.button href=(url) { "Open app" } } }
 }
 
 fn name_of(app: &v1::App) -> String {
@@ -83,4 +116,16 @@ fn render_status(status: v1::VariableStatus) -> Markup {
         v1::VariableStatus::Unspecified => Tone::Plain,
     };
     ui::badge(tone, ui::capitalise(display::apps::name_status(status)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn environments_are_ordered_from_development_to_production() {
+        let mut names = ["Production", "eu", "staging", "dev"];
+        names.sort_by_key(|name| rank_environment(name));
+        assert_eq!(names, ["dev", "staging", "eu", "Production"]);
+    }
 }

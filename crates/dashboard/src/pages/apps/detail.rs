@@ -2,13 +2,19 @@
 
 use display::apps::{describe_outdated, describe_unreported, list_notes};
 use maud::{Markup, html};
-use wire::v1::{self, list_access_request::Target};
+use wire::{
+    rpc::Rpc,
+    v1::{self, list_access_request::Target},
+};
 
-use super::{LABELS, begin_page, make_url, name_of, render_label_fields, values};
+use super::{
+    LABELS, begin_page, fetch_all, history, label_in_project, make_url, name_of, rank_environment, render_label_fields,
+    shows_history, url_of, values,
+};
 use crate::{
     pages::{access, consumers, services},
     problem::Problem,
-    request::{PageRequest, PageResult, ROWS, encode, finish},
+    request::{PageRequest, PageResult, ROWS, add_query, encode, finish},
     ui::{
         self, Tone,
         form::{Form, submit},
@@ -19,8 +25,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let reply = request.call(v1::ShowAppRequest { consumer: consumers::consumer_ref(request)? }).await?;
     let app = reply.app.clone().unwrap_or_default();
     let name = name_of(&app);
-    let (variables, readers) =
-        futures::try_join!(values::render_card(request, &app, &reply.variables), render_readers(request, &app))?;
+    let (environments, may_write) = futures::try_join!(render_environments(request, &app), may_write(request, &app))?;
 
     let actions = html! {
         a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
@@ -29,12 +34,49 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     };
 
     let page = begin_page(request, &name).lead(render_lead(request, &app)).actions(actions);
+    if shows_history(request) {
+        let changes = history::render_card(request, may_write).await?;
+        return page.command(request.command(format!("app history {name}"))).show(html! { (environments) (changes) });
+    }
+
+    let variables = values::render_card(request, &app, &reply.variables, may_write);
+    let (variables, readers) = futures::try_join!(variables, render_readers(request, &app))?;
     page.command(request.command(format!("app show {name}"))).show(html! {
+        (environments)
         @for note in list_notes(&reply) { (render_note(&ui::capitalise(&note))) }
         (variables)
         (ui::card("Instances with old values", html! {}, render_outdated(&reply)))
         (ui::card("Who can read it", html! {}, readers))
         (ui::card("Run it", html! {}, consumers::render_commands(request, &name)))
+    })
+}
+
+async fn may_write(request: &PageRequest, app: &v1::App) -> Result<bool, Problem> {
+    if app.store_name.is_empty() {
+        return Ok(false);
+    }
+
+    let allowed = request.call(v1::ListAllowedRequest { account: request.account_id(), store: app.store_id.clone() });
+    Ok(allowed.await?.operations.iter().any(|operation| operation == v1::WriteSecretsRequest::OPERATION))
+}
+
+/// Renders a tab for each app of the project. Switching keeps the view.
+async fn render_environments(request: &PageRequest, app: &v1::App) -> Result<Markup, Problem> {
+    let mut project = if app.project.is_empty() { Vec::new() } else { fetch_all(request).await? };
+    project.retain(|other| other.project == app.project);
+    project.sort_by_cached_key(|other| rank_environment(&other.environment));
+
+    let view = if shows_history(request) { "history" } else { "" };
+    Ok(html! {
+        @if project.len() > 1 {
+            nav.switcher aria-label="Environments" {
+                @for other in &project {
+                    a href=(add_query(&url_of(request, other), &[("view", view)]))
+                        aria-current=[(other.consumer == app.consumer).then_some("page")] { (label_in_project(other, &project)) }
+                }
+                a.more href=(add_query(&request.account_url("/apps"), &[("project", &app.project)])) { "Compare" }
+            }
+        }
     })
 }
 
@@ -84,9 +126,9 @@ fn render_delete_dialog(request: &PageRequest, name: &str, store_is_shared: bool
     form.dialog("Delete", "", &format!("Delete {name}?"), text, html! { button.danger { "Delete" } })
 }
 
-fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
+fn render_holders(entries: &[&v1::OutdatedHolder]) -> Markup {
     let rows = html! {
-        @for entry in reply.outdated.iter().take(ROWS as usize) {
+        @for entry in entries.iter().take(ROWS as usize) {
             @let holder = entry.holder.clone().unwrap_or_default();
             tr {
                 td.main.top { span.name { (holder.node) } small { (ui::user_text(&holder.instance)) } }
@@ -96,6 +138,17 @@ fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
             }
         }
     };
+    html! {
+        (ui::table(&["Instance", "Variable", "Holds", "~Last seen"], rows))
+        @if entries.len() > ROWS as usize {
+            div.pager { "The command below lists " (entries.len() - ROWS as usize) " more." }
+        }
+    }
+}
+
+fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
+    let is_certain = |entry: &&v1::OutdatedHolder| entry.holder.as_ref().is_some_and(|holder| holder.certain);
+    let (certain, uncertain): (Vec<_>, Vec<_>) = reply.outdated.iter().partition(is_certain);
 
     html! {
         @for holder in reply.failing.iter().take(ROWS as usize) {
@@ -104,13 +157,16 @@ fn render_outdated(reply: &v1::ShowAppReply) -> Markup {
         @if reply.failing.len() > ROWS as usize {
             div.pager { "The command below lists " (reply.failing.len() - ROWS as usize) " more that are failing." }
         }
-        @if reply.outdated.is_empty() {
+        @if certain.is_empty() {
             div.fields { p.faint { "No instance is known to hold an old value." } }
         } @else {
-            (ui::table(&["Instance", "Variable", "Holds", "~Last seen"], rows))
+            (render_holders(&certain))
         }
-        @if reply.outdated.len() > ROWS as usize {
-            div.pager { "The command below lists " (reply.outdated.len() - ROWS as usize) " more." }
+        @if !uncertain.is_empty() {
+            details.folded {
+                summary { (ui::count(uncertain.len() as u64, "old read")) " by programs that may have exited since" }
+                (render_holders(&uncertain))
+            }
         }
         @if let Some(note) = describe_unreported(reply) { div.fields { (render_note(&ui::capitalise(&note))) } }
     }

@@ -1,4 +1,4 @@
-//! The home page: each project's environments side by side, and then the apps without a project.
+//! The home page, which lists the projects, and the page that shows one project's environments side by side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,25 +7,20 @@ use futures::{StreamExt, TryStreamExt, stream};
 use maud::{Markup, html};
 use wire::v1::{self, VariableStatus};
 
-use super::{begin_page, fetch_all, name_of, render_status, url_of};
+use super::{begin_page, fetch_all, label_in_project, name_of, rank_environment, render_status, url_of};
 use crate::{
     pages::stores,
     problem::Problem,
-    request::{PageRequest, PageResult, ROWS, add_query, encode},
+    request::{PageRequest, PageResult, ROWS, add_query},
     ui::{
         self, Tone,
         frame::{Page, Section},
     },
 };
 
-/// The home page shows this many names of a project. The project's own page shows all.
-const NAMES_SHOWN: usize = 12;
 /// A project's further apps are only linked.
 const COLUMNS_MAX: usize = 8;
 const CONCURRENT_CALLS: usize = 8;
-
-/// The usual order of environments, by how their names begin. Other names come before `prod`.
-const STAGES: [&str; 5] = ["local", "dev", "test", "qa", "stag"];
 
 /// Redirects to the account's apps, or to its secrets if it has no app.
 pub(crate) async fn open(request: &PageRequest) -> PageResult {
@@ -42,27 +37,40 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         return show_project(request, project, apps).await;
     }
 
-    // A project counts as one row of the list, and the projects come first.
-    let total = projects.len() + others.len();
-    let offset = request.row_offset() as usize;
-    let others = others.into_iter().skip(offset.saturating_sub(projects.len()));
-    let mut cards = Vec::new();
-    for (project, apps) in projects.into_iter().skip(offset).take(ROWS as usize) {
-        cards.push(render_summary(request, &project, &Comparison::fetch(request, apps).await?));
-    }
-    let others: Vec<_> = others.take(ROWS as usize - cards.len()).collect();
+    let has_apps = !projects.is_empty() || !others.is_empty();
+    let search = request.query.text("search").to_lowercase();
+    let matches = |app: &v1::App| {
+        [&app.project, &app.environment, &name_of(app)].iter().any(|name| name.to_lowercase().contains(&search))
+    };
+    let groups = projects.into_values().chain(others.into_iter().map(|app| vec![app]));
+    let groups: Vec<_> = groups.filter(|apps| apps.iter().any(matches)).collect();
+    let rows = html! {
+        @for apps in groups.iter().skip(request.row_offset() as usize).take(ROWS as usize) { (render_row(request, apps)) }
+    };
 
     let may_create = request.may::<v1::CreateAppRequest>() && request.may::<v1::SetValuesRequest>();
-    let create = html! { @if may_create { a.button.primary href=(request.account_url("/new-app")) { "Create app" } } };
     let advice = if may_create { "Create one from its .env file." } else { "Ask an Admin to create one." };
+    let actions = html! {
+        form.search role="search" action=(request.path) autocomplete="off" {
+            input type="search" name="search" value=(request.query.text("search")) placeholder="Search projects and apps"
+                aria-label="Search projects and apps";
+        }
+        @if may_create { a.button.primary href=(request.account_url("/new-app")) { "Create app" } }
+    };
 
     let lead = html! { "An app is one program in one environment, with the variables that it gets." };
-    let page = Page::new(request, Section::Apps, "Apps").lead(lead).actions(create);
+    let page = Page::new(request, Section::Apps, "Apps").lead(lead).actions(actions);
     page.command(request.command("app list")).show(html! {
-        @if total == 0 { div.card { (ui::empty("No apps yet", advice, html! {})) } }
-        @for card in cards { (card) }
-        @if !others.is_empty() { (ui::card("Without a project", html! {}, render_list(request, &others))) }
-        @if total > ROWS as usize { div.card { (ui::pager::by_number(request, total as u64)) } }
+        div.card.projects {
+            @if !has_apps {
+                (ui::empty("No apps yet", advice, html! {}))
+            } @else if groups.is_empty() {
+                (ui::empty("Nothing matches", "Try a shorter part of a name.", html! {}))
+            } @else {
+                (ui::table(&["Project", "Environments", "~Variables", ""], rows))
+            }
+            (ui::pager::by_number(request, groups.len() as u64))
+        }
     })
 }
 
@@ -87,54 +95,44 @@ fn group_by_project(mut apps: Vec<v1::App>) -> BTreeMap<String, Vec<v1::App>> {
     projects
 }
 
-fn rank_environment(name: &str) -> usize {
-    let name = name.to_ascii_lowercase();
-    if name.starts_with("prod") {
-        return STAGES.len() + 1;
+/// Renders a project, or an app that has none.
+fn render_row(request: &PageRequest, apps: &[v1::App]) -> Markup {
+    let Some(first) = apps.first() else { return Markup::default() };
+    let title = if first.project.is_empty() { name_of(first) } else { first.project.clone() };
+    let counts = || apps.iter().map(|app| u64::from(app.passed));
+    let [least, most] = [counts().min(), counts().max()].map(Option::unwrap_or_default);
+
+    html! {
+        tr {
+            td.main.top { a.name href=(url_of(request, first)) { (title) } }
+            td {
+                span.chips {
+                    @for app in apps.iter().take(ROWS as usize) { (render_environment(request, app, apps)) }
+                    @if apps.len() > ROWS as usize { span.faint { "and " (apps.len() - ROWS as usize) " more" } }
+                }
+            }
+            td.wide.faint { (ui::number(least)) @if most > least { " to " (ui::number(most)) } }
+            td.buttons {
+                @if apps.len() > 1 {
+                    a.button.small.quiet href=(add_query(&request.account_url("/apps"), &[("project", &title)]))
+                        aria-label={ "Compare " (title) } { "Compare" }
+                }
+            }
+        }
     }
-    STAGES.iter().position(|stage| name.starts_with(stage)).unwrap_or(STAGES.len())
 }
 
-fn render_summary(request: &PageRequest, project: &str, comparison: &Comparison) -> Markup {
-    let names = comparison.list_names();
-    let gaps = names.iter().filter(|name| comparison.has_gap(name)).count();
-    let status = html! {
-        @if gaps > 0 { (ui::badge(Tone::Warn, format!("{} not everywhere", ui::count(gaps as u64, "name")))) }
-    };
-
-    let body = html! {
-        (comparison.render(request, &names[..names.len().min(NAMES_SHOWN)]))
-        @if names.len() > NAMES_SHOWN {
-            div.pager {
-                a href=(add_query(&request.account_url("/apps"), &[("project", project)])) {
-                    "Show all " (ui::count(names.len() as u64, "name"))
-                }
-            }
+fn render_environment(request: &PageRequest, app: &v1::App, project: &[v1::App]) -> Markup {
+    html! {
+        @if !app.project.is_empty() || !app.environment.is_empty() {
+            a.chip href=(url_of(request, app)) title=(name_of(app)) { (label_in_project(app, project)) }
         }
-    };
-    ui::card(project, status, body)
-}
-
-fn render_list(request: &PageRequest, apps: &[v1::App]) -> Markup {
-    let rows = html! {
-        @for app in apps {
-            tr {
-                td.main { a.name href=(url_of(request, app)) { (name_of(app)) } }
-                td.wide { (app.environment) }
-                td { (ui::number(app.passed.into())) }
-                td {
-                    @if app.store_name.is_empty() {
-                        (ui::badge(Tone::Bad, "Store deleted"))
-                    } @else if app.not_passed > 0 {
-                        (ui::badge(Tone::Warn, format!("{} not passed", app.not_passed)))
-                    } @else {
-                        (ui::badge(Tone::Good, "Complete"))
-                    }
-                }
-            }
+        @if app.store_name.is_empty() {
+            (ui::badge(Tone::Bad, "Store deleted"))
+        } @else if app.not_passed > 0 {
+            (ui::badge(Tone::Warn, format!("{} not passed", app.not_passed)))
         }
-    };
-    ui::table(&["App", "~Environment", "Variables", "Status"], rows)
+    }
 }
 
 /// The variables of a project's apps.
@@ -222,10 +220,13 @@ impl Column {
         let Some(variable) = self.variables.get(name) else { return self.render_missing(request, name) };
         let is_own = variable.sources.iter().all(|source| source.store_name == self.app.store_name);
 
-        match variable.status() {
-            VariableStatus::Passed if is_own => ui::badge(Tone::Good, "Set"),
-            VariableStatus::Passed => ui::badge(Tone::Good, "Shared"),
-            status => html! { a.name href=(url_of(request, &self.app)) { (render_status(status)) } },
+        html! {
+            a.name href=(add_query(&url_of(request, &self.app), &[("search", name)])) {
+                @match variable.status() {
+                    VariableStatus::Passed => span.faint { @if is_own { "Own" } @else { "Shared" } },
+                    status => (render_status(status)),
+                }
+            }
         }
     }
 
@@ -238,19 +239,6 @@ impl Column {
         if self.app.store_name.is_empty() || !request.may_within::<v1::CreateSecretsRequest>() {
             return badge;
         }
-        let create = request.account_url(&format!("/stores/{}/new", encode(&self.app.store_name)));
-        html! { a.name href=(add_query(&create, &[("name", name)])) { (badge) } }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn environments_are_ordered_from_development_to_production() {
-        let mut names = ["Production", "eu", "staging", "dev"];
-        names.sort_by_key(|name| rank_environment(name));
-        assert_eq!(names, ["dev", "staging", "eu", "Production"]);
+        html! { a.name href=(add_query(&url_of(request, &self.app), &[("add", name)])) { (badge) } }
     }
 }

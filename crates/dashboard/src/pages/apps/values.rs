@@ -1,39 +1,32 @@
-//! The table of an app's variables. It is also a form that saves several values as one change to the app's store.
-//!
-//! | field | content |
-//! |---|---|
-//! | `secret:ID:VERSION:NAME` | a new value, or nothing to keep the value |
-//! | `plain:ID:VERSION:NAME` | a plain value, which is saved if it differs from the field `old:ID` |
-//! | `override:NAME` | the app's own value for a shared variable, or nothing |
+//! The table of an app's variables. It is also the form of a draft, which [`super::draft`] reads, and which
+//! `assets/editor.js` tracks.
 
 use std::collections::BTreeMap;
 
 use display::apps::{can_be_allowed, explain_status};
 use maud::{Markup, html};
-use wire::{
-    rpc::Rpc,
-    v1::{self, VariableOrigin, VariableStatus},
-};
+use wire::v1::{self, VariableOrigin, VariableStatus};
 
-use super::{make_url, name_of, render_status};
+use super::{draft::shorten_etag, make_url, name_of, render_status, render_views, review};
 use crate::{
-    fields::Fields,
     pages::variables,
     problem::Problem,
-    request::{PageRequest, PageResult, ROWS, encode, finish},
+    request::{PageRequest, ROWS, encode},
     ui::{
         self, Tone,
-        form::{Form, submit},
-        value::{check_is_readable, masked_field, render_override},
+        form::{Form, checkbox},
+        value::{masked_field, render_override},
     },
 };
+
+/// A draft changes at most this many variables. The filter finds further ones on the server.
+const ROWS_MAX: usize = 1000;
 
 /// The plain values on a page, by store and then by name.
 type PlainValues = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
 struct Table<'a> {
     request: &'a PageRequest,
-    app: &'a v1::App,
     plain: PlainValues,
     may_write: bool,
 }
@@ -42,42 +35,50 @@ pub(super) async fn render_card(
     request: &PageRequest,
     app: &v1::App,
     all: &[v1::AppVariable],
+    may_write: bool,
 ) -> Result<Markup, Problem> {
-    let shown: Vec<_> = all.iter().skip(request.row_offset() as usize).take(ROWS as usize).collect();
-    let (plain, may_write) = futures::try_join!(fetch_plain(request, &shown), may_write(request, app))?;
-    let table = Table { request, app, plain, may_write };
+    let is_cut = all.len() > ROWS_MAX;
+    let search = request.query.text("search").to_ascii_uppercase();
+    let shown = all.iter().filter(|variable| !is_cut || variable.name.contains(&search));
+    let shown: Vec<_> = shown.take(ROWS_MAX).collect();
 
+    // Only a cluster below feature level 11 has no etags.
+    let lacks_etag = |source: &v1::VariableSource| !source.secret_id.is_empty() && source.etag.is_empty();
+    let needs_level = may_write && all.iter().flat_map(|variable| &variable.sources).any(lacks_etag);
+    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write: may_write && !needs_level };
     let store_url = |rest| request.account_url(&format!("/stores/{}{rest}", encode(&app.store_name)));
-    let actions = html! {
-        @if may_write {
-            a.button.small href=(store_url("/import")) { "Import" }
-            a.button.small href=(store_url("/new")) { "Add variable" }
-        }
-    };
-    let body = html! {
-        @if all.is_empty() {
-            (ui::empty("No variables", "A program that starts now gets none.", html! {}))
-        } @else {
-            (table.render(&shown))
-        }
-        (ui::pager::by_number(request, all.len() as u64))
-    };
 
     Ok(html! {
         @for variable in all.iter().filter(|variable| variable.status() != VariableStatus::Passed).take(ROWS as usize) {
             (render_problem(request, app, variable))
         }
-        (ui::card("Variables", actions, body))
+        @if needs_level {
+            (ui::callout(Tone::Plain, html! {
+                p { "Drafts need feature level 11. Until then, change values in " a href=(store_url("")) { "the store" } "." }
+            }))
+        }
+        section.card data-editor {
+            div.toolbar {
+                (render_views(request))
+                div.actions {
+                    form.search role="search" action=(request.path) autocomplete="off" data-complete[!is_cut] {
+                        input type="search" name="search" value=(request.query.text("search"))
+                            placeholder="Filter" aria-label="Filter by name";
+                    }
+                    @if may_write { a.button href=(store_url("/import")) { "Import" } }
+                    @if table.may_write { button type="button" data-add { "Add variable" } }
+                }
+            }
+            (table.render(app, &shown))
+            @if is_cut {
+                div.pager {
+                    (ui::number(shown.len() as u64)) " of " (ui::number(all.len() as u64))
+                    " variables. Press Enter in the filter to search all."
+                }
+            }
+        }
+        script type="module" src="/assets/editor.js" {}
     })
-}
-
-async fn may_write(request: &PageRequest, app: &v1::App) -> Result<bool, Problem> {
-    if app.store_name.is_empty() {
-        return Ok(false);
-    }
-
-    let allowed = request.call(v1::ListAllowedRequest { account: request.account_id(), store: app.store_id.clone() });
-    Ok(allowed.await?.operations.iter().any(|operation| operation == v1::SetValuesRequest::OPERATION))
 }
 
 async fn fetch_plain(request: &PageRequest, shown: &[&v1::AppVariable]) -> Result<PlainValues, Problem> {
@@ -90,7 +91,9 @@ async fn fetch_plain(request: &PageRequest, shown: &[&v1::AppVariable]) -> Resul
     for (store, mut ids) in ids {
         ids.sort();
         ids.dedup();
-        plain.insert(store.to_owned(), variables::fetch(request, store, ids).await?);
+        for part in ids.chunks(ROWS as usize) {
+            plain.entry(store.to_owned()).or_default().extend(variables::fetch(request, store, part.to_vec()).await?);
+        }
     }
     Ok(plain)
 }
@@ -119,50 +122,70 @@ fn render_problem(request: &PageRequest, app: &v1::App, variable: &v1::AppVariab
 }
 
 impl Table<'_> {
-    fn render(&self, shown: &[&v1::AppVariable]) -> Markup {
-        let rows = html! {
-            @for variable in shown {
-                tr data-variable=(variable.name) {
-                    td.main.top {
-                        span.name.mono { (variable.name) }
-                        @if variable.status() != VariableStatus::Passed { (render_status(variable.status())) }
-                    }
-                    td.main {
-                        span data-sources { (self.link_sources(&variable.sources)) }
-                        @if variable.sources.iter().all(|source| source.origin() == VariableOrigin::Binding) {
-                            span.faint { " (binding)" }
-                        }
-                        @if !variable.hidden.is_empty() { small { "Hides " (self.link_sources(&variable.hidden)) } }
-                    }
-                    td.editor { (self.render_value(variable)) }
+    fn render(&self, app: &v1::App, shown: &[&v1::AppVariable]) -> Markup {
+        let rows = html! { @for variable in shown { (self.render_row(variable)) } };
+        let table = html! {
+            div.variables { (ui::table(&["Variable", "Value", "~Last change", ""], rows)) }
+            div data-empty hidden[!shown.is_empty()] {
+                @if shown.is_empty() && !self.request.query.has("search") {
+                    (ui::empty("No variables", "A program that starts now gets none.", html! {}))
+                } @else {
+                    (ui::empty("Nothing matches", "Try a shorter part of a name.", html! {}))
                 }
             }
         };
-        let table = ui::table(&["Variable", "Source", "Value"], rows);
         if !self.may_write {
             return table;
         }
 
-        let form = Form::new(self.request.other_url_with(&make_url(self.request, "/values"), &[]), "");
-        form.with("store", &self.app.store_id).wrap(&html! {
+        let form = Form::new(make_url(self.request, "/values"), "").with("store", &app.store_id);
+        form.wrap(&html! {
             (table)
-            footer {
-                (render_override())
-                div.outcome {}
-                div.actions { (submit("Save changes")) span.hint { "All changed values are saved together." } }
+            template { (render_new_row()) }
+            div.bar data-bar hidden {
+                span role="status" { "Nothing is saved before the review." }
+                button.quiet type="button" data-discard { "Discard" }
+                button.primary data-review { "Review" }
             }
+            (review::render_dialog(&format!("Changes to {}", name_of(app)), render_override()))
         })
+    }
+
+    fn render_row(&self, variable: &v1::AppVariable) -> Markup {
+        let source = only_source(variable);
+        let own = source.filter(|source| source.origin() == VariableOrigin::OwnStore);
+        html! {
+            tr data-variable=(variable.name) data-source=[source.map(v1::VariableSource::describe)] {
+                td.main.top {
+                    a.name.mono href=[source.and_then(|source| self.find_url(source))] { (variable.name) }
+                    @if variable.status() != VariableStatus::Passed { (render_status(variable.status())) }
+                    span.badge.warn data-state hidden {}
+                    @if own.is_none() { small { "From " (self.link_sources(&variable.sources)) } }
+                    @if !variable.hidden.is_empty() { small { "Hides " (self.link_sources(&variable.hidden)) } }
+                }
+                td.editor { (self.render_value(variable)) }
+                td.wide.last {
+                    @if let Some(source) = source.filter(|source| source.written_ms > 0) {
+                        (ui::when(source.written_ms)) small { (ui::principal(&source.author)) }
+                    }
+                }
+                td.buttons {
+                    @if self.may_write { (render_buttons(&variable.name, own)) }
+                }
+            }
+        }
+    }
+
+    fn find_url(&self, source: &v1::VariableSource) -> Option<String> {
+        (!source.secret_id.is_empty()).then(|| self.request.url_of_secret(&source.store_name, &source.secret_name))
     }
 
     fn link_sources(&self, sources: &[v1::VariableSource]) -> Markup {
         html! {
             @for (index, source) in sources.iter().enumerate() {
                 @if index > 0 { ", " }
-                @if source.secret_id.is_empty() {
-                    (source.describe())
-                } @else {
-                    a href=(self.request.url_of_secret(&source.store_name, &source.secret_name)) { (source.describe()) }
-                }
+                a href=[self.find_url(source)] { (source.describe()) }
+                @if source.origin() == VariableOrigin::Binding { " (binding)" }
             }
         }
     }
@@ -171,119 +194,63 @@ impl Table<'_> {
         let name = &variable.name;
         let source = only_source(variable);
         let value = source.and_then(|source| self.plain.get(&source.store_name)?.get(&source.secret_name));
-
-        if let Some(source) = source
-            && source.origin() == VariableOrigin::OwnStore
-            && self.may_write
-        {
-            return render_editor(name, source, value);
-        }
-
-        let can_override = self.may_write
-            && variable.status() != VariableStatus::Withheld
+        let can_override = variable.status() != VariableStatus::Withheld
             && variable.sources.iter().all(|source| source.origin() == VariableOrigin::SharedStore);
-        html! {
-            @if let Some(value) = value {
-                (variables::render_short(value))
-            } @else if !can_override && source.is_some() {
-                span.faint { "Secret" }
+
+        match source.filter(|source| source.origin() == VariableOrigin::OwnStore) {
+            Some(own) if self.may_write => {
+                let key = format!("{}:{}", shorten_etag(own), own.secret_name);
+                render_field(&format!("New value of {name}"), &key, value, "Secret. Type to replace")
             }
-            @if can_override {
-                (masked_field(&format!("Override {name}"), &format!("override:{name}"), "Override for this app", 1, false))
+            None if self.may_write && can_override => {
+                render_field(&format!("Override {name}"), &format!(":{name}"), value, "Secret. Type to override")
             }
+            _ => html! {
+                @if let Some(value) = value {
+                    (variables::render_short(value))
+                } @else if source.is_some() {
+                    span.faint { "Secret" }
+                }
+            },
         }
     }
 }
 
-fn render_editor(name: &str, source: &v1::VariableSource, plain: Option<&Vec<u8>>) -> Markup {
-    let key = format!("{}:{}:{}", source.secret_id, source.version, source.secret_name);
-    let label = format!("New value of {name}");
-    let Some(value) = plain else { return masked_field(&label, &format!("secret:{key}"), "Unchanged", 1, false) };
-
-    let text = String::from_utf8_lossy(value);
+fn render_field(label: &str, key: &str, plain: Option<&Vec<u8>>, placeholder: &str) -> Markup {
+    let Some(value) = plain else { return masked_field(label, &format!("secret:{key}"), placeholder, 1, false) };
     html! {
         div.field {
             // A browser drops a line break that directly follows the start tag.
             textarea name={ "plain:" (key) } rows="1" aria-label=(label) placeholder="Empty" spellcheck="false"
-                autocapitalize="off" { "\n" (text) }
-            input type="hidden" name={ "old:" (source.secret_id) } value=(text);
+                autocapitalize="off" { "\n" (String::from_utf8_lossy(value)) }
+            div.hint { span data-size {} button.small.quiet type="button" data-trim hidden { "Remove it" } }
         }
     }
 }
 
-/// The values that a user has changed.
-#[derive(Default)]
-struct Edits {
-    values: Vec<v1::NewValue>,
-    create: Vec<v1::NewSecret>,
-    plain: Vec<String>,
+fn render_buttons(name: &str, own: Option<&v1::VariableSource>) -> Markup {
+    html! {
+        @if let Some(own) = own {
+            input type="hidden" name={ "delete:" (shorten_etag(own)) ":" (own.secret_name) } value="yes" disabled;
+            button.small.quiet type="button" data-delete aria-label={ "Delete " (name) } { "Delete" }
+        }
+        button.small.quiet type="button" data-undo aria-label={ "Undo the change to " (name) } hidden { "Undo" }
+    }
 }
 
-impl Edits {
-    fn read(form: &Fields) -> Result<Self, Problem> {
-        let mut edits = Self::default();
-        for field in form.names() {
-            match field.split(':').collect::<Vec<_>>()[..] {
-                ["secret", id, version, name] if form.has(field) => edits.replace(form, field, id, version, name)?,
-                ["plain", id, version, name] if form.lines(field) != form.lines(&format!("old:{id}")) => {
-                    edits.replace(form, field, id, version, name)?;
-                    edits.plain.push(name.to_owned());
-                }
-                ["override", name] if form.has(field) => {
-                    let value = read_value(form, field, name)?;
-                    edits.create.push(v1::NewSecret { name: name.to_owned(), value, ..Default::default() });
-                }
-                _ => {}
+/// The script replaces the `#` in each field's name with a number.
+fn render_new_row() -> Markup {
+    html! {
+        tr data-new {
+            td.main.top {
+                input.mono type="text" name="name:#" aria-label="Name of the new variable" placeholder="NAME"
+                    spellcheck="false" autocapitalize="off" data-1p-ignore;
             }
+            td.editor { (masked_field("Value of the new variable", "value:#", "Value", 1, false)) }
+            td.last title="Anyone with a role in the store can read a plain value." {
+                (checkbox("Plain", "is_plain:#", "yes", false))
+            }
+            td.buttons { button.small.quiet type="button" data-undo aria-label="Undo this addition" { "Undo" } }
         }
-        Ok(edits)
     }
-
-    fn replace(&mut self, form: &Fields, field: &str, id: &str, version: &str, name: &str) -> Result<(), Problem> {
-        let version = version.parse().map_err(|_| Problem::invalid("", "The form data is invalid."))?;
-        self.values.push(v1::NewValue {
-            secret: id.to_owned(),
-            value: read_value(form, field, name)?,
-            expect_version: Some(version),
-            allow_empty: true,
-            ..Default::default()
-        });
-        Ok(())
-    }
-}
-
-fn read_value(form: &Fields, field: &str, name: &str) -> Result<Vec<u8>, Problem> {
-    let value = form.lines(field);
-    check_is_readable(form, &value).map_err(|problem| problem.after(&format!("{}:", types::escape_invisible(name))))?;
-    Ok(value)
-}
-
-pub(crate) async fn save(request: &PageRequest) -> PageResult {
-    let Edits { values, create, plain } = Edits::read(&request.form)?;
-    if values.is_empty() && create.is_empty() {
-        return Err(Problem::invalid("", "No value was changed."));
-    }
-
-    let message = v1::SetValuesRequest {
-        store: Some(request.store_named(&request.form.text("store"))),
-        values,
-        create,
-        request_id: request.form.request_id(),
-        ..Default::default()
-    };
-    let written = if plain.is_empty() {
-        request.api.call(message).await
-    } else {
-        request.api.call(message.with_plain(plain)).await
-    };
-
-    let reply = written.map_err(|error| {
-        if error.reason.ends_with("version_not_expected") {
-            Problem::from(error).after("Nothing was saved, because a value has changed since you opened this page.")
-        } else {
-            Problem::from(error)
-        }
-    })?;
-    let notice = if reply.rollout.is_some() { "staged" } else { "saved" };
-    finish(&request.other_url_with(&make_url(request, ""), &[]), notice, reply.receipt)
 }

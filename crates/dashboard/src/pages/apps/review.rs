@@ -1,0 +1,130 @@
+//! Shows the plan of a change in a dialog, and handles its confirmation.
+
+use display::changes::{REWRITE_NOTE, count_changes, describe_side, list_remarks, name_action, name_secret};
+use maud::{Markup, html};
+use wire::{
+    PublicError,
+    v1::{self, ChangeAction},
+};
+
+use crate::{
+    problem::Problem,
+    request::{PageRequest, PageResult},
+    ui::{self, Tone, form::make_id, frame::show_outcome},
+};
+
+const CHARACTERS_SHOWN: usize = 200;
+
+/// Renders the dialog in which a form's outcome appears.
+pub(super) fn render_dialog(title: &str, fields: Markup) -> Markup {
+    let id = make_id();
+    html! {
+        dialog.review id=(id) aria-label=(title) {
+            header { h2 { (title) } button.quiet type="button" commandfor=(id) command="close" { "Back" } }
+            div.fields { div.outcome {} (fields) }
+        }
+    }
+}
+
+/// Renders a plan, the warnings of its dry run, and the button that carries it out.
+pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[Markup], verb: &str) -> Markup {
+    let count = count_changes(plan);
+    let is_rewriting = plan.changes.iter().any(|row| row.action() == ChangeAction::Rewritten);
+    html! {
+        div.preview data-preview {
+            @if !conflicts.is_empty() {
+                (ui::callout(Tone::Bad, html! {
+                    p { "Saving would overwrite what you have not seen:" }
+                    ul { @for conflict in conflicts { li { (conflict) } } }
+                }))
+            }
+            @for warning in request.api.take_warnings() {
+                (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) "." } }))
+            }
+            div.inset { (render_rows(&plan.changes)) }
+            @if is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }
+            @if count == 0 {
+                p { "Nothing would change." }
+            } @else if conflicts.is_empty() {
+                (render_confirm(&plan.base, "primary", &format!("{verb} {}", ui::count(count as u64, "change"))))
+            } @else {
+                (render_confirm(&plan.base, "danger", "Overwrite and save"))
+            }
+        }
+    }
+}
+
+fn render_confirm(base: &str, class: &str, label: &str) -> Markup {
+    html! { div.confirm { button class=(class) type="button" data-confirm name="base" value=(base) { (label) } } }
+}
+
+pub(super) fn render_rows(rows: &[v1::SecretChange]) -> Markup {
+    let rows = html! {
+        @for row in rows {
+            tr {
+                td.main.top { span.name.mono { (name_secret(row)) } }
+                td { (render_action(row.action())) }
+                td.main { (render_sides(row)) }
+            }
+        }
+    };
+    html! { div.changes { (ui::table(&["Variable", "Change", "Value"], rows)) } }
+}
+
+fn render_action(action: ChangeAction) -> Markup {
+    let tone = match action {
+        ChangeAction::Added => Tone::Good,
+        ChangeAction::Removed => Tone::Bad,
+        ChangeAction::Changed | ChangeAction::Rewritten | ChangeAction::Set => Tone::Warn,
+        ChangeAction::Unchanged | ChangeAction::Unspecified => Tone::Plain,
+    };
+    ui::badge(tone, ui::capitalise(name_action(action)))
+}
+
+fn render_sides(row: &v1::SecretChange) -> Markup {
+    let old = describe_side(row.old_version, row.old_value.as_deref(), CHARACTERS_SHOWN);
+    let old = if row.old_version == row.new_version { None } else { old };
+    let new = describe_side(row.new_version, row.new_value.as_deref(), CHARACTERS_SHOWN);
+    let remarks = list_remarks(row);
+    html! {
+        @if let Some(old) = &old { del { code { (old) } } }
+        @if old.is_some() && new.is_some() { span.faint { " → " } }
+        @if let Some(new) = &new { code { (new) } }
+        @if !remarks.is_empty() { small { (ui::capitalise(&remarks.join(", "))) } }
+    }
+}
+
+/// Returns `None` if the form asks for a review.
+pub(super) fn read_confirmed_base(request: &PageRequest) -> Option<String> {
+    display::non_empty(request.form.text("base"))
+}
+
+pub(super) fn show(request: &PageRequest, outcome: Markup) -> PageResult {
+    show_outcome(request, "Review", outcome)
+}
+
+/// Responds to a confirmed plan. If its base has moved, the response has a new review.
+pub(super) async fn conclude<R>(
+    request: &PageRequest,
+    result: Result<R, PublicError>,
+    review_again: impl Future<Output = Result<Markup, Problem>>,
+    on_success: impl FnOnce(R) -> PageResult,
+) -> PageResult {
+    // The review has shown these.
+    request.api.take_warnings();
+
+    match result {
+        Ok(reply) => on_success(reply),
+        Err(error) if error.reason == "plan_outdated" => {
+            let message = "Nothing was saved, because a variable has changed during your review. Review it again.";
+            show(request, html! { (Problem::new(error.kind, message).render()) (review_again.await?) })
+        }
+        Err(error) => {
+            let problem = Problem::from(error);
+            let retry = html! {
+                @if problem.is_undecided() { (render_confirm(&request.form.text("base"), "primary", "Try again")) }
+            };
+            Err(problem.with_offer(retry))
+        }
+    }
+}
