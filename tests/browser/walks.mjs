@@ -1,6 +1,7 @@
 // Does in Chromium what people do at the dashboard: `node walks.mjs WALK LINK`. The exit code is 0 if all goes as they expect.
 // `tests/tests/clients/dashboard.rs` starts the cluster, puts the values into the current folder, and reads them back at an edge.
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 
@@ -294,11 +295,11 @@ async function provider() {
  * Checks the page in both widths, and saves pictures of it.
  * @param {string} name
  */
-async function inspect(name) {
+async function inspect(name, fullPage = true) {
     assert(!(await page.content()).includes(process.env.MARKER ?? ""), `${name} shows a secret`);
     for (const width of [390, 1280]) {
         await page.setViewportSize({ width, height: 800 });
-        await page.screenshot({ path: join(process.env.PICTURES ?? ".", `${name}.${width}.png`), fullPage: true });
+        await page.screenshot({ path: join(process.env.PICTURES ?? ".", `${name}.${width}.png`), fullPage });
         await checkAccessibility();
         if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth)) problems.push(`${name} is wider than ${width}`);
     }
@@ -353,10 +354,11 @@ async function dailyWork() {
     await see("client_max_body_size");
     problems.push(...problems.splice(0).filter((problem) => !problem.includes("status of 413")));
 
-    await follow(link("Apps"), link("staging shop-staging"));
+    await follow(link("Apps"), link("staging"));
     await field("New value of TOKEN_0").fill(`${process.env.MARKER}-edited`);
     await field("New value of PORT").fill("9090");
-    await follow(button("Save changes"));
+    await button("Review 2 changes").click();
+    await follow(button("Save 2 changes"));
     await see("Changes saved.");
     assert.equal(await field("New value of PORT").inputValue(), "9090");
 
@@ -392,7 +394,92 @@ async function dailyWork() {
     await see("No secrets yet");
 }
 
-const walks = { guide: [keyboard, mouse], values: [values, clipboard, marker], provider: [provider], environments: [environments, dailyWork] };
+/**
+ * Runs a command as a colleague, and returns what it prints.
+ * @param {string} line
+ */
+function runAsColleague(line, input = "") {
+    return execFileSync(process.env.CINNABAR_BINARY ?? "", line.split(" "), { input, stdio: "pipe" }).toString();
+}
+
+/** @param {string} name */
+async function inspectBothThemes(name) {
+    for (const colorScheme of /** @type {const} */ (["dark", "light"])) {
+        await page.emulateMedia({ colorScheme });
+        await inspect(`${name}.${colorScheme}`, false);
+    }
+}
+
+async function draft() {
+    await signIn(page, signInLink);
+    await follow(accounts, link("shop"));
+    await inspectBothThemes("home");
+    await follow(link("dev"));
+    await inspectBothThemes("three");
+
+    await field("New value of DB").fill("from-browser");
+    await button("Delete OLD").click();
+    await button("Add variable").click();
+    await page.keyboard.type("FLAG\non");
+    await page.getByRole("checkbox", { name: "Plain" }).check();
+    await field("New value of HOST").fill("db2.internal");
+    await inspectBothThemes("draft");
+
+    // Leaving asks first, and the draft is nowhere but in the page.
+    const prompted = page.waitForEvent("dialog").then((dialog) => dialog.dismiss());
+    await Promise.all([prompted, link("History").click({ noWaitAfter: true })]);
+    assert.equal(await page.evaluate(() => localStorage.length + sessionStorage.length), 0);
+
+    // Enter opens the review, and adds no line break.
+    await field("New value of HOST").press("Enter");
+    await see('"db2.internal"');
+    await inspectBothThemes("review");
+}
+
+async function twoEditors() {
+    runAsColleague("secret import shop-dev - --update", "DB=from-cli\nOTHER=from-cli\n");
+    await button("Save 4 changes").click();
+    await see(/DB has changed since you opened this page.* by ben/);
+    await inspectBothThemes("conflict");
+
+    await button("Back").click();
+    assert.equal(await field("New value of DB").inputValue(), "from-browser");
+    await button("Undo the change to DB").click();
+    await button("Review 3 changes").click();
+    await follow(button("Save 3 changes"));
+
+    // The colleague's export is older than the change in the browser.
+    const importExport = () => runAsColleague("secret import shop-dev export.env --update --plain HOST");
+    assert.throws(importExport, /changed since the file was exported: .*HOST/);
+
+    await field("New value of DB").fill("mistake");
+    await button("Review 1 change").click();
+    await follow(button("Save 1 change"), link("History"));
+    await inspectBothThemes("history");
+    await page.getByRole("button", { name: /^Roll back / }).first().click();
+    await follow(button("Revert 1 change"));
+    await see("Rolled back.");
+}
+
+async function manyVariables() {
+    await follow(link("prod"), link("Variables"));
+    await field("New value of TOKEN_299").fill("edited");
+    await inspectBothThemes("many");
+
+    // A filter does not hide a row of the draft.
+    await field("Filter by name").fill("token_15");
+    assert.equal(await page.locator("[data-variable]:visible").count(), 12);
+    await button("Review 1 change").click();
+    await follow(button("Save 1 change"));
+}
+
+const walks = {
+    guide: [keyboard, mouse],
+    values: [values, clipboard, marker],
+    provider: [provider],
+    environments: [environments, dailyWork],
+    editor: [draft, twoEditors, manyVariables],
+};
 
 try {
     for (const part of walks[/** @type {keyof typeof walks} */ (walk)] ?? assert.fail("there is no such walk")) await part();

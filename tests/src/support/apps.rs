@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use crate::{
     canary::random_alphanumeric,
     clients::Pages,
-    process::{Fleet, FleetOptions, Run, Server, until},
+    process::{Cli, Fleet, FleetOptions, Run, Server, until},
 };
 
 pub const EDGE: &str = "edge-1";
@@ -28,6 +28,25 @@ pub struct AppCluster<F = Fleet> {
 
 /// An account in a cluster that other tests use at the same time. The last of them stops it and searches for leaks.
 pub type SharedCluster = AppCluster<Arc<Fleet>>;
+
+/// A member of an account, with a command line of their own.
+pub struct Person {
+    cli: Cli,
+    pub config: PathBuf,
+}
+
+impl Person {
+    /// See [`AppCluster::expect`].
+    pub async fn expect(&self, code: i32, stdin: &str, line: &str) -> String {
+        let run = self.cli.pipe(stdin.as_bytes(), &Vec::from_iter(line.split_whitespace())).await;
+        assert_eq!(run.code, code, "{line}: {run:?}");
+        run.stdout + &run.stderr
+    }
+
+    pub async fn ok(&self, line: &str) -> String {
+        self.expect(0, "", line).await
+    }
+}
 
 /// Without proxies, the cluster has no task on the runtime of the test that started it.
 async fn start_fleet() -> Fleet {
@@ -115,6 +134,26 @@ impl<F: Borrow<Fleet>> AppCluster<F> {
         let file = self.token_file(consumer);
         fs::write(&file, created["token"].as_str().unwrap()).unwrap();
         fs::set_permissions(file, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+
+    /// Creates a member, whose token may use read grants. A role is for the account, or is written as `ROLE/STORE`.
+    pub async fn add_person(&self, name: &str, roles: &[&str]) -> Person {
+        for role in roles {
+            let (role, store) = role.split_at(role.find('/').unwrap_or(role.len()));
+            self.ok(&format!("role grant {name} {role}@{}{store}", self.account)).await;
+        }
+        let created = self.json(&format!("token create --member {name} --use-read-grants")).await;
+
+        let fleet = self.fleet.borrow();
+        let ca = self.dir.join("ca.pem");
+        fs::write(&ca, fleet.credentials().0).unwrap();
+        let config = self.dir.join(format!("{name}.toml"));
+        let person = Person { cli: Cli::new(&self.dir, &config), config };
+
+        let address = fleet.address("control-1");
+        let add = format!("-a {} context add {name} --control {address} --ca {}", self.account, ca.display());
+        person.expect(0, created["token"].as_str().unwrap(), &add).await;
+        person
     }
 
     pub fn token_file(&self, consumer: &str) -> PathBuf {

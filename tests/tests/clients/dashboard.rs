@@ -6,8 +6,9 @@ use std::fs;
 use tests::{
     canary::{Needle, Search, format_leaks, random_alphanumeric},
     clients::{Daemon, Programs, Provider, create_certificate},
-    process::{CONSUMER, Fleet, FleetOptions, Ports, consumer_ref},
+    process::{CONSUMER, Fleet, FleetOptions, Ports, binary, consumer_ref},
     support::{
+        apps::AppCluster,
         dashboard::{WORKER, fetch_newest, start},
         manual::find_block,
     },
@@ -160,4 +161,31 @@ async fn heavy_dashboard_works_behind_nginx() {
             (33, true, true)
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_dashboard_and_cli_edit_one_app_and_neither_loses_a_change() {
+    let cluster = AppCluster::start().await;
+    let marker = random_alphanumeric(24);
+    let few = format!("DB={marker}\nHOST=db1.internal\nOLD={marker}\n");
+    let many: String = (0..300).map(|number| format!("TOKEN_{number}={marker}\n")).collect();
+    cluster.create_app("shop-dev", &few, "--project shop --environment dev --plain HOST").await;
+    cluster.create_app("shop-prod", &many, "--project shop --environment prod").await;
+    let colleague = cluster.add_person("ben", &["admin"]).await;
+
+    let programs = browser_programs(&cluster.fleet).with(&[
+        ("MARKER", &marker),
+        ("PICTURES", concat!(env!("CARGO_TARGET_TMPDIR"), "/pictures")),
+        ("CINNABAR_BINARY", binary().to_str().unwrap()),
+        ("CINNABAR_CONFIG", colleague.config.to_str().unwrap()),
+    ]);
+    let export = cluster.pipe("", &format!("app export shop-dev {}", cluster.as_reader("shop-dev"))).await.stdout;
+    fs::write(programs.home().join("export.env"), export).unwrap();
+    run_walkthrough(&cluster.fleet, &programs, "editor").await;
+
+    // This waits for the edge.
+    cluster.create_token("shop-dev").await;
+    let printed = cluster.print_variables("shop-dev", "", "DB OTHER HOST FLAG OLD").await.stdout;
+    assert_eq!(printed, "from-cli\nfrom-cli\ndb2.internal\non\n");
+    assert_eq!(cluster.print_variables("shop-prod", "", "TOKEN_299").await.stdout, "edited\n");
 }

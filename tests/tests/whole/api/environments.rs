@@ -146,7 +146,7 @@ async fn copying_a_secret_requires_access_to_both_stores() {
     assert!(exposed.contains("COPIED") && !exposed.contains("NATIVE"), "{exposed}");
     assert_eq!(
         succeed(fleet, "", "store compare default staging europe").await[1],
-        serde_json::json!({"name": "DB", "present": [true, true, false]})
+        serde_json::json!({"name": "DB", "present": [true, true, false], "shared": [false, false, false]})
     );
 
     succeed(fleet, "value", "secret create default/KEY").await;

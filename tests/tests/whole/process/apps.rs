@@ -1,9 +1,12 @@
 //! What is put into an app reaches its program, or the command says why not.
 
 mod agreement;
+mod changes;
 mod dashboard;
 mod evidence;
 mod failing;
+mod ingredients;
+mod promotion;
 
 use serde_json::json;
 use tests::{

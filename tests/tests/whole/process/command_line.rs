@@ -112,7 +112,7 @@ async fn check_usage(cli: &Cli) {
     let expected = serde_json::json!([{
         "consumer": "worker/web", "binding": "default", "secret": "FRESH", "via": "store binding",
         "allowed": false, "missing_scope": "workers", "last_read": null, "last_read_unknown": false,
-        "edges": [], "edges_incomplete": false
+        "edges": [], "edges_incomplete": false, "hidden": false
     }]);
     assert_eq!(rows, expected);
 

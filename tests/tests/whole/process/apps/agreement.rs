@@ -74,11 +74,11 @@ async fn read_page(cluster: &SharedCluster, pages: &Pages, app: &str) -> (Source
 
     for row in page.split("data-variable=\"").skip(1).map(|rest| rest.split("</tr>").next().unwrap()) {
         let name = row.split('"').next().unwrap().to_owned();
-        let link = row.split_once("data-sources").unwrap().1.split_once("</a>").unwrap().0;
         if row.contains(">Conflict<") {
             conflicts.insert(name);
         } else if !row.contains(">Withheld<") {
-            passed.insert(name, link.rsplit('>').next().unwrap().to_owned());
+            let source = row.split_once("data-source=\"").unwrap().1.split('"').next().unwrap();
+            passed.insert(name, source.to_owned());
         }
     }
     (passed, conflicts)

@@ -13,7 +13,7 @@ fn find_field(page: &str, variable: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn home_page_marks_the_names_that_an_environment_lacks() {
+async fn project_page_marks_the_names_that_an_environment_lacks() {
     let cluster = SharedCluster::join().await;
     let pages = cluster.sign_in().await;
     cluster.create_app("shop-dev", "DB=dev-value\nDEBUG=1\n", "--project shop --environment dev").await;
@@ -33,47 +33,69 @@ async fn home_page_marks_the_names_that_an_environment_lacks() {
 
     assert!(pages.get(&account_path(&cluster, "")).await.header("location").unwrap().ends_with("/apps"));
     let home = pages.get(&account_path(&cluster, "/apps")).await.text();
-    assert_contains(&home, &["/stores/shop-prod/new?name=DEBUG", "/stores/shop-dev/new?name=NODE_OPTIONS"]);
-    assert_eq!(home.matches(">Missing<").count(), 2);
-    assert!(!home.contains("-value"));
+    assert_contains(&home, &["/apps/worker/shop-dev", "/apps/worker/shop-prod", "?project=shop"]);
+    assert_contains(&pages.get(&account_path(&cluster, "/apps?search=blog")).await.text(), &["Nothing matches"]);
+
+    let project = pages.get(&account_path(&cluster, "/apps?project=shop")).await.text();
+    assert_contains(&project, &["/shop-prod?add=DEBUG", "/shop-dev?add=NODE_OPTIONS"]);
+    assert_eq!(project.matches(">Missing<").count(), 2);
+    assert!(!project.contains("-value"));
+}
+
+/// Finds the base in the button that confirms a review.
+fn find_base(review: &str) -> String {
+    review.split_once("name=\"base\" value=\"").unwrap().1.split('"').next().unwrap().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edited_values_are_saved_together_or_not_at_all() {
+async fn draft_is_reviewed_and_saved_whole_or_not_at_all() {
     let cluster = SharedCluster::join().await;
     let pages = cluster.sign_in().await;
-    cluster.create_app("shop", "DB=old-value\nKEPT=kept-value\nPORT=80\nHOST=db\n", "--plain PORT,HOST").await;
+    cluster.create_app("shop", "DB=old-value\nKEPT=kept-value\nPORT=80\nGONE=x\n", "--plain PORT").await;
     cluster.create_store("shared", "COMMON=shared-value\n").await;
     cluster.ok("bind shop --store shared").await;
 
     let path = account_path(&cluster, "/apps/worker/shop");
-    let submit = async |page: &str| {
-        let [db, kept, port, host, common] =
-            ["DB", "KEPT", "PORT", "HOST", "COMMON"].map(|name| find_field(page, name));
-        let [old_port, old_host] = [&port, &host].map(|field| format!("old:{}", field.split(':').nth(1).unwrap()));
-        let form = [
-            ("store", "shop"),
-            (db.as_str(), "new"),
-            (&kept, ""),
-            (&port, "8080"),
-            (&old_port, "80"),
-            (&host, "db"),
-            (&old_host, "db"),
-            (&common, "own"),
-        ];
-        pages.post(&format!("{path}/values"), &form).await
+    let page = pages.get(&path).await.text();
+    assert!(!page.contains("-value<"), "the page shows a secret");
+    let [db, port, common, gone] = ["DB", "PORT", "COMMON", "GONE"].map(|name| find_field(&page, name));
+    let gone = gone.replace("secret:", "delete:");
+    let submit = async |base: &str| {
+        let edits = [(db.as_str(), "new"), (&port, "8080"), (&common, "own"), (&gone, "yes")];
+        let others = [("store", "shop"), ("name:1", "ADDED"), ("value:1", "added"), ("base", base)];
+        pages.post(&format!("{path}/values"), &[edits, others].concat()).await
     };
-    let names = "DB KEPT PORT COMMON";
+    let names = "DB KEPT PORT COMMON GONE ADDED";
 
-    let stale = pages.get(&path).await.text();
-    assert!(!stale.contains("-value<"), "the page shows a secret");
+    let review = submit("").await.text();
+    assert_contains(
+        &review,
+        &["Save 5 changes", "shop will get COMMON from shop/COMMON instead of", "&quot;8080&quot;"],
+    );
+
     cluster.expect(0, "other", "secret set shop/DB --wait").await;
-    assert_contains(&submit(&stale).await.text(), &["Nothing was saved"]);
-    assert_eq!(cluster.print_variables("shop", "", names).await.stdout, "other\nkept-value\n80\nshared-value\n");
+    let review = submit(&find_base(&review)).await.text();
+    assert_contains(&review, &["Nothing was saved", "has changed since you opened this page", "Overwrite and save"]);
+    assert_eq!(cluster.print_variables("shop", "", names).await.stdout, "other\nkept-value\n80\nshared-value\nx\n");
 
-    let saved = submit(&pages.get(&path).await.text()).await;
-    assert_contains(&saved.text(), &["The change is saved", "shop will get COMMON from shop/COMMON instead of"]);
+    assert_eq!(submit(&find_base(&review)).await.status, 303);
     cluster.create_token("shop").await;
-    assert_eq!(cluster.print_variables("shop", "", names).await.stdout, "new\nkept-value\n8080\nown\n");
-    assert_eq!(cluster.json("secret show shop/HOST").await["version"], 1);
+    assert_eq!(cluster.print_variables("shop", "", names).await.stdout, "new\nkept-value\n8080\nown\nadded\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pasted_export_changes_nothing_and_names_what_it_would_undo() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "DB=old\n", "").await;
+    cluster.create_store("shared", "COMMON=shared\n").await;
+    cluster.ok("bind shop --store shared --wait").await;
+
+    let export = cluster.pipe("", &format!("app export shop {}", cluster.as_reader("shop"))).await.stdout;
+    let form = [("value", export.as_str()), ("update", "yes")];
+    let preview = async || pages.post(&account_path(&cluster, "/stores/shop/import"), &form).await.text();
+    assert_contains(&preview().await, &["Nothing would change"]);
+
+    cluster.expect(0, "rotated", "secret set shop/DB").await;
+    assert_contains(&preview().await, &["the import would undo that: DB."]);
 }

@@ -111,3 +111,17 @@ async fn recovery_key_opens_a_backup_whose_keys_are_gone() {
     fixture.recover(0, "pay old/a.cbsnap --recovery-key-file ~/one/recovery.key --yes").await;
     assert_eq!(fixture.count_secrets("pay").await, 1100);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovered_value_keeps_its_link_to_an_old_password() {
+    let fixture = Fixture::with_cluster().await;
+    fs::write(fixture.at(".env"), "PW=old\nURL=u:${PW}@db\n").unwrap();
+    fixture.run(0, "app create shop --from ~/.env --references expand").await;
+    fixture.until_saved("one/backups").await;
+    fixture.run(0, "backup save ~/one/backups/a.cbsnap").await;
+
+    fs::write(fixture.at(".env"), "PW=new\nURL=u:${PW}@db\n").unwrap();
+    fixture.run(0, "secret import shop ~/.env --update --references expand").await;
+    fixture.recover(0, "shop/URL a.cbsnap --yes").await;
+    assert!(fixture.run(0, "app show shop").await.contains("shop/URL still contains version 1 of shop/PW"));
+}
