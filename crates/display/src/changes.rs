@@ -30,13 +30,25 @@ pub fn count_changes(plan: &v1::ChangePlan) -> usize {
     plan.changes.iter().filter(|row| row.action() != ChangeAction::Unchanged).count()
 }
 
-/// Describes one side of a change: a plain value in quotes, or else its version. Returns `None` if there is no secret.
-pub fn describe_side(version: u64, value: Option<&[u8]>, characters_max: usize) -> Option<String> {
-    let Some(value) = value else { return (version > 0).then(|| format!("v{version}")) };
-    let text = String::from_utf8_lossy(value);
-    let shown: String = text.chars().take(characters_max).collect();
-    let more = if shown.len() < text.len() { "…" } else { "" };
-    Some(format!("\"{}{more}\"", escape_invisible(&shown)))
+/// Describes a row before and after: a plain value in quotes, or else its version. A side is `None` if there is no
+/// secret. Long values begin shortly before their first difference.
+pub fn describe_sides(row: &v1::SecretChange, characters_max: usize) -> [Option<String>; 2] {
+    let [old, new] = [&row.old_value, &row.new_value].map(|value| value.as_deref().map(String::from_utf8_lossy));
+    let common = match (&old, &new) {
+        (Some(old), Some(new)) if old != new => {
+            old.chars().zip(new.chars()).take_while(|(old, new)| old == new).count()
+        }
+        _ => 0,
+    };
+    let skipped = if common < characters_max { 0 } else { common - characters_max / 2 };
+
+    [(row.old_version, old), (row.new_version, new)].map(|(version, text)| {
+        let Some(text) = text else { return (version > 0).then(|| format!("v{version}")) };
+        let shown: String = text.chars().skip(skipped).take(characters_max).collect();
+        let [start, end] =
+            [skipped > 0, text.chars().count() > skipped + characters_max].map(|is_cut| if is_cut { "…" } else { "" });
+        Some(format!("\"{start}{}{end}\"", escape_invisible(&shown)))
+    })
 }
 
 /// Lists what a row's versions and values do not show.
@@ -76,4 +88,16 @@ pub fn describe_cause(change: &v1::AppChange) -> String {
         return cause;
     }
     format!("{cause} in the store {}", change.shared_store).trim_start().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_values_show_their_first_difference() {
+        let [old_value, new_value] = ["0123456789A", "0123456789BCDEF"].map(|value| Some(value.into()));
+        let row = v1::SecretChange { old_value, new_value, ..Default::default() };
+        assert_eq!(describe_sides(&row, 4).map(Option::unwrap), ["\"…89A\"", "\"…89BC…\""]);
+    }
 }

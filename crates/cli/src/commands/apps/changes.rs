@@ -4,7 +4,7 @@ use cli_core::{AppRollback, Failure, Output, ReviewArgs, Session};
 use client::Client;
 use display::{
     changes::{
-        REWRITE_NOTE, count_changes, describe_author, describe_cause, describe_side, list_remarks, name_action,
+        REWRITE_NOTE, count_changes, describe_author, describe_cause, describe_sides, list_remarks, name_action,
         name_secret,
     },
     format_position, format_time, non_empty,
@@ -140,9 +140,7 @@ fn print_change(out: Output, change: &v1::AppChange) -> Result<(), Failure> {
 fn print_variables(out: Output, rows: &[v1::SecretChange]) -> Result<(), Failure> {
     let width = rows.iter().map(|row| name_secret(row).len()).max().unwrap_or_default();
     for row in rows {
-        let old = describe_side(row.old_version, row.old_value.as_deref(), CHARACTERS_SHOWN);
-        let new = describe_side(row.new_version, row.new_value.as_deref(), CHARACTERS_SHOWN);
-        let mut sides = Vec::from_iter(old.into_iter().chain(new));
+        let mut sides = Vec::from_iter(describe_sides(row, CHARACTERS_SHOWN).into_iter().flatten());
         if row.old_version == row.new_version {
             sides.truncate(1);
         }
