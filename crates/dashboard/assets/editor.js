@@ -57,8 +57,8 @@ function updateBar() {
 
 /** The rows of the draft stay visible, so that nothing unseen is sent. */
 function applyFilter() {
-  const wanted = filter.value.trim().toUpperCase();
-  for (const row of table.rows) row.hidden = !(row.dataset.variable?.includes(wanted) ?? true) && !describeChange(row);
+  const wanted = filter.value.trim().toUpperCase().replaceAll("-", "_");
+  for (const row of table.rows) row.hidden = !(row.dataset.variable?.toUpperCase().includes(wanted) ?? true) && !describeChange(row);
   toggle(editor, "[data-empty]", [...table.rows].every((row) => row.hidden));
 }
 

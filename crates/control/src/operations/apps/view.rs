@@ -94,6 +94,7 @@ impl SourceView<'_> {
 
             let version = self.state.served_version(*id, record)?;
             shown.version = version.get();
+            shown.staged = version != record.current;
             shown.written_ms = record.version(version).map_or(0, |entry| entry.created.get());
             shown.author =
                 self.state.authors(*id)?.find_run(version).map(|(_, name)| name.to_string()).unwrap_or_default();

@@ -106,22 +106,35 @@ impl Draft {
         Ok(review::render(request, &plan, &Vec::from_iter(conflicts), "Save"))
     }
 
-    /// Describes the change that a row would overwrite, if the user has not seen it.
+    /// Describes the change that a row would overwrite, if the user has not seen it or it is still rolling out.
     fn find_conflict(&self, row: &v1::SecretChange, current: Option<&v1::VariableSource>) -> Option<Markup> {
+        if row.action() == ChangeAction::Unchanged {
+            return None;
+        }
+        // This includes the other secrets of that rollout.
+        if let Some(staged) = current.filter(|current| current.staged) {
+            return Some(html! { code { (row.name) } " is in a rollout, which would end." (describe_writer(staged)) });
+        }
+
         let seen = self.seen.get(&name_variable(&row.name))?;
         let what = match (row.action(), current) {
-            (ChangeAction::Unchanged, _) => return None,
             (ChangeAction::Added, _) if seen.is_empty() => return None,
             (ChangeAction::Added, _) => html! { "was deleted after you opened this page." },
             (_, Some(current)) if shorten_etag(current) == seen => return None,
             (_, Some(current)) => html! {
                 @if seen.is_empty() { "exists already." } @else { "has changed since you opened this page." }
-                " Its value was written " (ui::when(current.written_ms))
-                @if !current.author.is_empty() { " by " (ui::principal(&current.author)) } "."
+                (describe_writer(current))
             },
             (_, None) => html! { "exists in the app's store, but the app does not get it." },
         };
         Some(html! { code { (row.name) } " " (what) })
+    }
+}
+
+fn describe_writer(source: &v1::VariableSource) -> Markup {
+    html! {
+        " Its value was written " (ui::when(source.written_ms))
+        @if !source.author.is_empty() { " by " (ui::principal(&source.author)) } "."
     }
 }
 

@@ -38,8 +38,8 @@ pub(super) async fn render_card(
     may_write: bool,
 ) -> Result<Markup, Problem> {
     let is_cut = all.len() > ROWS_MAX;
-    let search = request.query.text("search").to_ascii_uppercase();
-    let shown = all.iter().filter(|variable| !is_cut || variable.name.contains(&search));
+    let search = request.query.text("search").to_ascii_uppercase().replace('-', "_");
+    let shown = all.iter().filter(|variable| !is_cut || variable.name.to_ascii_uppercase().contains(&search));
     let shown: Vec<_> = shown.take(ROWS_MAX).collect();
 
     // Only a cluster below feature level 11 has no etags.
@@ -160,6 +160,9 @@ impl Table<'_> {
                     a.name.mono href=[source.and_then(|source| self.find_url(source))] { (variable.name) }
                     @if variable.status() != VariableStatus::Passed { (render_status(variable.status())) }
                     span.badge.warn data-state hidden {}
+                    @if let Some(staged) = source.filter(|source| source.staged) {
+                        small { a href=[self.find_url(staged)] { "A newer value is rolling out" } }
+                    }
                     @if own.is_none() { small { "From " (self.link_sources(&variable.sources)) } }
                     @if !variable.hidden.is_empty() { small { "Hides " (self.link_sources(&variable.hidden)) } }
                 }
