@@ -79,6 +79,7 @@ function renewRequestId(form) {
 /**
  * @param {HTMLFormElement} form
  * @param {HTMLElement | null} button
+ * @returns {Promise<void>}
  */
 async function submit(form, button) {
   if (form.ariaBusy) return;
@@ -87,11 +88,14 @@ async function submit(form, button) {
   // A value that was typed and then left for another source stays in the browser.
   for (const field of findAll(form, "[data-value]")) if (!field.offsetParent) fields.delete(field.getAttribute("name") ?? "");
   form.ariaBusy = "true";
+  form.removeAttribute("data-edited");
   const answer = await send(form.getAttribute("action") ?? "", fields);
   const next = answer.getResponseHeader("Location");
   form.toggleAttribute("data-sent", answer.status === 204);
   if (answer.status === 204 && next) return location.assign(next);
   form.ariaBusy = null;
+  // A preview must be of what the form has now, because confirming it sends the form again.
+  if (form.matches("[data-edited]") && answer.responseXML?.querySelector("[data-preview]")) return submit(form, null);
   showOutcome(form, liftPart(answer));
 }
 
@@ -325,7 +329,9 @@ document.addEventListener("input", ({ target }) => {
   // A confirmation or a preview is of the text as it was.
   const override = findField(target.form, "verbatim");
   if (override && target.matches("[data-value]")) override.checked = false;
-  if (!target.closest("[data-preview]")) target.form.querySelector("[data-preview]")?.remove();
+  if (target.closest("[data-preview]")) return;
+  target.form.querySelector("[data-preview]")?.remove();
+  target.form.setAttribute("data-edited", "");
 });
 
 document.addEventListener("keydown", (event) => {

@@ -1,6 +1,6 @@
 //! Shows the plan of a change in a dialog, and handles its confirmation.
 
-use display::changes::{REWRITE_NOTE, count_changes, describe_side, list_remarks, name_action, name_secret};
+use display::changes::{REWRITE_NOTE, count_changes, describe_sides, list_remarks, name_action, name_secret};
 use maud::{Markup, html};
 use wire::{
     PublicError,
@@ -34,7 +34,7 @@ pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[
         div.preview data-preview {
             @if !conflicts.is_empty() {
                 (ui::callout(Tone::Bad, html! {
-                    p { "Saving would overwrite what you have not seen:" }
+                    p { "Saving would overwrite another change:" }
                     ul { @for conflict in conflicts { li { (conflict) } } }
                 }))
             }
@@ -82,9 +82,8 @@ fn render_action(action: ChangeAction) -> Markup {
 }
 
 fn render_sides(row: &v1::SecretChange) -> Markup {
-    let old = describe_side(row.old_version, row.old_value.as_deref(), CHARACTERS_SHOWN);
+    let [old, new] = describe_sides(row, CHARACTERS_SHOWN);
     let old = if row.old_version == row.new_version { None } else { old };
-    let new = describe_side(row.new_version, row.new_value.as_deref(), CHARACTERS_SHOWN);
     let remarks = list_remarks(row);
     html! {
         @if let Some(old) = &old { del { code { (old) } } }

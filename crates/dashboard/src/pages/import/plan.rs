@@ -37,6 +37,14 @@ impl ImportPlan {
         entries: impl Iterator<Item = &'a Entry>,
         is_plain: impl Fn(&String) -> bool,
     ) -> Result<Option<Self>, Problem> {
+        // An export also has shared values, and may spell a name otherwise. Only an update recognises those.
+        let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
+        let mark = import_file::find_export_mark(&read_text_or_file(&request.form)?, &store.id);
+        if mark.is_some() && !request.form.has("update") {
+            let message = "This is an export of this app. To import your edits, tick \"Overwrite existing secrets\".";
+            return Err(Problem::invalid("update", message));
+        }
+
         let message = v1::WriteSecretsRequest { dry_run: true, ..make_request(request, entries, is_plain) };
         if message.put.is_empty() {
             return Ok(None);
@@ -46,8 +54,6 @@ impl ImportPlan {
             reply => reply?.plan.unwrap_or_default(),
         };
 
-        let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
-        let mark = import_file::find_export_mark(&read_text_or_file(&request.form)?, &store.id);
         let (unchanged, changing): (Vec<_>, Vec<_>) =
             plan.changes.iter().partition(|row| row.action() == ChangeAction::Unchanged);
         let is_overtaken = |row: &&&v1::SecretChange| {
