@@ -390,7 +390,9 @@ async function dailyWork() {
     await follow(button("Delete selected"));
     await field("Type default to confirm").fill("default");
     await inspect("delete");
-    await follow(button("Delete"));
+    await button("Delete").click();
+    await see("web will no longer get PORT, TOKEN_1");
+    await follow(link("Continue"));
     await see("No secrets yet");
 }
 
@@ -422,7 +424,7 @@ async function draft() {
     await button("Add variable").click();
     await page.keyboard.type("FLAG\non");
     await page.getByRole("checkbox", { name: "Plain" }).check();
-    await field("New value of HOST").fill("db2.internal");
+    await field("New value of HOST").fill("db2");
     await inspectBothThemes("draft");
 
     // Leaving asks first, and the draft is nowhere but in the page.
@@ -430,7 +432,11 @@ async function draft() {
     await Promise.all([prompted, link("History").click({ noWaitAfter: true })]);
     assert.equal(await page.evaluate(() => localStorage.length + sessionStorage.length), 0);
 
-    // Enter opens the review, and adds no line break.
+    // Enter opens the review, and adds no line break. The review includes what is typed while it loads.
+    await page.route("**/values", async (route) => {
+        await field("New value of HOST").fill("db2.internal");
+        await route.continue();
+    }, { times: 1 });
     await field("New value of HOST").press("Enter");
     await see('"db2.internal"');
     await inspectBothThemes("review");
@@ -463,7 +469,7 @@ async function twoEditors() {
 
 async function manyVariables() {
     await follow(link("prod"), link("Variables"));
-    await field("New value of TOKEN_299").fill("edited");
+    await field("New value of Token_299").fill("edited");
     await inspectBothThemes("many");
 
     // A filter does not hide a row of the draft.

@@ -168,7 +168,7 @@ async fn heavy_dashboard_and_cli_edit_one_app_and_neither_loses_a_change() {
     let cluster = AppCluster::start().await;
     let marker = random_alphanumeric(24);
     let few = format!("DB={marker}\nHOST=db1.internal\nOLD={marker}\n");
-    let many: String = (0..300).map(|number| format!("TOKEN_{number}={marker}\n")).collect();
+    let many: String = (0..300).map(|number| format!("Token_{number}={marker}\n")).collect();
     cluster.create_app("shop-dev", &few, "--project shop --environment dev --plain HOST").await;
     cluster.create_app("shop-prod", &many, "--project shop --environment prod").await;
     let colleague = cluster.add_person("ben", &["admin"]).await;
@@ -187,5 +187,5 @@ async fn heavy_dashboard_and_cli_edit_one_app_and_neither_loses_a_change() {
     cluster.create_token("shop-dev").await;
     let printed = cluster.print_variables("shop-dev", "", "DB OTHER HOST FLAG OLD").await.stdout;
     assert_eq!(printed, "from-cli\nfrom-cli\ndb2.internal\non\n");
-    assert_eq!(cluster.print_variables("shop-prod", "", "TOKEN_299").await.stdout, "edited\n");
+    assert_eq!(cluster.print_variables("shop-prod", "", "Token_299").await.stdout, "edited\n");
 }

@@ -95,7 +95,24 @@ async fn pasted_export_changes_nothing_and_names_what_it_would_undo() {
     let form = [("value", export.as_str()), ("update", "yes")];
     let preview = async || pages.post(&account_path(&cluster, "/stores/shop/import"), &form).await.text();
     assert_contains(&preview().await, &["Nothing would change"]);
+    let without_update = pages.post(&account_path(&cluster, "/stores/shop/import"), &form[..1]).await;
+    assert_contains(&without_update.text(), &["This is an export of this app"]);
 
     cluster.expect(0, "rotated", "secret set shop/DB").await;
     assert_contains(&preview().await, &["the import would undo that: DB."]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn review_names_each_secret_of_a_rollout_that_saving_would_end() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "A=1\nB=1\n", "").await;
+    cluster.expect(0, "A=2\nB=2\n", "secret import shop - --update --stages 100% --soak 1h").await;
+
+    let path = account_path(&cluster, "/apps/worker/shop");
+    let page = pages.get(&path).await.text();
+    assert_eq!(page.matches("is rolling out").count(), 2);
+    let review =
+        pages.post(&format!("{path}/values"), &[("store", "shop"), (&find_field(&page, "A"), "3")]).await.text();
+    assert_contains(&review, &["A</code> is in a rollout", "B</code> is in a rollout", "Overwrite and save"]);
 }
