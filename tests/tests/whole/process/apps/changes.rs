@@ -201,12 +201,12 @@ async fn same_bytes_keep_their_version_only_for_a_writer_or_reader_of_the_secret
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "READ=a\nRIGHT=a\nWRONG=a\n", "").await;
     let reader = cluster.add_person("reader", &["admin"]).await;
-    let stranger = cluster.add_person("stranger", &["admin"]).await;
+    let admin = cluster.add_person("admin", &["admin"]).await;
     cluster.ok("consumer grant create shop reader").await;
 
     reader.expect(0, "a", "secret set shop/READ").await;
     let guess = async |line: &str, options: &str| {
-        let printed = stranger.expect(0, line, &format!("secret import shop - --update {options}")).await;
+        let printed = admin.expect(0, line, &format!("secret import shop - --update {options}")).await;
         Vec::from_iter(printed.split_whitespace().filter(|word| word.starts_with("rewrit")).map(str::to_owned))
     };
     for options in ["--dry-run", ""] {
@@ -215,11 +215,11 @@ async fn same_bytes_keep_their_version_only_for_a_writer_or_reader_of_the_secret
     }
     assert_eq!(Vec::from_iter(list_versions(&cluster).await.into_values()), [1, 2, 2]);
 
-    // The stranger has written RIGHT now, and stays its writer with a rolled token.
-    let tokens = cluster.json("role list stranger").await;
+    // This admin has written RIGHT now, and stays its writer with a rolled token.
+    let tokens = cluster.json("role list admin").await;
     let rolled = cluster.json(&format!("token roll {}", tokens["token_ids"][0].as_str().unwrap())).await;
-    stranger.expect(0, rolled["token"].as_str().unwrap(), "login").await;
-    stranger.expect(0, "a", "secret set shop/RIGHT").await;
+    admin.expect(0, rolled["token"].as_str().unwrap(), "login").await;
+    admin.expect(0, "a", "secret set shop/RIGHT").await;
     assert_eq!(list_versions(&cluster).await["RIGHT"], 2);
 }
 
