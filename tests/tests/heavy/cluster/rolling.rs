@@ -20,9 +20,14 @@ use wire::v1;
 
 use super::manual::Drill;
 
-/// The newest feature level, and the one before it. The release is held at the older one, even if it knows the newest.
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
-const OLDER: u32 = NEWEST - 1;
+const LEVEL_OF_0_2: u32 = 9;
+
+/// Returns the feature level at which the release runs. It is below the newest, even if the release knows that.
+fn choose_older_level() -> u32 {
+    let version = std::process::Command::new(find_release()).arg("--version").output().unwrap().stdout;
+    if version.starts_with(b"cinnabar 0.2.") { LEVEL_OF_0_2 } else { NEWEST - 1 }
+}
 /// Writes between two steps.
 const WRITES: usize = 20;
 
@@ -102,7 +107,8 @@ async fn heavy_voter_repair_works_across_mixed_releases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_requests_succeed_during_a_rolling_upgrade() {
     let extra = FleetOptions { held_sockets: true, release: Some(find_release()), ..FleetOptions::default() };
-    let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())]).await;
+    let older = choose_older_level();
+    let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &older.to_string())]).await;
     for voter in ["control-2", "control-3"] {
         fleet.add_voter(voter).await;
     }
@@ -117,7 +123,7 @@ async fn heavy_requests_succeed_during_a_rolling_upgrade() {
     until("every node to report the older level", async || {
         let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
         let all = nodes.as_array().unwrap();
-        if all.len() == 5 && all.iter().all(|node| node["feature_level"] == OLDER) {
+        if all.len() == 5 && all.iter().all(|node| node["feature_level"] == older) {
             Ok(())
         } else {
             Err(nodes.to_string())
@@ -137,8 +143,9 @@ async fn heavy_requests_succeed_during_a_rolling_upgrade() {
     order.extend(fleet.names(Role::Edge));
     for name in &order {
         writers.until_acknowledged(WRITES).await;
-        let rejected = fleet.cli.try_run(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
-        assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {OLDER}")), "{rejected:?}");
+        let next = (older + 1).to_string();
+        let rejected = fleet.cli.try_run(&["cluster", "level", "raise", "--to", &next, "--yes"]).await;
+        assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {older}")), "{rejected:?}");
 
         let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
         let readers = Readers::start(others);
@@ -158,7 +165,9 @@ async fn heavy_requests_succeed_during_a_rolling_upgrade() {
 
     until_diagnosed(&fleet, &[("level_not_raised", "")]).await;
     let readers = Readers::start(fleet.readers());
-    fleet.cli.ok(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
+    for level in older + 1..=NEWEST {
+        fleet.cli.ok(&["cluster", "level", "raise", "--to", &level.to_string(), "--yes"]).await;
+    }
     for control in fleet.names(Role::Control) {
         until(&format!("the newest level at {control}"), async || {
             let status = client_without_retries(&fleet, &control, None)

@@ -52,9 +52,7 @@ async fn heavy_exec_of_either_release_keeps_its_variables_through_an_upgrade() {
     check(&cluster, unchanged).await;
 
     // The only difference is that the app's own value now decides a name that used to be skipped.
-    cluster
-        .until_prints(&format!("cluster level raise --to {NEWEST} --yes"), &format!("feature level {NEWEST} is active"))
-        .await;
+    cluster.until_prints("cluster level raise --yes", &format!("feature level {NEWEST} is active")).await;
     cluster.create_token("shop").await;
     check(&cluster, &format!("BOTH=own {unchanged}")).await;
     assert_eq!(cluster.json("app list").await[0]["allowed"], serde_json::json!([]));
