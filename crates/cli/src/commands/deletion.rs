@@ -14,7 +14,7 @@ pub(super) async fn preview(
     client.preview_delete(v1::PreviewDeleteRequest { store: Some(store.clone()), secrets }).await.ok()
 }
 
-/// Prompts for a change that deletes these secrets. Without a terminal, it needs `--yes` only if that is permanent.
+/// Prompts for a change that deletes these secrets. Without a terminal, it needs `--yes` only if that may be permanent.
 pub(super) async fn confirm_within_change(
     session: &Session,
     client: &Client,
@@ -28,7 +28,8 @@ pub(super) async fn confirm_within_change(
             let lost = count_secrets(preview.secrets - preview.kept);
             session.prompt_to_continue(&format!("{what}, and permanently destroys {lost}"), yes)
         }
-        _ => session.prompt_in_terminal(what, yes),
+        Some(_) => session.prompt_in_terminal(what, yes),
+        None => session.prompt_to_continue(&format!("{what}, and it is unknown whether that can be undone"), yes),
     }
 }
 
