@@ -40,7 +40,7 @@ pub use fleet::Fleet;
 pub use join_endpoint::JoinEndpoint;
 pub use machine::{cpu_time, file_system};
 pub use node::disk_bytes;
-pub use records::Records;
+pub use records::{Apps, Records};
 pub use report::human_us;
 pub use usage::{coarse_cpu_time, memory};
 

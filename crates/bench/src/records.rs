@@ -1,5 +1,7 @@
 //! Creates the records of a bench: an account, a store, secrets, and a consumer with a binding to each secret.
 
+mod apps;
+
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
@@ -12,6 +14,8 @@ use serde_json::json;
 use state::limits::VERSIONS_MAX;
 use types::{Position, UnixMillis};
 use wire::v1;
+
+pub use self::apps::Apps;
 
 const STORE: &str = "bench";
 const READER: &str = "bench";
@@ -28,7 +32,9 @@ const LIVE_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Records {
     operator: Client,
     account: Arc<str>,
-    store: &'static str,
+    store: Arc<str>,
+    /// How the names of the secrets begin.
+    prefix: &'static str,
     value_bytes: u32,
     comment: &'static str,
     /// The number of consumers to which the secrets are bound, round-robin.
@@ -52,37 +58,51 @@ impl Records {
         let records = Self {
             operator: operator.timeout(LIVE_TIMEOUT),
             account: account.into(),
-            store: STORE,
+            store: STORE.into(),
+            prefix: "SECRET",
             value_bytes,
             comment: "made by cinnabar bench",
             consumers: 1,
         };
-        let operator = &records.operator;
-        let account = &records.account;
 
-        let request = v1::CreateAccountRequest { name: "bench".into(), id: account.to_string(), ..Default::default() };
-        operator.create_account(request).await.context("cannot create the account")?;
+        let id = records.account.to_string();
+        let request = v1::CreateAccountRequest { name: "bench".into(), id, ..Default::default() };
+        records.operator.create_account(request).await.context("cannot create the account")?;
+        records.make_room(secrets, None).await?;
+        records.create_store().await?;
+        Ok(records)
+    }
 
+    /// Sets the account's quota.
+    async fn make_room(&self, secrets: u32, stores: Option<u32>) -> Result<()> {
         let quota = v1::SetQuotaRequest {
-            account: account.to_string(),
-            secrets_max: Some(u64::from(secrets)),
+            account: self.account.to_string(),
+            secrets_max: Some(secrets.into()),
+            stores_max: stores.map(u64::from),
             ..Default::default()
         };
-        let set = operator.set_quota(quota.clone()).await.context("cannot raise the quota")?;
+        let set = self.operator.set_quota(quota.clone()).await.context("cannot raise the quota")?;
 
         // Make room for a full history. Older builds and feature levels have no limits in bytes.
-        let needed = u64::from(secrets) * VERSIONS_MAX as u64 * (u64::from(value_bytes) + 1024);
+        let needed = u64::from(secrets) * VERSIONS_MAX as u64 * (u64::from(self.value_bytes) + 1024);
         if let Some(storage) = set.quota.and_then(|quota| quota.storage)
             && needed > storage.bytes_max.min(storage.cluster_bytes_max)
         {
             let cluster_bytes_max = Some(needed.max(storage.cluster_bytes_max));
             let raised = v1::SetQuotaRequest { bytes_max: Some(needed), cluster_bytes_max, ..quota };
-            operator.set_quota(raised).await.context("cannot raise the limits in bytes")?;
+            self.operator.set_quota(raised).await.context("cannot raise the limits in bytes")?;
         }
+        Ok(())
+    }
 
-        let store = v1::CreateStoreRequest { account: account.to_string(), name: STORE.into(), ..Default::default() };
-        operator.create_store(store).await.context("cannot create the store")?;
-        Ok(records)
+    fn in_store(&self, store: &str) -> Self {
+        Self { store: store.into(), ..self.clone() }
+    }
+
+    async fn create_store(&self) -> Result<()> {
+        let v1::StoreRef { account, store } = self.store_ref();
+        let request = v1::CreateStoreRequest { account, name: store, ..Default::default() };
+        self.operator.create_store(request).await.map(drop).context("cannot create the store")
     }
 
     /// Leaves out the comment of new secrets, for a comparison with systems that store none.
@@ -103,13 +123,13 @@ impl Records {
     /// Creates secrets with one call. Returns the position of the change.
     pub(crate) async fn create(&self, client: &Client, numbers: Range<u32>) -> Result<Position> {
         let created = numbers.map(|number| v1::NewSecret {
-            name: name(number),
+            name: self.name(number),
             value: random_bytes(self.value_bytes as usize),
             scopes: vec!["workers".into()],
             comment: self.comment.into(),
             ..Default::default()
         });
-        let store = Some(v1::StoreRef { account: self.account.to_string(), store: self.store.into() });
+        let store = Some(self.store_ref());
         let request = v1::CreateSecretsRequest { store, secrets: created.collect(), ..Default::default() };
 
         let reply = client.create_secrets(request).await.context("cannot create the secrets")?;
@@ -140,7 +160,7 @@ impl Records {
             let target = Some(v1::bind_request::Target::Secret(records.secret(number)));
             let request = v1::BindRequest {
                 consumer: Some(records.reader(number)),
-                name: name(number),
+                name: records.name(number),
                 target,
                 ..Default::default()
             };
@@ -156,22 +176,21 @@ impl Records {
 
     /// Adds a store with `secrets` secrets, and a consumer of the same name that is bound to all of it. Returns the
     /// store's records and the consumer's token.
-    pub(crate) async fn add_bound_store(&self, store: &'static str, secrets: u32) -> Result<(Self, String)> {
+    pub(crate) async fn add_bound_store(&self, store: &str, secrets: u32) -> Result<(Self, String)> {
         let operator = &self.operator;
-        let account = || self.account.to_string();
+        let account = self.account.to_string();
         let room = Some(u64::from(u32::MAX));
-        let quota = v1::SetQuotaRequest { account: account(), secrets_max: room, ..Default::default() };
+        let quota = v1::SetQuotaRequest { account, secrets_max: room, ..Default::default() };
         operator.set_quota(quota).await.context("cannot raise the quota")?;
 
-        let request = v1::CreateStoreRequest { account: account(), name: store.into(), ..Default::default() };
-        operator.create_store(request).await.context("cannot create the store")?;
-        let records = Self { store, ..self.clone() };
+        let records = self.in_store(store);
+        records.create_store().await?;
         records.fill(secrets, &ProgressBar::hidden()).await?;
 
         let consumer = || Some(v1::ConsumerRef { name: store.into(), ..self.reader(0) });
         let request = v1::CreateConsumerRequest { consumer: consumer(), ..Default::default() };
         operator.create_consumer(request).await.context("cannot create a consumer")?;
-        let target = Some(v1::bind_request::Target::Store(v1::StoreRef { account: account(), store: store.into() }));
+        let target = Some(v1::bind_request::Target::Store(records.store_ref()));
         let request = v1::BindRequest { consumer: consumer(), name: store.into(), target, ..Default::default() };
         operator.bind(request).await.context("cannot bind")?;
 
@@ -247,6 +266,18 @@ impl Records {
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     }
 
+    /// Writes new values to the first `secrets` secrets with one call.
+    pub async fn set_batch(&self, client: &Client, secrets: u32) -> Result<()> {
+        let values = (0..secrets).map(|number| v1::NewValue {
+            secret: self.name(number),
+            value: random_bytes(self.value_bytes as usize),
+            ..Default::default()
+        });
+        let store = Some(self.store_ref());
+        let request = v1::SetValuesRequest { store, values: values.collect(), ..Default::default() };
+        client.set_values(request).await.map(drop).context("a batch failed")
+    }
+
     /// Returns the lookup request for a bound secret.
     pub fn request(&self, number: u32) -> v1::GetRequest {
         v1::GetRequest { consumer: Some(self.reader(number)), wanted: Some(self.wanted(number)), freshness: None }
@@ -254,7 +285,7 @@ impl Records {
 
     /// Returns the part of a request that names a secret by its binding.
     pub(crate) fn wanted(&self, number: u32) -> v1::Wanted {
-        v1::Wanted { binding: name(number), ..Default::default() }
+        v1::Wanted { binding: self.name(number), ..Default::default() }
     }
 
     /// Returns the consumer that reads a secret.
@@ -281,7 +312,16 @@ impl Records {
     }
 
     fn secret(&self, number: u32) -> v1::SecretRef {
-        v1::SecretRef { account: self.account.to_string(), store: self.store.into(), secret: name(number) }
+        v1::SecretRef { account: self.account.to_string(), store: self.store.to_string(), secret: self.name(number) }
+    }
+
+    fn store_ref(&self) -> v1::StoreRef {
+        v1::StoreRef { account: self.account.to_string(), store: self.store.to_string() }
+    }
+
+    /// Returns the name of a secret, which is also the name of its binding.
+    fn name(&self, number: u32) -> String {
+        format!("{}_{number}", self.prefix)
     }
 
     /// Runs `work` for each of the first `secrets` secrets, several at the same time.
@@ -311,11 +351,6 @@ impl Records {
 /// Splits the secret numbers into one range per create call.
 pub(crate) fn batches(secrets: u32) -> impl Iterator<Item = Range<u32>> {
     (0..secrets).step_by(SECRETS_PER_CALL as usize).map(move |first| first..secrets.min(first + SECRETS_PER_CALL))
-}
-
-/// Returns the name of a secret, which is also the name of its binding.
-fn name(number: u32) -> String {
-    format!("SECRET_{number}")
 }
 
 pub(crate) fn random_bytes(length: usize) -> Vec<u8> {

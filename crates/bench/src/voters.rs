@@ -12,7 +12,7 @@ use seams::Clock;
 use crate::{
     environment::{Environment, Span},
     fleet::Fleet,
-    records::{self, Records},
+    records::{Apps, Records},
     report::{Measurement, Report},
     usage::coarse_cpu_time,
     write::{run_rounds, with_edges, write_over_tls},
@@ -37,8 +37,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
         (
             "writers",
             format!(
-                "in this process, over gRPC with TLS 1.3, by token, to {target}; each writes its own secret, \
-                 one at a time"
+                "in this process, over gRPC with TLS 1.3, by token, to {target}; each writes to the store of its \
+                 own app, one write at a time"
             ),
         ),
         ("values", format!("{} random bytes", arguments.value_bytes)),
@@ -51,11 +51,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
 
     let mut fleet = environment.fleet(voters).await?;
     let operator = fleet.client(&fleet.leader_first().await?, CONNECTIONS)?;
-    let records =
-        Records::begin(operator.clone(), fleet.account().to_owned(), max_writers, arguments.value_bytes).await?;
-    for numbers in records::batches(max_writers) {
-        records.create(&operator, numbers).await?;
-    }
+    let records = Records::begin(operator, fleet.account().to_owned(), 1, arguments.value_bytes).await?;
+    let apps = Apps::create(&records, max_writers).await?;
 
     let mut edges = arguments.edges.clone();
     edges.sort_unstable();
@@ -64,7 +61,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
         fleet.grow_edges(edges, &environment.bar("starting edges", u64::from(edges))).await?;
         let what = with_edges("write", edges);
         let measure =
-            async |writers| Ok(vec![measure_span(environment, &fleet, &records, arguments, &what, writers).await?]);
+            async |writers| Ok(vec![measure_span(environment, &fleet, &apps, arguments, &what, writers).await?]);
         report.rounds(&run_rounds(environment, arguments, &format!("writing, {edges} edges"), measure).await?);
     }
     Ok(report)
@@ -74,7 +71,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
 async fn measure_span(
     environment: &Environment,
     fleet: &Fleet,
-    records: &Records,
+    apps: &Apps,
     arguments: &BenchWrite,
     what: &str,
     writers: u32,
@@ -91,7 +88,7 @@ async fn measure_span(
     let span = Span::starting(environment.clock.monotonic(), arguments.duration);
     let tally = environment.callers().tally(writers, |number| {
         let client = clients[number as usize % clients.len()].clone();
-        write_over_tls(client, records.clone(), number, environment.clock, span)
+        write_over_tls(client, apps.store_of(number).clone(), environment.clock, span)
     });
     let tallies = tally.await?;
 

@@ -11,6 +11,7 @@ use anyhow::Result;
 use cli_core::BenchWrite;
 use client::Client;
 use dev_cluster::cluster::Watchers;
+use indicatif::ProgressBar;
 use runtime::RealClock;
 use seams::Clock;
 
@@ -18,7 +19,7 @@ use crate::{
     bare::BareVoter,
     disk::{self, FilePurpose},
     environment::{Environment, Span, Tally},
-    records::Records,
+    records::{Apps, Records},
     report::{Measurement, Report},
 };
 
@@ -29,8 +30,8 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Re
         ("nodes", format!("1 voter, {edge_counts} edges, all in this process; the bare path uses a separate voter")),
         (
             "writers",
-            "on dedicated threads in this process, over gRPC with TLS 1.3, by token; each writes its own secret, \
-             one write at a time"
+            "on dedicated threads in this process, over gRPC with TLS 1.3, by token; each writes to the store of its \
+             own app, one write at a time"
                 .to_owned(),
         ),
         ("values", format!("{} random bytes", arguments.value_bytes)),
@@ -40,16 +41,15 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Re
 
     for &edges in &arguments.edges {
         let cluster = environment.cluster(edges, Watchers::default()).await?;
-        let bar = environment.bar("creating records", u64::from(max_writers));
-        let records = Records::populate(&cluster, max_writers, arguments.value_bytes, &bar).await?;
-        bar.finish_and_clear();
+        let records = Records::populate(&cluster, 1, arguments.value_bytes, &ProgressBar::hidden()).await?;
+        let apps = Apps::create(&records, max_writers).await?;
 
         let what = with_edges("write over TLS", edges);
         let measure = async |writers: u32| {
             let client =
                 environment.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
             let writer =
-                |number, span| write_over_tls(client.clone(), records.clone(), number, environment.clock, span);
+                |number, span| write_over_tls(client.clone(), apps.store_of(number).clone(), environment.clock, span);
             measure_span(environment, &what, arguments, writers, writer).await
         };
         report.rounds(&run_rounds(environment, arguments, "writing", measure).await?);
@@ -119,14 +119,8 @@ pub(crate) fn with_edges(what: &str, edges: u16) -> String {
     if edges == 0 { what.to_owned() } else { format!("{what}, {edges} edges") }
 }
 
-pub(crate) async fn write_over_tls(
-    client: Client,
-    records: Records,
-    number: u32,
-    clock: RealClock,
-    span: Span,
-) -> Result<Tally> {
-    repeat_writes(clock, span, || async { records.set_through(&client, number).await.map(drop) }).await
+pub(crate) async fn write_over_tls(client: Client, records: Records, clock: RealClock, span: Span) -> Result<Tally> {
+    repeat_writes(clock, span, || async { records.set_through(&client, 0).await.map(drop) }).await
 }
 
 async fn write_bare(bare: Arc<BareVoter>, number: u32, clock: RealClock, span: Span) -> Result<Tally> {

@@ -20,8 +20,9 @@ use tonic::{
 
 use crate::{
     etcdserverpb::{
-        PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest, WatchResponse, kv_client::KvClient,
-        maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
+        PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+        WatchResponse, kv_client::KvClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
+        watch_request::RequestUnion,
     },
     plan::HOSTS,
     process::{Peer, wait_until},
@@ -246,6 +247,14 @@ impl Client {
 
     pub(crate) async fn try_put(&self, number: u32, key: String, value: Vec<u8>) -> Result<(), tonic::Status> {
         KvClient::new(self.channel(number)).put(PutRequest { key: key.into(), value }).await.map(drop)
+    }
+
+    /// Writes several keys in one transaction.
+    pub(crate) async fn put_all(&self, number: u32, pairs: Vec<(String, Vec<u8>)>) {
+        let put = |(key, value): (String, _)| RequestOp { request_put: Some(PutRequest { key: key.into(), value }) };
+        let request = TxnRequest { success: pairs.into_iter().map(put).collect() };
+        let reply = KvClient::new(self.channel(number)).txn(request).await.expect("a transaction of etcd");
+        assert!(reply.into_inner().succeeded, "etcd did not apply a transaction");
     }
 
     /// Performs a serializable read from the member's local state. Returns the length of the value.

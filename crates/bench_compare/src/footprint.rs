@@ -51,7 +51,7 @@ pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Vec<Sectio
 
         wait_until_idle(2 * plan.duration, &cluster.voters().await).await;
         for _ in 0..plan.rounds {
-            rounds.push(writes::measure_cinnabar(plan, &cluster, &name_size(stored), &WRITERS, Some(stored)).await);
+            rounds.push(writes::measure_scattered(plan, &cluster, &name_size(stored), &WRITERS, stored).await);
         }
     }
 

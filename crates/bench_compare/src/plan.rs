@@ -43,6 +43,8 @@ pub(crate) struct Plan {
     pub(crate) keys: u32,
     /// Writes are measured with each of these numbers of writers.
     pub(crate) writers: Vec<u32>,
+    /// So many apps read the shared store while writes are measured.
+    pub(crate) apps: u32,
     /// Reads are measured with each of these numbers of readers.
     pub(crate) readers: Vec<u32>,
     /// Propagation in etcd is measured with each of these numbers of watchers.

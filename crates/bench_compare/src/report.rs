@@ -26,6 +26,8 @@ pub(crate) enum RatioBasis {
     Rate,
     /// Median latency. Lower is better.
     Median,
+    /// The servers' CPU time. Lower is better.
+    Cpu,
     /// Size in bytes. Lower is better.
     Bytes,
 }
@@ -35,6 +37,7 @@ impl RatioBasis {
         match self {
             Self::Rate => row.per_second,
             Self::Median => row.p50_us,
+            Self::Cpu => row.server_cpu_us,
             Self::Bytes => row.bytes,
         }
     }

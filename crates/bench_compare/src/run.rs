@@ -34,8 +34,8 @@ pub(crate) async fn run(plan: &Plan, progress: impl Fn(&str)) -> Report {
         report.sections.extend(sections.into_iter().flatten());
     }
     if plan.wants("writes") {
-        let section = run_until(deadline, writes::measure(plan, &progress), "writes", &mut timed_out).await;
-        report.sections.extend(section);
+        let sections = run_until(deadline, writes::measure(plan, &progress), "writes", &mut timed_out).await;
+        report.sections.extend(sections.into_iter().flatten());
     }
     if plan.wants("reads") {
         let sections = run_until(deadline, reads::measure(plan, &progress), "reads", &mut timed_out).await;
