@@ -22,6 +22,7 @@ mod registry;
 mod rollouts;
 mod root;
 mod storage;
+mod variables;
 mod workers;
 
 use std::{ops::Deref, sync::Arc, time::Duration};
@@ -32,7 +33,6 @@ use types::{
     UnixMillis,
 };
 
-pub use apps::BoundSecret;
 pub use deleted::DeletedStore;
 pub use evidence::{EdgeEvidence, Evidence, Obstacle, ReaderState, RolloutEvaluation};
 pub use ingredients::OutdatedValue;
@@ -46,6 +46,7 @@ pub(crate) use operators::{managed_within, member_of, own_account};
 pub use rollouts::{RolloutStep, RolloutSurvey, StageCount};
 pub use storage::StorageUse;
 pub(crate) use storage::{measure_record, measure_version};
+pub use variables::{BoundSecret, VariableSummary, VariableSurvey};
 
 use crate::{
     AuditEntry, ChangeSet, Content, EnvelopeHolder, Feature, JobId, Key, Keyspace, Prefix, Propagated, RecordError,

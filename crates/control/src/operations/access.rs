@@ -18,7 +18,7 @@ use state::{
     AccessItem, GrantScope, Key, Reason, RecordError, Right, State,
     review::{AccessEntry, AccessPath, Reviewer, ValueAccess},
 };
-use types::{ConsumerRef, UnixMillis, WorkerVersionId};
+use types::{ConsumerRef, UnixMillis};
 use wire::{
     ErrorKind, parse,
     v1::{self, list_access_request::Target},
@@ -43,7 +43,7 @@ use crate::{
     keys,
 };
 
-/// A review before it is split into pages.
+/// A person's review before it is split into pages.
 #[derive(Default)]
 struct Review {
     entries: BTreeMap<Key, v1::AccessEntry>,
@@ -56,21 +56,20 @@ pub(crate) static LIST: Operation<v1::ListAccessRequest, v1::ListAccessReply> =
 async fn list(core: Arc<Core>, call: Call, message: v1::ListAccessRequest) -> Result<v1::ListAccessReply, ApiError> {
     let target = parse::required("target", message.target)?;
     let (after, size) = parse_page(message.page)?;
+    let wanted = Wanted { after, size };
 
-    let review = scan_newest_state(&core, &call, |state, caller, now| match target {
-        Target::Store(store) => review_store(state, caller, now, store),
-        Target::Consumer(consumer) => review_consumer(state, caller, now, consumer),
-        Target::Person(name) => person::review(state, caller, now, &name),
+    let review = scan_newest_state(&core, &call, move |state, caller, now| match target {
+        Target::Store(store) => review_store(state, caller, now, store, &wanted),
+        Target::Consumer(consumer) => review_consumer(state, caller, now, consumer, &wanted),
+        Target::Person(name) => {
+            let Review { entries, summary } = person::review(state, caller, now, &name)?;
+            wanted.show(entries, summary, Ok)
+        }
     });
-    let Review { entries, summary } = review.await?;
-
-    let mut remaining = entries.into_iter().filter(|(key, _)| Some(key) > after.as_ref());
-    let (mut keys, entries): (Vec<_>, Vec<_>) = remaining.by_ref().take(size).unzip();
-    let next_page = page_token(remaining.next().and(keys.pop()));
-    Ok(v1::ListAccessReply { entries, next_page, ..summary })
+    review.await
 }
 
-/// Runs `scan` on a blocking thread, because a review reads every credential in the cluster.
+/// Runs `scan` on a blocking thread, because a review reads every operator token in the cluster.
 async fn scan_newest_state<T: Send + 'static>(
     core: &Core,
     call: &Call,
@@ -89,12 +88,19 @@ async fn scan_newest_state<T: Send + 'static>(
     work.await.map_err(|error| internal("the access review did not finish", &error))?
 }
 
-fn review_store(state: &State, caller: &Caller, now: UnixMillis, store: v1::StoreRef) -> Result<Review, ApiError> {
+fn review_store(
+    state: &State,
+    caller: &Caller,
+    now: UnixMillis,
+    store: v1::StoreRef,
+    wanted: &Wanted,
+) -> Result<v1::ListAccessReply, ApiError> {
     let store = resolve::store(state, caller, &parse_required("store", Some(store))?)?;
     caller.require(store.reach())?;
 
     let mut reviewer = Reviewer::new(state);
-    collect_entries(state, caller, now, |path| reviewer.access_to_store(path, store.account, store.id))
+    let consumers = Vec::from_iter(state.list_consumers_of_store(store.id));
+    list_entries(state, caller, now, &consumers, wanted, |path| reviewer.access_to_store(path, store.account, store.id))
 }
 
 fn review_consumer(
@@ -102,16 +108,17 @@ fn review_consumer(
     caller: &Caller,
     now: UnixMillis,
     consumer: v1::ConsumerRef,
-) -> Result<Review, ApiError> {
+    wanted: &Wanted,
+) -> Result<v1::ListAccessReply, ApiError> {
     let consumer = resolve::consumer(state, caller, &parse_required("consumer", Some(consumer))?)?;
     caller.require(GrantScope::Account(consumer.account))?;
-    let consumers = list_with_worker_versions(state, &consumer)?;
+    let consumers = state.list_with_worker_versions(&consumer)?;
     if consumers.is_empty() {
         return Err(from_rejection(Reason::NoConsumer { consumer }.into()));
     }
 
     let mut reviewer = Reviewer::new(state);
-    let mut review = collect_entries(state, caller, now, |path| {
+    let mut review = list_entries(state, caller, now, &consumers, wanted, |path| {
         let mut access = ValueAccess::default();
         for consumer in &consumers {
             access |= reviewer.access_to_consumer(path, consumer)?;
@@ -125,36 +132,50 @@ fn review_consumer(
             stores.insert(state.name_scope(GrantScope::Store(consumer.account, *store))?);
         }
     }
-    review.summary.stores = Vec::from_iter(stores);
+    review.stores = Vec::from_iter(stores);
     Ok(review)
 }
 
-/// Lists the consumer of this name, and those of a Worker of this name. Each running version has its own.
-fn list_with_worker_versions(state: &State, wanted: &ConsumerRef) -> Result<Vec<ConsumerRef>, ApiError> {
-    let mut found = Vec::new();
-    for consumer in state::read_all_pages(|after| state.consumers(wanted.account, after, state::limits::PAGE_MAX)) {
-        let (consumer, _) = consumer?;
-        let is_version = consumer.name.as_str().split_once('.').is_some_and(|(worker, version)| {
-            worker == wanted.name.as_str() && version.parse::<WorkerVersionId>().is_ok()
-        });
-        if consumer == *wanted || (consumer.kind == wanted.kind && is_version) {
-            found.push(consumer);
-        }
-    }
-    Ok(found)
+/// The entries that a request asks for.
+struct Wanted {
+    after: Option<Key>,
+    size: usize,
 }
 
-/// Collects the unexpired entries to which `evaluate` gives any access, each with only the paths that do so.
-fn collect_entries(
+impl Wanted {
+    /// Shows the entries of the page, and no others.
+    fn show<T>(
+        &self,
+        entries: BTreeMap<Key, T>,
+        summary: v1::ListAccessReply,
+        show: impl Fn(T) -> Result<v1::AccessEntry, ApiError>,
+    ) -> Result<v1::ListAccessReply, ApiError> {
+        let mut remaining = entries.into_iter().filter(|(key, _)| Some(key) > self.after.as_ref());
+        let (mut keys, entries): (Vec<_>, Vec<_>) = remaining.by_ref().take(self.size).unzip();
+        let next_page = page_token(remaining.next().and(keys.pop()));
+        Ok(v1::ListAccessReply {
+            entries: entries.into_iter().map(show).collect::<Result<_, _>>()?,
+            next_page,
+            ..summary
+        })
+    }
+}
+
+/// Lists the unexpired entries to which `evaluate` gives any access, each with only the paths that do so. No other
+/// consumers than `consumers` may give any.
+fn list_entries(
     state: &State,
     caller: &Caller,
     now: UnixMillis,
+    consumers: &[ConsumerRef],
+    wanted: &Wanted,
     mut evaluate: impl FnMut(&AccessPath) -> Result<ValueAccess, RecordError>,
-) -> Result<Review, ApiError> {
-    let mut review = Review::default();
-    for mut entry in state.list_access(now)? {
-        // An SSO user may have left their groups since they last signed in. The groups' rules stand for them.
-        if entry.expires.is_some_and(|expires| expires <= now) || matches!(entry.item, AccessItem::SsoUser(_)) {
+) -> Result<v1::ListAccessReply, ApiError> {
+    let mut entries = BTreeMap::new();
+    let mut summary = v1::ListAccessReply::default();
+    // An SSO user may have left their groups since they last signed in. The groups' rules stand for them.
+    for mut entry in state.list_access_through(consumers, now)? {
+        if entry.expires.is_some_and(|expires| expires <= now) {
             continue;
         }
 
@@ -171,14 +192,14 @@ fn collect_entries(
             continue;
         }
         if matches!(entry.item, AccessItem::Node(_)) {
-            review.summary.nodes += 1;
+            summary.nodes += 1;
         } else if may_list_entry(state, caller, &entry)? {
-            review.entries.insert(entry.item.key(), show::entry(state, caller, &entry, access)?);
+            entries.insert(entry.item.key(), (Box::new(entry), access));
         } else {
-            review.summary.hidden += 1;
+            summary.hidden += 1;
         }
     }
-    Ok(review)
+    wanted.show(entries, summary, |(entry, access)| show::entry(state, caller, &entry, access))
 }
 
 fn may_list_entry(state: &State, caller: &Caller, entry: &AccessEntry) -> Result<bool, ApiError> {

@@ -194,6 +194,11 @@ impl Prefix {
     pub fn consumer_tokens(consumer: &ConsumerRef) -> Self {
         Self(Writer::new(Keyspace::ConsumerTokenId).part(consumer).end_prefix())
     }
+
+    /// The consumers whose names are that of `worker`, a dot, and more.
+    pub(crate) fn version_consumers(worker: &ConsumerRef) -> Self {
+        Self(Key::from_bytes([super::TypedKey::consumer(worker).as_bytes(), b"."].concat()))
+    }
 }
 
 impl fmt::Debug for Prefix {

@@ -16,17 +16,25 @@ impl State {
     /// Lists everything that gives access, in all accounts. Expired tokens and read grants are included, but a grant
     /// gives other entries a path only while it is valid.
     pub fn list_access(&self, now: UnixMillis) -> Result<Vec<AccessEntry>, RecordError> {
-        let mut inventory = Inventory { state: self, now, granted: BTreeMap::new(), entries: Vec::new() };
-        inventory.add_read_grants()?;
-        inventory.add_members()?;
-        for operator in read_all_pages(|after| self.operators(after, PAGE_MAX, |_| true)) {
-            inventory.add_operator(&operator?)?;
-        }
-        inventory.add_consumers()?;
-        inventory.add_issuers_and_rules()?;
+        let consumers = Vec::from_iter(
+            self.keys_of(&Prefix::keyspace(Keyspace::Consumer)).map(|key::Consumer { consumer }| consumer),
+        );
+        let mut inventory = Inventory::collect(self, now, self.list_read_grants(None), &consumers)?;
         inventory.add_sso_users()?;
         inventory.add_join_tokens_and_nodes()?;
         inventory.add_worker_versions()?;
+        Ok(inventory.entries)
+    }
+
+    /// Like [`State::list_access`], but knows only these consumers, and has no SSO users or Worker versions.
+    pub fn list_access_through(
+        &self,
+        consumers: &[ConsumerRef],
+        now: UnixMillis,
+    ) -> Result<Vec<AccessEntry>, RecordError> {
+        let grants = consumers.iter().flat_map(|consumer| self.list_read_grants(Some(consumer))).collect();
+        let mut inventory = Inventory::collect(self, now, grants, consumers)?;
+        inventory.add_join_tokens_and_nodes()?;
         Ok(inventory.entries)
     }
 }
@@ -39,7 +47,24 @@ struct Inventory<'a> {
     entries: Vec<AccessEntry>,
 }
 
-impl Inventory<'_> {
+impl<'a> Inventory<'a> {
+    fn collect(
+        state: &'a State,
+        now: UnixMillis,
+        grants: Vec<(ConsumerRef, MemberRef)>,
+        consumers: &[ConsumerRef],
+    ) -> Result<Self, RecordError> {
+        let mut inventory = Self { state, now, granted: BTreeMap::new(), entries: Vec::new() };
+        inventory.add_read_grants(grants)?;
+        inventory.add_members()?;
+        for operator in read_all_pages(|after| state.operators(after, PAGE_MAX, |_| true)) {
+            inventory.add_operator(&operator?)?;
+        }
+        inventory.add_consumers(consumers)?;
+        inventory.add_issuers_and_rules()?;
+        Ok(inventory)
+    }
+
     fn make_entry(
         &self,
         item: AccessItem,
@@ -68,8 +93,8 @@ impl Inventory<'_> {
         Ok(paths.into_iter().collect())
     }
 
-    fn add_read_grants(&mut self) -> Result<(), RecordError> {
-        for (consumer, member) in self.state.list_read_grants(None) {
+    fn add_read_grants(&mut self, grants: Vec<(ConsumerRef, MemberRef)>) -> Result<(), RecordError> {
+        for (consumer, member) in grants {
             let expires = self.state.read_grant(&consumer, &member)?.and_then(|grant| grant.expires);
             if expires.is_none_or(|expires| self.now < expires) {
                 self.granted.entry(member.clone()).or_default().push(consumer.clone());
@@ -114,10 +139,10 @@ impl Inventory<'_> {
         Ok(())
     }
 
-    fn add_consumers(&mut self) -> Result<(), RecordError> {
-        for key::Consumer { consumer } in self.state.keys_of(&Prefix::keyspace(Keyspace::Consumer)) {
+    fn add_consumers(&mut self, consumers: &[ConsumerRef]) -> Result<(), RecordError> {
+        for consumer in consumers {
             let paths = vec![AccessPath::Consumer(consumer.clone())];
-            for token in self.state.consumer_tokens(&consumer)? {
+            for token in self.state.consumer_tokens(consumer)? {
                 let entry =
                     self.make_entry(AccessItem::ConsumerToken(token.consumer, token.token_id), "", paths.clone())?;
                 let name = entry.ownership.name.clone().map(String::from).unwrap_or_default();

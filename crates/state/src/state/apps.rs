@@ -1,4 +1,4 @@
-//! Reads apps, and finds the secrets that supply a consumer's variables. [`types::variables`] decides among them.
+//! Reads apps and the consumers of a store.
 //!
 //! An app is a consumer with a store of its own. From feature level 10, every consumer that is bound to the whole store
 //! of its own name is one. Its record is implied until a command stores one, so raising the level writes nothing,
@@ -6,25 +6,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use types::{
-    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, SecretId, SecretName, StoreId, UnixMillis,
-    variables::{self, Origin, Source, Variable, name_variable},
-};
+use types::{AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, StoreId, UnixMillis, WorkerVersionId};
 
 use super::{Page, State, lists::page, read_all_pages};
 use crate::{
     Feature, Key, Prefix, Propagated, RecordError, TypedKey, key,
     limits::PAGE_MAX,
-    record::{AppRecord, BindingTarget, BoundTo, DeletedAppRecord, SecretRecord},
+    record::{AppRecord, BindingTarget, BoundTo, DeletedAppRecord},
 };
-
-/// A secret, and the binding through which a consumer reads it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BoundSecret {
-    pub binding: BindingName,
-    pub id: SecretId,
-    pub record: SecretRecord,
-}
 
 impl Propagated {
     /// Returns `None` for a plain consumer.
@@ -73,99 +62,6 @@ impl Propagated {
         let bindings = read_all_pages(|after| self.bindings(consumer, after, PAGE_MAX, |_| true));
         bindings.map(|binding| binding.map(|(name, record)| (name, record.target))).collect()
     }
-
-    /// Decides all variables of a consumer, sorted by name.
-    pub fn variables(&self, consumer: &ConsumerRef) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
-        self.resolve_variables(consumer, None)
-    }
-
-    /// Decides one variable, without reading other secrets.
-    pub fn variable(&self, consumer: &ConsumerRef, name: &str) -> Result<Option<Variable<BoundSecret>>, RecordError> {
-        Ok(self.resolve_variables(consumer, Some(name))?.pop())
-    }
-
-    fn resolve_variables(
-        &self,
-        consumer: &ConsumerRef,
-        only: Option<&str>,
-    ) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
-        let app = self.app(consumer)?;
-        let own_store = app.as_ref().map(|app| app.store);
-
-        let mut sources = Vec::new();
-        for (binding, target) in self.list_binding_targets(consumer)? {
-            let origin = match target {
-                BindingTarget::Secret { .. } => Origin::Binding,
-                BindingTarget::Store { store, .. } if Some(store) == own_store => Origin::OwnStore,
-                BindingTarget::Store { .. } => Origin::SharedStore,
-            };
-
-            for (id, record) in self.list_bound_secrets(&binding, &target, only)? {
-                if record.account == consumer.account && self.scopes_of(&record)?.admits(consumer.kind) {
-                    let name = if origin == Origin::Binding { binding.to_string() } else { record.name.to_string() };
-                    let tag = record.current_entry().map_or(0, |entry| entry.value_id.tag());
-                    let secret = BoundSecret { binding: binding.clone(), id, record };
-                    sources.push(Source { name, origin, tag, secret });
-                }
-            }
-        }
-
-        let Some(app) = app else { return Ok(variables::resolve(sources, &BTreeSet::new())) };
-        let mut variables = variables::resolve(sources, &app.allowed);
-        let orders = app.extras.store_orders.unwrap_or_default();
-        for variable in &mut variables {
-            if let Some(order) = orders.get(&variable.name) {
-                variable.prefer(|source| order.iter().position(|store| *store == source.secret.record.store));
-            }
-        }
-        Ok(variables)
-    }
-
-    /// Lists the secrets behind a binding: all of them, or those that supply the variable `only`.
-    fn list_bound_secrets(
-        &self,
-        binding: &BindingName,
-        target: &BindingTarget,
-        only: Option<&str>,
-    ) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
-        match (target, only) {
-            (BindingTarget::Secret { .. }, Some(name)) if name_variable(binding.as_str()) != name => Ok(Vec::new()),
-            (&BindingTarget::Secret { store, secret, .. }, _) => {
-                Ok(Vec::from_iter(self.secret(store, secret)?.map(|record| (secret, record))))
-            }
-            (&BindingTarget::Store { store, .. }, Some(name)) => self.find_spellings(store, name),
-            (&BindingTarget::Store { store, .. }, None) => {
-                read_all_pages(|after| self.secrets(store, after, PAGE_MAX)).collect()
-            }
-        }
-    }
-
-    /// Finds the secrets in a store whose names become `variable`, such as `api-key` and `api_key`.
-    pub(crate) fn find_spellings(
-        &self,
-        store: StoreId,
-        variable: &str,
-    ) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
-        // Each `_` may stand for a `-`. Follow only the spellings that some name begins with, because trying all of
-        // them would take exponential time.
-        let mut words = variable.split('_');
-        let mut spellings = Vec::from_iter(words.next().map(str::to_owned));
-        for word in words {
-            for start in std::mem::take(&mut spellings) {
-                for longer in ['-', '_'].map(|joint| format!("{start}{joint}{word}")) {
-                    if self.has_records(&Prefix::secret_names_from(store, &longer))? {
-                        spellings.push(longer);
-                    }
-                }
-            }
-        }
-
-        let mut found = Vec::new();
-        for name in spellings.into_iter().filter_map(|spelling| SecretName::new(spelling).ok()) {
-            found.extend(self.secret_by_name(store, &name)?);
-        }
-        Ok(found)
-    }
 }
 
 impl State {
@@ -190,12 +86,36 @@ impl State {
 
     /// Whether another consumer than `owner` is bound to the store, or to one of its secrets.
     pub fn is_bound_by_others(&self, store: StoreId, owner: &ConsumerRef) -> bool {
-        let all = Prefix::secrets(store);
-        let secrets = self.keys_of::<key::Secret>(&all).map(|key| BoundTo::Secret(key.secret));
-
-        [BoundTo::Store(store)].into_iter().chain(secrets).any(|target| {
+        self.list_targets_in(store).into_iter().any(|target| {
             self.keys_of::<key::BoundBy>(&Prefix::bound_by(target)).any(|binding| binding.consumer != *owner)
         })
+    }
+
+    /// Lists the consumers that are bound to the store, or to one of its secrets.
+    pub fn list_consumers_of_store(&self, store: StoreId) -> BTreeSet<ConsumerRef> {
+        let mut consumers = BTreeSet::new();
+        for target in self.list_targets_in(store) {
+            consumers.extend(self.keys_of::<key::BoundBy>(&Prefix::bound_by(target)).map(|binding| binding.consumer));
+        }
+        consumers
+    }
+
+    fn list_targets_in(&self, store: StoreId) -> Vec<BoundTo> {
+        let all = Prefix::secrets(store);
+        let secrets = self.keys_of::<key::Secret>(&all).map(|key| BoundTo::Secret(key.secret));
+        [BoundTo::Store(store)].into_iter().chain(secrets).collect()
+    }
+
+    /// Lists the consumer of this name, and those of a Worker of this name. Each running version has its own.
+    pub fn list_with_worker_versions(&self, wanted: &ConsumerRef) -> Result<Vec<ConsumerRef>, RecordError> {
+        let is_version = |consumer: &ConsumerRef| {
+            consumer.name.as_str().split_once('.').is_some_and(|(worker, version)| {
+                worker == wanted.name.as_str() && version.parse::<WorkerVersionId>().is_ok()
+            })
+        };
+        let prefix = Prefix::version_consumers(wanted);
+        let versions = self.keys_of::<key::Consumer>(&prefix).map(|key| key.consumer).filter(is_version);
+        Ok(self.consumer(wanted)?.map(|_| wanted.clone()).into_iter().chain(versions).collect())
     }
 
     /// Whether a new app would share secrets with an unrelated store or consumer. `store` is the one with its name.

@@ -3,11 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use state::{RecordError, State, limits::PAGE_MAX, read_all_pages};
-use types::{
-    join_first,
-    variables::{Status, Variable},
-};
+use state::{RecordError, State, VariableSurvey, limits::PAGE_MAX, read_all_pages};
+use types::{join_first, variables::Status};
 use wire::v1::{FindingKind, ReaderProblem, SecretHolder};
 
 use crate::{cluster::holders::HolderSurvey, core::Core, operations::secrets::ingredients::show_outdated};
@@ -16,6 +13,7 @@ const NAMED_MAX: usize = 5;
 
 pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
     let mut cases = Vec::new();
+    let mut survey = VariableSurvey::new(state);
     for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
         let (account, owner) = account?;
         for app in read_all_pages(|after| state.apps(account, after, PAGE_MAX, |_| true)) {
@@ -25,13 +23,12 @@ pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
                 cases.push((FindingKind::AppStoreDeleted, format!("{name} has lost its store")));
             }
 
-            let mut contested = state.variables(&consumer)?;
-            contested.retain(Variable::is_contested);
+            let contested = survey.summarise(&consumer, &app)?.contested;
             for (status, outcome) in
                 [(Status::Conflict, ""), (Status::Passed, ", and uses the store that had it first")]
             {
-                let names = contested.iter().filter(|variable| variable.status == status);
-                let names: Vec<_> = names.map(|variable| variable.name.clone()).collect();
+                let names = contested.iter().filter(|(_, actual)| *actual == status);
+                let names: Vec<_> = names.map(|(name, _)| name.clone()).collect();
                 if !names.is_empty() {
                     let seen = format!("{name} has several secrets for {}{outcome}", join_first(&names, NAMED_MAX));
                     cases.push((FindingKind::VariableConflict, seen));

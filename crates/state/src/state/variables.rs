@@ -1,0 +1,187 @@
+//! Finds the secrets that supply a consumer's variables. [`types::variables`] decides among them.
+
+mod survey;
+
+use std::collections::BTreeSet;
+
+pub use survey::{VariableSummary, VariableSurvey};
+use types::{
+    BindingName, ConsumerRef, SecretId, SecretName, StoreId,
+    variables::{self, Origin, Source, Variable, name_variable},
+};
+
+use super::{State, read_all_pages};
+use crate::{
+    Prefix, Propagated, RecordError, key,
+    limits::PAGE_MAX,
+    record::{AppRecord, BindingTarget, SecretRecord},
+};
+
+/// Searching a store for one variable costs about as much as reading this many of its names.
+const NAMES_PER_SEARCH: usize = 8;
+
+/// A secret, and the binding through which a consumer reads it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BoundSecret {
+    pub binding: BindingName,
+    pub id: SecretId,
+    pub record: SecretRecord,
+}
+
+/// The variables to resolve. `None` stands for all.
+type Wanted<'a> = Option<&'a BTreeSet<String>>;
+
+impl Propagated {
+    /// Decides all variables of a consumer, sorted by name.
+    pub fn variables(&self, consumer: &ConsumerRef) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
+        self.resolve_variables(consumer, None)
+    }
+
+    /// Decides some variables, without reading other secrets.
+    pub fn variables_named(
+        &self,
+        consumer: &ConsumerRef,
+        names: &BTreeSet<String>,
+    ) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
+        self.resolve_variables(consumer, Some(names))
+    }
+
+    pub fn variable(&self, consumer: &ConsumerRef, name: &str) -> Result<Option<Variable<BoundSecret>>, RecordError> {
+        Ok(self.variables_named(consumer, &BTreeSet::from([name.to_owned()]))?.pop())
+    }
+
+    fn resolve_variables(
+        &self,
+        consumer: &ConsumerRef,
+        wanted: Wanted<'_>,
+    ) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
+        let app = self.app(consumer)?;
+        let mut sources = Vec::new();
+        for (binding, target) in self.list_binding_targets(consumer)? {
+            let origin = find_origin(&target, app.as_ref());
+            let describe = |id, record| BoundSecret { binding: binding.clone(), id, record };
+            sources.append(&mut self.list_sources(consumer, (&binding, &target), origin, wanted, describe)?);
+        }
+        Ok(decide(sources, app.as_ref(), |secret| secret.record.store))
+    }
+
+    /// Lists the secrets that a consumer can read through one binding.
+    fn list_sources<T>(
+        &self,
+        consumer: &ConsumerRef,
+        (binding, target): (&BindingName, &BindingTarget),
+        origin: Origin,
+        wanted: Wanted<'_>,
+        describe: impl Fn(SecretId, SecretRecord) -> T,
+    ) -> Result<Vec<Source<T>>, RecordError> {
+        let mut sources = Vec::new();
+        for (id, record) in self.list_bound_secrets(binding, target, wanted)? {
+            if record.account == consumer.account && self.scopes_of(&record)?.admits(consumer.kind) {
+                let name = if origin == Origin::Binding { binding.to_string() } else { record.name.to_string() };
+                let tag = record.current_entry().map_or(0, |entry| entry.value_id.tag());
+                sources.push(Source { name, origin, tag, secret: describe(id, record) });
+            }
+        }
+        Ok(sources)
+    }
+
+    fn list_bound_secrets(
+        &self,
+        binding: &BindingName,
+        target: &BindingTarget,
+        wanted: Wanted<'_>,
+    ) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
+        match (target, wanted) {
+            (BindingTarget::Secret { .. }, Some(names)) if !names.contains(&name_variable(binding.as_str())) => {
+                Ok(Vec::new())
+            }
+            (&BindingTarget::Secret { store, secret, .. }, _) => {
+                Ok(Vec::from_iter(self.secret(store, secret)?.map(|record| (secret, record))))
+            }
+            (&BindingTarget::Store { store, .. }, Some(names)) => {
+                let mut found = Vec::new();
+                for name in names {
+                    found.append(&mut self.find_spellings(store, name)?);
+                }
+                Ok(found)
+            }
+            (&BindingTarget::Store { store, .. }, None) => {
+                read_all_pages(|after| self.secrets(store, after, PAGE_MAX)).collect()
+            }
+        }
+    }
+
+    /// Finds the secrets in a store whose names become `variable`, such as `api-key` and `api_key`.
+    pub(crate) fn find_spellings(
+        &self,
+        store: StoreId,
+        variable: &str,
+    ) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
+        let mut found = Vec::new();
+        for name in self.guess_spellings(store, variable)? {
+            found.extend(self.secret_by_name(store, &name)?);
+        }
+        Ok(found)
+    }
+
+    /// Lists the names that become `variable`, and with which some name in the store begins.
+    fn guess_spellings(&self, store: StoreId, variable: &str) -> Result<Vec<SecretName>, RecordError> {
+        // Each `_` may stand for a `-`. Follow only the spellings that some name begins with, because trying all of
+        // them would take exponential time.
+        let mut words = variable.split('_');
+        let mut spellings = Vec::from_iter(words.next().map(str::to_owned));
+        for word in words {
+            for start in std::mem::take(&mut spellings) {
+                for longer in ["-", "_"].map(|joint| [&start, joint, word].concat()) {
+                    if self.has_records(&Prefix::secret_names_from(store, &longer))? {
+                        spellings.push(longer);
+                    }
+                }
+            }
+        }
+        Ok(spellings.into_iter().filter_map(|spelling| SecretName::new(spelling).ok()).collect())
+    }
+}
+
+impl State {
+    /// Lists the variables among `wanted` for which a store has a secret, once for each secret. It reads only names.
+    pub fn find_supplied_variables(
+        &self,
+        store: StoreId,
+        wanted: &BTreeSet<String>,
+    ) -> Result<Vec<String>, RecordError> {
+        let all = Prefix::secret_names(store);
+        if self.scan_skipping(&all, usize::MAX).0 <= wanted.len() * NAMES_PER_SEARCH {
+            let variables = self.keys_of::<key::SecretName>(&all).map(|key| name_variable(key.name.as_str()));
+            return Ok(variables.filter(|variable| wanted.contains(variable)).collect());
+        }
+
+        let mut supplied = Vec::new();
+        for variable in wanted {
+            for name in self.guess_spellings(store, variable)? {
+                supplied.extend(self.secret_id(store, &name)?.map(|_| variable.clone()));
+            }
+        }
+        Ok(supplied)
+    }
+}
+
+fn find_origin(target: &BindingTarget, app: Option<&AppRecord>) -> Origin {
+    match target {
+        BindingTarget::Secret { .. } => Origin::Binding,
+        BindingTarget::Store { store, .. } if app.is_some_and(|app| app.store == *store) => Origin::OwnStore,
+        BindingTarget::Store { .. } => Origin::SharedStore,
+    }
+}
+
+/// Decides among the sources, by the names that the app allows and the stores that it prefers.
+fn decide<T>(sources: Vec<Source<T>>, app: Option<&AppRecord>, store_of: fn(&T) -> StoreId) -> Vec<Variable<T>> {
+    let Some(app) = app else { return variables::resolve(sources, &BTreeSet::new()) };
+    let mut variables = variables::resolve(sources, &app.allowed);
+    for variable in &mut variables {
+        if let Some(order) = app.extras.store_orders.as_ref().and_then(|orders| orders.get(&variable.name)) {
+            variable.prefer(|source| order.iter().position(|store| *store == store_of(&source.secret)));
+        }
+    }
+    variables
+}

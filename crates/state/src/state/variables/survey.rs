@@ -1,0 +1,113 @@
+//! Summarises the variables of many apps, at a cost that does not grow with the stores that they share.
+//!
+//! A name that only one shared store has is passed to every app alike. So each set of shared stores is resolved once,
+//! and an app decides only the names that it has itself, and those that the shared stores leave in doubt.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::{
+    BindingName, ConsumerKind, ConsumerRef, StoreId,
+    variables::{Origin, Source, Status, name_variable},
+};
+
+use super::{decide, find_origin};
+use crate::{
+    RecordError, State,
+    record::{AppRecord, BindingTarget, SecretRecord},
+};
+
+/// The cache is emptied when it holds more variables than this.
+const CACHED_VARIABLES_MAX: usize = 200_000;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct VariableSummary {
+    pub passed: usize,
+    pub not_passed: usize,
+    /// The names for which several secrets compete, sorted.
+    pub contested: Vec<(String, Status)>,
+}
+
+pub struct VariableSurvey<'a> {
+    state: &'a State,
+    shared: BTreeMap<(ConsumerKind, BTreeSet<StoreId>), SharedVariables>,
+    cached_variables: usize,
+}
+
+#[derive(Default)]
+struct SharedVariables {
+    sources: BTreeMap<String, Vec<Source<StoreId>>>,
+    /// The names that are risky, or have several sources.
+    in_doubt: BTreeSet<String>,
+}
+
+type Binding = (BindingName, BindingTarget);
+
+impl<'a> VariableSurvey<'a> {
+    pub const fn new(state: &'a State) -> Self {
+        Self { state, shared: BTreeMap::new(), cached_variables: 0 }
+    }
+
+    /// Gives the same results as [`Propagated::variables`](crate::Propagated::variables).
+    pub fn summarise(&mut self, consumer: &ConsumerRef, app: &AppRecord) -> Result<VariableSummary, RecordError> {
+        let mut own = self.state.list_binding_targets(consumer)?;
+        let is_shared = |(_, target): &mut Binding| find_origin(target, Some(app)) == Origin::SharedStore;
+        let shared: Vec<Binding> = own.extract_if(.., is_shared).collect();
+
+        let mut sources = self.list_sources(consumer, app, &own)?;
+        let shared = self.resolve_shared(consumer, app, &shared)?;
+        let mut names = shared.in_doubt.clone();
+        let own_names = sources.iter().map(|source| name_variable(&source.name));
+        names.extend(own_names.filter(|name| shared.sources.contains_key(name)));
+        sources.extend(names.iter().flat_map(|name| shared.sources[name].iter().cloned()));
+
+        let mut summary = VariableSummary { passed: shared.sources.len() - names.len(), ..VariableSummary::default() };
+        for variable in decide(sources, Some(app), |store| *store) {
+            *if variable.status == Status::Passed { &mut summary.passed } else { &mut summary.not_passed } += 1;
+            if variable.is_contested() {
+                summary.contested.push((variable.name, variable.status));
+            }
+        }
+        Ok(summary)
+    }
+
+    fn list_sources(
+        &self,
+        consumer: &ConsumerRef,
+        app: &AppRecord,
+        bindings: &[Binding],
+    ) -> Result<Vec<Source<StoreId>>, RecordError> {
+        let mut sources = Vec::new();
+        for (name, target) in bindings {
+            let origin = find_origin(target, Some(app));
+            let store_of = |_, record: SecretRecord| record.store;
+            sources.append(&mut self.state.list_sources(consumer, (name, target), origin, None, store_of)?);
+        }
+        Ok(sources)
+    }
+
+    fn resolve_shared(
+        &mut self,
+        consumer: &ConsumerRef,
+        app: &AppRecord,
+        bindings: &[Binding],
+    ) -> Result<&SharedVariables, RecordError> {
+        let key = (consumer.kind, bindings.iter().map(|(_, target)| target.store()).collect());
+        if !self.shared.contains_key(&key) {
+            let mut shared = SharedVariables::default();
+            for variable in decide(self.list_sources(consumer, app, bindings)?, None, |store| *store) {
+                if variable.status != Status::Passed {
+                    shared.in_doubt.insert(variable.name.clone());
+                }
+                shared.sources.insert(variable.name.clone(), variable.contenders().cloned().collect());
+            }
+
+            if self.cached_variables > CACHED_VARIABLES_MAX {
+                self.shared.clear();
+                self.cached_variables = 0;
+            }
+            self.cached_variables += shared.sources.len();
+            self.shared.insert(key.clone(), shared);
+        }
+        Ok(&self.shared[&key])
+    }
+}
