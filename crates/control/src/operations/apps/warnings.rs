@@ -4,7 +4,9 @@
 //! the same warnings. They are advice: a command that is applied at the same moment can show up in them, and a retry
 //! gets none.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod changed_names;
+
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use state::{
     BoundSecret, CommandBody, Feature, RecordError, State,
@@ -13,9 +15,10 @@ use state::{
 };
 use types::{
     ConsumerKind, ConsumerRef, SecretId, StoreId, join_first,
-    variables::{NameRisk, Origin, Source, Status, Variable, name_variable},
+    variables::{NameRisk, Origin, Source, Status, Variable},
 };
 
+use self::changed_names::{Candidates, ChangedNames};
 use super::view::SourceView;
 use crate::{
     api::{call::Call, caller::Caller},
@@ -24,42 +27,63 @@ use crate::{
 
 /// Bounds the work for a store that very many consumers read.
 const CONSUMERS_MAX: usize = 1000;
-/// Above this many secrets, it is faster to compare all variables than to look up each name.
-const LOOKUPS_MAX: usize = 16;
+/// New values cannot change which secret an app gets, so only this many of a store's readers are checked for them.
+const FEW_CONSUMERS: usize = 10;
+/// Up to this many secrets and [`FEW_CONSUMERS`], the check is quicker than a switch to a blocking thread.
+const FEW_SECRETS: usize = 64;
 /// A warning names at most this many apps or variables.
 const NAMED_MAX: usize = 5;
 /// The warnings travel in a response header, whose size gRPC clients limit.
 const BYTES_MAX: usize = 3000;
 
-/// The consumers whose variables a command may change, and the state before it.
+/// What a command may change about variables, and the state before it.
 pub(crate) struct VariableChange {
     before: State,
+    subject: Subject,
+}
+
+enum Subject {
+    /// Any variable of this consumer.
+    Consumer(ConsumerRef),
+    /// The existence or the scopes of a store.
+    Store(StoreId),
+    Secrets {
+        store: StoreId,
+        secrets: Vec<SecretId>,
+        /// A new value changes nothing about a single binding, but a deletion or a new scope can end it.
+        affects_single_bindings: bool,
+    },
+}
+
+/// The consumers to compare. There is one more than `limit` if some are left out.
+struct Check {
     consumers: BTreeSet<ConsumerRef>,
-    /// The secrets that the command names. If `None`, any variable may change.
-    secrets: Option<(StoreId, Vec<SecretId>)>,
+    limit: usize,
+    /// If `None`, any variable may have changed.
+    names: Option<ChangedNames>,
 }
 
 impl VariableChange {
     /// Returns `None` if the command concerns no consumer.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn expect(state: &State, body: &CommandBody) -> Option<Self> {
-        if !state.supports(Feature::Apps).ok()? {
-            return None;
-        }
-
-        let mut affects_single_bindings = false;
-        let (store, secrets) = match body.target() {
-            Target::Binding(consumer, ..) | Target::App(consumer) => return Some(Self::for_consumer(state, consumer)),
-            Target::NewApp(new) => return Some(Self::for_consumer(state, &new.consumer)),
-            Target::Store(_, store, StoreEffect::Edit | StoreEffect::Delete) => (store, None),
+        let has_readers = |store| !state.list_store_readers(store, 1).is_empty();
+        let subject = match body.target() {
+            Target::Binding(consumer, ..) | Target::App(consumer) => Subject::Consumer(consumer.clone()),
+            Target::NewApp(new) => Subject::Consumer(new.consumer.clone()),
+            Target::Store(_, store, StoreEffect::Edit | StoreEffect::Delete) => {
+                has_readers(store).then_some(Subject::Store(store))?
+            }
             Target::Secrets(secrets) => {
-                // A new value changes nothing about a single binding, but a deletion or a new scope can end it.
-                affects_single_bindings = match secrets.effect {
+                let affects_single_bindings = match secrets.effect {
                     SecretEffect::Write | SecretEffect::Repoint => secrets.also_deletes,
                     SecretEffect::Edit | SecretEffect::Delete => true,
                     SecretEffect::Rotate | SecretEffect::Destroy | SecretEffect::Maintain => return None,
                 };
-                (secrets.store, Some(secrets.list_ids()))
+                if !affects_single_bindings && !has_readers(secrets.store) {
+                    return None;
+                }
+                Subject::Secrets { store: secrets.store, secrets: secrets.list_ids(), affects_single_bindings }
             }
             Target::Store(.., StoreEffect::Create | StoreEffect::Maintain)
             | Target::Cluster
@@ -76,72 +100,101 @@ impl VariableChange {
             | Target::Membership(_)
             | Target::Reseal(_) => return None,
         };
-
-        let mut consumers = state.list_store_readers(store, CONSUMERS_MAX + 1);
-        if affects_single_bindings {
-            // One more than is checked shows that there are more.
-            let list = |secret: &SecretId| state.bound_by_after(BoundTo::Secret(*secret), None, usize::MAX);
-            for (consumer, _) in secrets.iter().flatten().flat_map(list) {
-                if consumers.len() > CONSUMERS_MAX {
-                    break;
-                }
-                consumers.insert(consumer);
-            }
-        }
-
-        if consumers.is_empty() {
-            return None;
-        }
-        Some(Self { before: state.clone(), consumers, secrets: secrets.map(|secrets| (store, secrets)) })
-    }
-
-    fn for_consumer(state: &State, consumer: &ConsumerRef) -> Self {
-        Self { before: state.clone(), consumers: BTreeSet::from([consumer.clone()]), secrets: None }
+        state.supports(Feature::Apps).ok()?.then(|| Self { before: state.clone(), subject })
     }
 
     /// Adds the warnings to the call. The command has been applied, so a failure here must not fail the call.
     pub(crate) async fn report(self, core: &Core, call: &Call, after: State) {
         let Ok(caller) = Caller::identify(&after, call, core.now()) else { return };
 
-        match tokio::task::spawn_blocking(move || self.describe(&after, &caller)).await {
+        let is_small = matches!(&self.subject, Subject::Secrets { secrets, .. } if secrets.len() <= FEW_SECRETS);
+        let planned = is_small.then(|| self.plan_check(&after));
+        let is_quick = matches!(&planned, Some(Ok(check)) if check.consumers.len().min(check.limit) <= FEW_CONSUMERS);
+        let describe = move || self.describe(&after, &caller, planned.unwrap_or_else(|| self.plan_check(&after))?);
+
+        match if is_quick { Ok(describe()) } else { tokio::task::spawn_blocking(describe).await } {
             Ok(Ok(warnings)) => call.lock_trace().warnings.extend(warnings),
             Ok(Err(error)) => tracing::warn!(%error, "cannot check how a change affects the variables of apps"),
             Err(_shutting_down) => {}
         }
     }
 
-    fn describe(&self, after: &State, caller: &Caller) -> Result<Vec<String>, RecordError> {
+    fn plan_check(&self, after: &State) -> Result<Check, RecordError> {
+        let before = &self.before;
+        let (store, names, single) = match &self.subject {
+            Subject::Consumer(consumer) => {
+                return Ok(Check { consumers: BTreeSet::from([consumer.clone()]), limit: 1, names: None });
+            }
+            Subject::Store(store) => (*store, ChangedNames::of_store(before, after, *store)?, &[][..]),
+            Subject::Secrets { store, secrets, affects_single_bindings } => {
+                let single = if *affects_single_bindings { &secrets[..] } else { &[] };
+                (*store, ChangedNames::of_secrets(before, after, *store, secrets)?, single)
+            }
+        };
+
+        let limit = if names.has_only_new_values() { FEW_CONSUMERS } else { CONSUMERS_MAX };
+        let mut consumers = before.list_store_readers(store, limit + 1);
+        for secret in single {
+            let bound = before.bound_by_after(BoundTo::Secret(*secret), None, limit + 1).into_iter();
+            consumers.extend(bound.map(|(consumer, _)| consumer).take((limit + 1).saturating_sub(consumers.len())));
+        }
+        Ok(Check { consumers, limit, names: Some(names) })
+    }
+
+    fn describe(&self, after: &State, caller: &Caller, check: Check) -> Result<Vec<String>, RecordError> {
+        let Check { mut consumers, limit, mut names } = check;
+        let is_cut = consumers.len() > limit;
+        if is_cut {
+            consumers.pop_last();
+        }
+        if is_cut && let Subject::Secrets { store, .. } | Subject::Store(store) = self.subject {
+            consumers.extend(self.before.find_app_of_store(store)?);
+        }
+
         let mut warnings = Warnings::default();
-        for consumer in self.consumers.iter().take(CONSUMERS_MAX) {
+        let mut sentences_for_all = BTreeMap::<_, Vec<String>>::new();
+        for consumer in &consumers {
             let app_after = after.app(consumer)?;
-            let app = app_after.clone().or(self.before.app(consumer)?);
+            let is_app_after = app_after.is_some();
+            let app = if is_app_after { app_after } else { self.before.app(consumer)? };
             if app.is_none() && !self.binds_whole_store(after, consumer)? {
                 continue;
             }
 
-            // Whoever sees a store may list the plain consumers that are bound to it.
             let own_store = app.as_ref().map(|app| app.store);
-            let is_visible = own_store.is_none_or(|store| caller.sees_store(consumer.account, store));
-            let name = is_visible.then(|| name_app(consumer));
-
             let comparison = Comparison {
                 before: SourceView { state: &self.before, caller, consumer, own_store },
                 after: SourceView { state: after, caller, consumer, own_store },
-                written: self.secrets.as_ref().map_or(&[], |(_, secrets)| secrets),
+                written: if let Subject::Secrets { secrets, .. } = &self.subject { secrets } else { &[] },
             };
-            let mut sentences = comparison.describe(self.list_names(after, consumer)?)?;
+            let candidates =
+                names.as_mut().map(|names| names.find_candidates(after, consumer, own_store)).transpose()?;
+            let mut sentences = match candidates {
+                None => comparison.describe(None)?,
+                Some(Candidates::None) => Vec::new(),
+                Some(Candidates::Own(names)) => comparison.describe(Some(&names))?,
+                Some(Candidates::Common(names)) => match sentences_for_all.entry((consumer.kind, app.is_some())) {
+                    Entry::Occupied(known) => known.get().clone(),
+                    Entry::Vacant(vacant) => vacant.insert(comparison.describe(Some(names))?).clone(),
+                },
+            };
+
             if let Some(app) = &app {
                 sentences.extend(comparison.describe_exposure(app)?);
             }
-            if app.is_some() && app_after.is_none() {
+            if app.is_some() && !is_app_after {
                 sentences.push(format!("{APPS} is now a plain consumer, because it no longer reads its own store"));
             }
-            warnings.add(name.as_deref(), sentences);
+            if !sentences.is_empty() {
+                // Whoever sees a store may list the plain consumers that are bound to it.
+                let is_visible = own_store.is_none_or(|store| caller.sees_store(consumer.account, store));
+                warnings.add(is_visible.then(|| name_app(consumer)).as_deref(), sentences);
+            }
         }
 
         let mut lines = warnings.into_lines();
-        if self.consumers.len() > CONSUMERS_MAX {
-            lines.push(format!("only {CONSUMERS_MAX} consumers were checked for hidden or conflicting variables"));
+        if is_cut && (limit == CONSUMERS_MAX || !lines.is_empty()) {
+            lines.push(format!("only {limit} consumers were checked for hidden or conflicting variables"));
         }
         Ok(lines)
     }
@@ -151,32 +204,12 @@ impl VariableChange {
         let targets = [self.before.list_binding_targets(consumer)?, after.list_binding_targets(consumer)?].concat();
         Ok(targets.iter().any(|(_, target)| matches!(target, BindingTarget::Store { .. })))
     }
-
-    /// Lists the variables that the command's secrets supply to a consumer. `None` stands for all variables.
-    fn list_names(&self, after: &State, consumer: &ConsumerRef) -> Result<Option<BTreeSet<String>>, RecordError> {
-        let Some((store, secrets)) = &self.secrets else { return Ok(None) };
-        if secrets.len() > LOOKUPS_MAX {
-            return Ok(None);
-        }
-
-        let mut names = BTreeSet::new();
-        for secret in secrets {
-            let record = after.secret(*store, *secret)?.or(self.before.secret(*store, *secret)?);
-            names.extend(record.map(|record| name_variable(record.name.as_str())));
-        }
-        for (binding, target) in after.list_binding_targets(consumer)? {
-            if matches!(target, BindingTarget::Secret { secret, .. } if secrets.contains(&secret)) {
-                names.insert(name_variable(binding.as_str()));
-            }
-        }
-        Ok(Some(names))
-    }
 }
 
 /// Stands for the apps in a sentence, so that equal sentences about several apps become one warning.
 const APPS: &str = "{apps}";
 
-fn name_app(consumer: &ConsumerRef) -> String {
+pub(super) fn name_app(consumer: &ConsumerRef) -> String {
     if consumer.kind == ConsumerKind::Worker { consumer.name.to_string() } else { consumer.to_string() }
 }
 
@@ -191,9 +224,9 @@ struct Comparison<'a> {
 type Variables = BTreeMap<String, Variable<BoundSecret>>;
 
 impl Comparison<'_> {
-    fn describe(&self, names: Option<BTreeSet<String>>) -> Result<Vec<String>, RecordError> {
-        let old = read_variables(&self.before, names.as_ref())?;
-        let new = read_variables(&self.after, names.as_ref())?;
+    fn describe(&self, names: Option<&BTreeSet<String>>) -> Result<Vec<String>, RecordError> {
+        let old = read_variables(&self.before, names)?;
+        let new = read_variables(&self.after, names)?;
 
         let mut sentences = Vec::new();
         for (name, variable) in &new {
@@ -285,10 +318,7 @@ fn read_variables(view: &SourceView<'_>, names: Option<&BTreeSet<String>>) -> Re
     let consumer = view.consumer;
     let variables = match names {
         None => view.state.variables(consumer)?,
-        Some(names) => {
-            let found = names.iter().filter_map(|name| view.state.variable(consumer, name).transpose());
-            found.collect::<Result<_, _>>()?
-        }
+        Some(names) => view.state.variables_named(consumer, names)?,
     };
     Ok(variables.into_iter().map(|variable| (variable.name.clone(), variable)).collect())
 }
