@@ -114,17 +114,20 @@ pub(crate) async fn diagnose_voters(
 }
 
 /// Rescans all tokens and secrets if the last scan was quick, so that an operator sees the effect of a fix immediately.
-pub(crate) async fn rescan_if_quick(core: &Arc<Core>, state: &State) -> Result<(), ApiError> {
-    if core.doctor.scan().cpu_time > QUICK_SCAN_MAX {
-        return Ok(());
+/// Otherwise returns the age of that scan.
+pub(crate) async fn rescan_if_quick(core: &Arc<Core>, state: &State) -> Result<Option<Duration>, ApiError> {
+    let last = core.doctor.scan();
+    if last.cpu_time > QUICK_SCAN_MAX {
+        return Ok(Some(core.clock.monotonic().saturating_sub(last.began)));
     }
 
     let core = core.clone();
     let state = state.clone();
-    run_blocking(move || run_scan(&core, &state)).await?.into_api()
+    run_blocking(move || run_scan(&core, &state)).await?.into_api().map(|()| None)
 }
 
 fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
+    let began = core.clock.monotonic();
     let started = read_thread_cpu_time();
     let now = core.now();
 
@@ -154,6 +157,7 @@ fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
         exposed,
         cases,
         overdue,
+        began,
         cpu_time: read_thread_cpu_time().saturating_sub(started),
     });
     Ok(())

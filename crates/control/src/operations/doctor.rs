@@ -31,6 +31,9 @@ async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result
 
     core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
-    doctor::rescan_if_quick(&core, &state).await?;
+    if let Some(age) = doctor::rescan_if_quick(&core, &state).await? {
+        let warning = format!("the findings about secrets, apps and tokens are {} old", types::roughly(age));
+        call.lock_trace().warnings.push(warning);
+    }
     doctor::diagnose(&core, state, leader).await
 }

@@ -59,6 +59,8 @@ pub(super) struct Scan {
     /// The findings about Workers and rollouts.
     pub(super) cases: Vec<(wire::v1::FindingKind, String)>,
     pub(super) overdue: usize,
+    /// On the monotonic clock.
+    pub(super) began: Duration,
     pub(super) cpu_time: Duration,
 }
 
