@@ -30,7 +30,7 @@ use crate::{
         usage_reports::UsageReports, watermarks::PeerReports,
     },
     node::{backups::Backups, lookups::Lookups, recent::RecentChanges},
-    operations::sorted::SortCache,
+    operations::{apps::ProjectCache, sorted::SortCache},
 };
 
 /// Dereferences to its [`Parts`], which a trait object hides from the compiler. Almost every future in this crate holds
@@ -92,6 +92,7 @@ pub(crate) struct Parts {
     pub(crate) limits: RateLimits,
     pub(crate) watches: crate::operations::secrets::watch::OpenWatches,
     pub(crate) sorted: SortCache,
+    pub(crate) projects: ProjectCache,
     /// Has one permit, which serializes edits of secrets' scopes below feature level 8.
     pub(crate) scope_edits: Semaphore,
     /// Each has one permit, which serializes the field writes of the secrets whose ids select it.

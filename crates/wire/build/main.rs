@@ -52,6 +52,7 @@ const FILES: &[&str] = &[
     "cinnabar/internal/v1/runners.proto",
     "cinnabar/internal/v1/usage.proto",
     "cinnabar/internal/v1/history.proto",
+    "cinnabar/internal/v1/pages.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -71,7 +71,7 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
     }
 
     for message in payloads {
-        writeln!(impls, "payload!({message});")?;
+        writeln!(impls, "payload!(v1::{message});")?;
     }
 
     let header = include_str!("services.md");

@@ -23,8 +23,8 @@ pub trait Change: prost::Message {
 }
 
 macro_rules! payload {
-    ($message:ident) => {
-        impl crate::rpc::Payload for v1::$message {
+    ($message:ty) => {
+        impl crate::rpc::Payload for $message {
             fn append_to(&self, buffer: &mut Vec<u8>) {
                 // A vector grows, so this cannot fail.
                 let _ = prost::Message::encode(self, buffer);
@@ -52,6 +52,24 @@ macro_rules! rpc {
 }
 
 include!(concat!(env!("OUT_DIR"), "/services.rs"));
+
+macro_rules! page_rpcs {
+    ($($rpc:ident($request:ident) -> $reply:ident;)*) => {$(
+        payload!(internal::$request);
+        payload!(internal::$reply);
+
+        impl crate::rpc::Rpc for internal::$request {
+            const PATH: &'static str = concat!("/cinnabar.internal.v1.Pages/", stringify!($rpc));
+            const OPERATION: &'static str = v1::ListAppsRequest::OPERATION;
+            type Reply = internal::$reply;
+        }
+    )*};
+}
+
+page_rpcs! {
+    ListProjects(ListProjectsRequest) -> ListProjectsReply;
+    FindApps(FindAppsRequest) -> FindAppsReply;
+}
 
 /// Returns the files of `cinnabar.v1`, without those that nodes use among themselves.
 pub fn describe_public_api() -> Result<prost_types::FileDescriptorSet, prost::DecodeError> {

@@ -71,9 +71,10 @@ fn build_login_routes(core: &Arc<Core>) -> Routes {
     public::build_service(core, LOGINS, JOIN_BYTES_MAX).into()
 }
 
-/// Returns the public API for the dashboard, which calls it within this process.
+/// Returns the API for the dashboard, which calls it within this process.
 pub(crate) fn build_dashboard_routes(core: &Arc<Core>) -> Router {
-    guard_routes(core, Access::Browsers, build_public_routes(core).merge(build_login_routes(core).into_axum_router()))
+    let public = build_public_routes(core).merge(build_login_routes(core).into_axum_router());
+    guard_routes(core, Access::Browsers, public.merge(public::build_page_service(core, DEFAULT_BYTES_MAX)))
 }
 
 /// Returns an empty set of gRPC routes. Unlike `Routes::default`, it has no fallback, so REST handles all unknown

@@ -4,13 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use parking_lot::Mutex;
-use state::{ChangeSet, TypedKey};
+use state::{ChangeSet, Keyspace, TypedKey};
 use tokio::sync::watch;
 use types::{Hash, Position, SecretId, SecretName, StoreId};
 
 /// The maximum number of tracked secrets. When it is exceeded, the oldest change is evicted. Every untracked secret is
 /// then assumed to have last changed at the evicted change's position.
 const SECRETS_MAX: usize = 16_384;
+/// An app's record may be implied by the feature level, its bindings and the names of stores.
+const APP_KEYSPACES: [Keyspace; 5] =
+    [Keyspace::App, Keyspace::Consumer, Keyspace::Binding, Keyspace::StoreName, Keyspace::Settings];
 
 #[derive(Default)]
 pub(crate) struct RecentChanges {
@@ -44,6 +47,9 @@ struct Inner {
     events_floor: Position,
     /// Each of the latest positions but the newest, with its [`identify_history`].
     histories: VecDeque<(Position, u64)>,
+    /// Rises with each change to the records that decide which apps exist.
+    app_edition: u64,
+    apps_changed: Position,
 }
 
 /// Tells two histories apart that have reached the same position.
@@ -54,7 +60,10 @@ pub(crate) fn identify_history(chain_hash: Hash) -> u64 {
 impl RecentChanges {
     /// Forgets all tracked secrets, and treats every secret as changed at `position`.
     pub(crate) fn start_at(&self, position: Position) {
-        *self.lock() = Inner { floor: position, ..Inner::default() };
+        let mut inner = self.lock();
+        *inner =
+            Inner { floor: position, app_edition: inner.app_edition + 1, apps_changed: position, ..Inner::default() };
+        drop(inner);
         self.tracked.send_replace(position);
     }
 
@@ -69,6 +78,10 @@ impl RecentChanges {
         inner.histories.push_back((previous, identify_history(set.header.previous)));
 
         for change in &set.changes {
+            if change.key.keyspace().is_some_and(|keyspace| APP_KEYSPACES.contains(&keyspace)) {
+                inner.app_edition += 1;
+                inner.apps_changed = position;
+            }
             let secret = match change.key.decode() {
                 Ok(TypedKey::Secret { secret, .. } | TypedKey::Value { secret, .. }) => secret,
                 Ok(TypedKey::SecretName { store, name }) if change.value.is_none() => {
@@ -112,6 +125,14 @@ impl RecentChanges {
     /// Whether this node knows that it has passed through `position` with this history.
     pub(crate) fn has_passed(&self, position: Position, history: u64) -> bool {
         self.lock().histories.binary_search(&(position, history)).is_ok()
+    }
+
+    /// Returns a number that is equal for two positions only if they have the same apps. It is known only for positions
+    /// since the last change to an app.
+    pub(crate) fn find_app_edition(&self, position: Position) -> Option<u64> {
+        let tracked = *self.tracked.borrow();
+        let inner = self.lock();
+        (inner.apps_changed..=tracked).contains(&position).then_some(inner.app_edition)
     }
 
     pub(crate) fn watch_tracked(&self) -> watch::Receiver<Position> {

@@ -229,6 +229,7 @@ impl Control {
             unregistered: Default::default(),
             lookups,
             dashboard: OnceLock::new(),
+            projects: Default::default(),
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),
             usage: usage_reports::UsageReports::default(),

@@ -3,6 +3,8 @@
 mod compare;
 mod history;
 mod inspect;
+mod list;
+mod projects;
 pub(super) mod view;
 pub(super) mod warnings;
 
@@ -26,7 +28,9 @@ use wire::{
 pub(crate) use self::{
     compare::COMPARE,
     history::{HISTORY, ROLL_BACK},
-    inspect::{LIST, SHOW},
+    inspect::SHOW,
+    list::{FIND, LIST, LIST_PROJECTS},
+    projects::ProjectCache,
 };
 pub(crate) use super::secrets::promotion::PROMOTE;
 use super::{

@@ -9,7 +9,8 @@ mod review;
 mod values;
 
 use maud::{Markup, html};
-use wire::{ErrorKind, v1};
+pub(super) use wire::internal::find_apps_request::By;
+use wire::{ErrorKind, internal::FindAppsRequest, rpc::Rpc, v1};
 
 use crate::{
     problem::Problem,
@@ -24,30 +25,17 @@ use crate::{
 /// The command template for the inputs that `render_label_fields` renders.
 const LABELS: &str = "[ --project {project}][ --environment {environment}]";
 
-/// Returns the apps that the user may see. A cluster below feature level 10 has none.
-async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::App>, Problem> {
-    let mut apps = Vec::new();
-    let mut page = super::largest_page();
-    while let Some(v1::Page { size, .. }) = page {
-        let reply = match request.call(v1::ListAppsRequest { account: request.account_id(), page }).await {
-            Err(problem) if problem.kind == ErrorKind::Level => break,
-            reply => reply?,
-        };
-        apps.extend(reply.apps);
-        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+/// A cluster below feature level 10 has no apps.
+async fn call_or_default<M: Rpc<Reply: Default>>(request: &PageRequest, message: M) -> Result<M::Reply, Problem> {
+    match request.call(message).await {
+        Err(problem) if problem.kind == ErrorKind::Level => Ok(M::Reply::default()),
+        reply => reply,
     }
-    Ok(apps)
 }
 
-/// The usual order of environments, by how their names begin. Other names come before `prod`.
-const STAGES: [&str; 5] = ["local", "dev", "test", "qa", "stag"];
-
-fn rank_environment(name: &str) -> usize {
-    let name = name.to_ascii_lowercase();
-    if name.starts_with("prod") {
-        return STAGES.len() + 1;
-    }
-    STAGES.iter().position(|stage| name.starts_with(stage)).unwrap_or(STAGES.len())
+/// Returns the matching apps that the user may see, without the counts of their variables.
+async fn find(request: &PageRequest, by: By) -> Result<Vec<v1::App>, Problem> {
+    Ok(call_or_default(request, FindAppsRequest { account: request.account_id(), by: Some(by) }).await?.apps)
 }
 
 /// Names an app among those of its project: by its environment, if that tells it from the others.
@@ -70,14 +58,13 @@ fn render_views(request: &PageRequest) -> Markup {
 }
 
 /// Returns the URL of the first app that matches, if there is one.
-pub(super) async fn find_url(request: &PageRequest, matches: impl Fn(&v1::App) -> bool) -> Option<String> {
+pub(super) async fn find_url(request: &PageRequest, by: By) -> Option<String> {
     // The page works without the link, and reports its own errors.
-    let apps = fetch_all(request).await.unwrap_or_default();
-    apps.iter().find(|app| matches(app)).map(|app| url_of(request, app))
+    find(request, by).await.ok()?.first().map(|app| url_of(request, app))
 }
 
-pub(super) async fn link_matching(request: &PageRequest, matches: impl Fn(&v1::App) -> bool) -> Markup {
-    html! { @if let Some(url) = find_url(request, matches).await { a.button href=(url) { "Open app" } } }
+pub(super) async fn link_matching(request: &PageRequest, by: By) -> Markup {
+    html! { @if let Some(url) = find_url(request, by).await { a.button href=(url) { "Open app" } } }
 }
 
 fn name_of(app: &v1::App) -> String {
@@ -116,16 +103,4 @@ fn render_status(status: v1::VariableStatus) -> Markup {
         v1::VariableStatus::Unspecified => Tone::Plain,
     };
     ui::badge(tone, ui::capitalise(display::apps::name_status(status)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn environments_are_ordered_from_development_to_production() {
-        let mut names = ["Production", "eu", "staging", "dev"];
-        names.sort_by_key(|name| rank_environment(name));
-        assert_eq!(names, ["dev", "staging", "eu", "Production"]);
-    }
 }

@@ -41,9 +41,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     };
 
     let add = super::binding::render_add_button(request, request.may_within::<v1::BindRequest>());
-    let is_this_consumer =
-        |app: &v1::App| app.consumer.as_ref().is_some_and(|own| display::format_consumer(own.kind, &own.name) == name);
-    let open_app = super::apps::link_matching(request, is_this_consumer).await;
+    let this_consumer = super::apps::By::Consumer(consumer_ref(request)?.unwrap_or_default());
+    let open_app = super::apps::link_matching(request, this_consumer).await;
     let actions = html! {
         (open_app)
         @if request.may::<v1::ListAccessRequest>() { a.button href=(make_url(request, "/access")) { "Who has access" } }

@@ -103,7 +103,7 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
         } else {
             write(request, request.store(), entries).await?
         };
-        let app = apps::find_url(request, |app| app.store_name == request.store().store).await;
+        let app = apps::find_url(request, apps::By::Store(request.store().store)).await;
         let notice = if reply.rollout.is_some() { "imported-staged" } else { "imported" };
         return finish(&app.unwrap_or_else(|| request.store_url("")), notice, reply.receipt);
     }

@@ -120,7 +120,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) }
         }
     };
-    let open_app = super::apps::link_matching(request, |app| app.store_id == store.id).await;
+    let open_app = super::apps::link_matching(request, super::apps::By::Store(store.id.clone())).await;
     let actions = html! {
         (open_app)
         a.button href=(request.store_url("/access")) { "Who has access" }

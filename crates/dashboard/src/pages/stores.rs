@@ -7,7 +7,7 @@ use wire::v1;
 
 use crate::{
     problem::Problem,
-    request::{PageRequest, PageResult, ROWS, finish},
+    request::{PageRequest, PageResult, finish},
     ui,
     ui::{
         Tone,
@@ -26,14 +26,13 @@ pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Store>, P
         stores.extend(reply.stores);
         page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
     }
-
-    stores.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(stores)
 }
 
 /// Redirects to the account's only store, or else to the list of stores.
 pub(crate) async fn open(request: &PageRequest) -> PageResult {
-    let path = match &fetch_all(request).await?[..] {
+    let page = Some(v1::Page { size: 2, token: String::new() });
+    let path = match &request.call(v1::ListStoresRequest { account: request.account_id(), page }).await?.stores[..] {
         [only] => format!("/stores/{}", only.name),
         _ => "/stores".to_owned(),
     };
@@ -41,19 +40,15 @@ pub(crate) async fn open(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let stores = fetch_all(request).await?;
-    let shown: Vec<_> = stores.iter().skip(request.row_offset() as usize).take(ROWS as usize).collect();
-    let counts = futures::future::try_join_all(shown.iter().map(|store| {
-        let store = Some(v1::StoreRef { account: request.account_id(), store: store.id.clone() });
-        request.call(v1::BrowseSecretsRequest { store, ..Default::default() })
-    }));
-    let counts = counts.await?;
+    let page = v1::ListStoresRequest { account: request.account_id(), page: request.select_page() };
+    let v1::ListStoresReply { stores, next_page } = request.call(page).await?;
+    let is_first_page = !request.query.has("after");
 
     let rows = html! {
-        @for (store, counted) in shown.iter().zip(counts) {
+        @for store in &stores {
             tr {
                 td { a.name href=(request.account_url(&format!("/stores/{}", store.name))) { (store.name) } }
-                td { (ui::number(counted.total)) }
+                td { (ui::number(store.secrets.unwrap_or_default())) }
                 td.wide { (ui::chips(&store.scopes, "none")) }
                 td.wide { (store.domain) }
                 td { (ui::when(store.created_ms)) }
@@ -62,7 +57,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     };
 
     let actions = html! {
-        @if stores.len() > 1 {
+        @if stores.len() > 1 || !is_first_page {
             (super::search::render_form(request))
             a.button href=(request.account_url("/compare")) { "Compare stores" }
         }
@@ -85,12 +80,12 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         .command(request.command("store list"))
         .show(html! {
             div.card {
-                @if stores.is_empty() {
+                @if stores.is_empty() && is_first_page {
                     (ui::empty("No stores yet", advice, html! {}))
                 } @else {
                     (ui::table(&["Name", "Secrets", "~Default scopes", "~Key domain", "Created"], rows))
                 }
-                (ui::pager::by_number(request, stores.len() as u64))
+                (ui::pager::by_token(request, &next_page))
             }
         })
 }

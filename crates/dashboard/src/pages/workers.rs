@@ -238,7 +238,6 @@ pub(crate) async fn deploy(request: &PageRequest) -> PageResult {
 
 pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
     let (worker, versions) = fetch(request).await?;
-    let stores = super::stores::fetch_all(request).await?;
     let bindings = list_newest_bindings(&versions);
     let (page, tabs) = tabbed_page(request, &worker, true);
 
@@ -253,7 +252,9 @@ pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
                         secret: Some(v1::SecretRef { account: request.account_id(), ..bound.clone() }),
                     })
                     .await;
-                let store = stores.iter().find(|store| store.id == bound.store || store.name == bound.store);
+                let store = Some(v1::StoreRef { account: request.account_id(), store: bound.store.clone() });
+                let store = request.call(v1::ShowStoreRequest { store }).await.ok();
+                let store = store.as_ref();
                 if let (Ok(secret), Some(store)) = (&secret, store) {
                     lines.push(format!(
                         "[[secrets_store_secrets]]\nbinding = \"{name}\"\nstore_id = \"{}\"\nsecret_name = \"{}\"",

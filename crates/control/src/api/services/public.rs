@@ -19,6 +19,7 @@ use crate::{
         rpcs::RPCS,
     },
     core::Core,
+    operations::apps,
 };
 
 /// Lists the public services, such as `Stores`.
@@ -31,10 +32,14 @@ pub(crate) fn build_service(core: &Arc<Core>, name: &str, bytes_max: usize) -> R
     let methods =
         RPCS.iter().filter_map(|(rpc, operation)| Some((rpc.strip_prefix(name)?.strip_prefix('.')?, *operation)));
     let prefix = format!("/cinnabar.v1.{name}/");
-    let path = format!("{prefix}{{*method}}");
+    Service { core: core.clone(), prefix, methods: methods.collect(), bytes_max }.into_router()
+}
 
-    let service = Arc::new(Service { core: core.clone(), prefix, methods: methods.collect(), bytes_max });
-    Router::new().route_service(&path, tower::service_fn(move |request| service.clone().serve(request).map(Ok)))
+/// Builds the route of the lists that only the dashboard may ask for.
+pub(crate) fn build_page_service(core: &Arc<Core>, bytes_max: usize) -> Router {
+    let methods: [(_, &dyn AnyOperation); 2] = [("ListProjects", &apps::LIST_PROJECTS), ("FindApps", &apps::FIND)];
+    let prefix = "/cinnabar.internal.v1.Pages/".to_owned();
+    Service { core: core.clone(), prefix, methods: methods.into(), bytes_max }.into_router()
 }
 
 struct Service {
@@ -46,6 +51,12 @@ struct Service {
 }
 
 impl Service {
+    fn into_router(self) -> Router {
+        let path = format!("{}{{*method}}", self.prefix);
+        let service = Arc::new(self);
+        Router::new().route_service(&path, tower::service_fn(move |request| service.clone().serve(request).map(Ok)))
+    }
+
     async fn serve(self: Arc<Self>, request: http::Request<Body>) -> http::Response<tonic::body::Body> {
         let method = request.uri().path().strip_prefix(&self.prefix).unwrap_or_default();
         let Some(&operation) = self.methods.get(method) else { return Status::unimplemented("").into_http() };

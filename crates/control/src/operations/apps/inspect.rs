@@ -1,25 +1,21 @@
-//! Lists apps, and shows which variables one of them gets.
+//! Shows which variables an app gets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use state::{
-    BoundSecret, Feature, GrantScope, RecordError, Right, State,
-    limits::PAGE_MAX,
-    record::{AppRecord, BindingTarget},
-};
+use state::{BoundSecret, Feature, GrantScope, RecordError, Right, State, limits::PAGE_MAX, record::BindingTarget};
 use types::{
-    ConsumerRef, SecretId, StoreId,
+    SecretId, StoreId,
     variables::{Source, Status, Variable, name_variable},
 };
-use wire::{
-    parse::{AccountTarget, ConsumerTarget},
-    v1,
-};
+use wire::{parse::ConsumerTarget, v1};
 
-use super::view::{ResolvedApp, SourceView};
+use super::{
+    list::show_uncounted,
+    view::{ResolvedApp, SourceView},
+};
 use crate::{
     api::{
         call::Call,
@@ -30,7 +26,6 @@ use crate::{
     error::ApiError,
     operations::{
         lists::run_scan,
-        page_token, parse_page,
         resolve::{self, parse_required},
         secrets::ingredients::show_outdated,
         write::require_feature,
@@ -39,46 +34,6 @@ use crate::{
 
 /// An edge lists no more names than this either.
 pub(super) const VARIABLES_MAX: usize = 10_000;
-
-pub(crate) static LIST: Operation<v1::ListAppsRequest, v1::ListAppsReply> =
-    Operation::read("apps.list", Need::Of(Right::ReadMetadata), &list);
-
-async fn list(core: Arc<Core>, call: Call, message: v1::ListAppsRequest) -> Result<v1::ListAppsReply, ApiError> {
-    let account = AccountTarget::parse_optional("account", message.account)?;
-    let (after, size) = parse_page(message.page)?;
-    let (caller, state) = core.identify_on_newest(&call).await?;
-    let account = resolve::account(&state, &caller, account.as_ref())?;
-    require_feature(&state, Feature::Apps, "listing apps")?;
-
-    let list = move || {
-        let found = state.apps(account, after.as_ref(), size, |app| caller.sees_store(account, app.store))?;
-        let mut apps = Vec::new();
-        for (consumer, app) in &found.items {
-            apps.push(show_app(&state, consumer, app, &state.variables(consumer)?)?);
-        }
-        Ok(v1::ListAppsReply { apps, next_page: page_token(found.next) })
-    };
-    run_scan(list).await
-}
-
-fn show_app(
-    state: &State,
-    consumer: &ConsumerRef,
-    app: &AppRecord,
-    variables: &[Variable<BoundSecret>],
-) -> Result<v1::App, RecordError> {
-    let passed = variables.iter().filter(|variable| variable.status == Status::Passed).count();
-    Ok(v1::App {
-        consumer: Some(consumer.clone().into()),
-        store_id: app.store.to_string(),
-        store_name: state.store(app.store)?.map(|store| store.name.into()).unwrap_or_default(),
-        project: app.project.clone().map(String::from).unwrap_or_default(),
-        environment: app.environment.clone().map(String::from).unwrap_or_default(),
-        allowed: app.allowed.iter().cloned().collect(),
-        passed: passed as u32,
-        not_passed: (variables.len() - passed) as u32,
-    })
-}
 
 pub(crate) static SHOW: Operation<v1::ShowAppRequest, v1::ShowAppReply> =
     Operation::read("apps.show", Need::Of(Right::ReadMetadata), &show);
@@ -111,7 +66,9 @@ impl AppView<'_> {
     fn show(&self, core: &Core) -> Result<v1::ShowAppReply, RecordError> {
         let ResolvedApp { consumer, record } = self.app;
         let all_variables = self.state.variables(consumer)?;
-        let app = show_app(self.state, consumer, record, &all_variables)?;
+        let passed = all_variables.iter().filter(|variable| variable.status == Status::Passed).count() as u32;
+        let not_passed = all_variables.len() as u32 - passed;
+        let app = v1::App { passed, not_passed, ..show_uncounted(self.state, consumer, record)? };
 
         // A name is visible if one of the secrets that have it is.
         let is_visible = |variable: &&Variable<BoundSecret>| {

@@ -8,8 +8,8 @@ use wire::{
 };
 
 use super::{
-    LABELS, begin_page, fetch_all, history, label_in_project, make_url, name_of, rank_environment, render_label_fields,
-    shows_history, url_of, values,
+    By, LABELS, begin_page, find, history, label_in_project, make_url, name_of, render_label_fields, shows_history,
+    url_of, values,
 };
 use crate::{
     pages::{access, consumers, services},
@@ -62,9 +62,8 @@ async fn may_write(request: &PageRequest, app: &v1::App) -> Result<bool, Problem
 
 /// Renders a tab for each app of the project. Switching keeps the view.
 async fn render_environments(request: &PageRequest, app: &v1::App) -> Result<Markup, Problem> {
-    let mut project = if app.project.is_empty() { Vec::new() } else { fetch_all(request).await? };
-    project.retain(|other| other.project == app.project);
-    project.sort_by_cached_key(|other| rank_environment(&other.environment));
+    let project =
+        if app.project.is_empty() { Vec::new() } else { find(request, By::Project(app.project.clone())).await? };
 
     let view = if shows_history(request) { "history" } else { "" };
     Ok(html! {

@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::response::{IntoResponse, Redirect};
 use futures::{StreamExt, TryStreamExt, stream};
 use maud::{Markup, html};
-use wire::v1::{self, VariableStatus};
+use wire::{
+    internal::{ListProjectsRequest, Project},
+    v1::{self, VariableStatus},
+};
 
-use super::{begin_page, fetch_all, label_in_project, name_of, rank_environment, render_status, url_of};
+use super::{By, begin_page, call_or_default, find, label_in_project, name_of, render_status, url_of};
 use crate::{
     pages::stores,
     problem::Problem,
@@ -24,29 +27,25 @@ const CONCURRENT_CALLS: usize = 8;
 
 /// Redirects to the account's apps, or to its secrets if it has no app.
 pub(crate) async fn open(request: &PageRequest) -> PageResult {
-    if fetch_all(request).await?.is_empty() {
+    let count = ListProjectsRequest { account: request.account_id(), ..Default::default() };
+    if call_or_default(request, count).await?.total == 0 {
         return stores::open(request).await;
     }
     Ok(Redirect::to(&request.account_url("/apps")).into_response())
 }
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let mut projects = group_by_project(fetch_all(request).await?);
-    let others = projects.remove("").unwrap_or_default();
-    if let Some((project, apps)) = projects.remove_entry(&request.query.text("project")) {
+    let project = request.query.text("project");
+    let apps = if project.is_empty() { Vec::new() } else { find(request, By::Project(project.clone())).await? };
+    if !apps.is_empty() {
         return show_project(request, project, apps).await;
     }
 
-    let has_apps = !projects.is_empty() || !others.is_empty();
-    let search = request.query.text("search").to_lowercase();
-    let matches = |app: &v1::App| {
-        [&app.project, &app.environment, &name_of(app)].iter().any(|name| name.to_lowercase().contains(&search))
-    };
-    let groups = projects.into_values().chain(others.into_iter().map(|app| vec![app]));
-    let groups: Vec<_> = groups.filter(|apps| apps.iter().any(matches)).collect();
-    let rows = html! {
-        @for apps in groups.iter().skip(request.row_offset() as usize).take(ROWS as usize) { (render_row(request, apps)) }
-    };
+    let search = request.query.text("search");
+    let is_search = !search.is_empty();
+    let page = ListProjectsRequest { account: request.account_id(), search, skip: request.row_offset(), take: ROWS };
+    let listed = call_or_default(request, page).await?;
+    let rows = html! { @for project in &listed.projects { (render_row(request, project)) } };
 
     let may_create = request.may::<v1::CreateAppRequest>() && request.may::<v1::SetValuesRequest>();
     let advice = if may_create { "Create one from its .env file." } else { "Ask an Admin to create one." };
@@ -62,14 +61,14 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let page = Page::new(request, Section::Apps, "Apps").lead(lead).actions(actions);
     page.command(request.command("app list")).show(html! {
         div.card.projects {
-            @if !has_apps {
+            @if listed.total == 0 && !is_search {
                 (ui::empty("No apps yet", advice, html! {}))
-            } @else if groups.is_empty() {
+            } @else if listed.total == 0 {
                 (ui::empty("Nothing matches", "Try a shorter part of a name.", html! {}))
             } @else {
                 (ui::table(&["Project", "Environments", "~Variables", ""], rows))
             }
-            (ui::pager::by_number(request, groups.len() as u64))
+            (ui::pager::by_number(request, listed.total))
         }
     })
 }
@@ -85,18 +84,10 @@ async fn show_project(request: &PageRequest, project: String, apps: Vec<v1::App>
     })
 }
 
-fn group_by_project(mut apps: Vec<v1::App>) -> BTreeMap<String, Vec<v1::App>> {
-    apps.sort_by_cached_key(|app| if app.project.is_empty() { 0 } else { rank_environment(&app.environment) });
-
-    let mut projects: BTreeMap<String, Vec<v1::App>> = BTreeMap::new();
-    for app in apps {
-        projects.entry(app.project.clone()).or_default().push(app);
-    }
-    projects
-}
-
 /// Renders a project, or an app that has none.
-fn render_row(request: &PageRequest, apps: &[v1::App]) -> Markup {
+fn render_row(request: &PageRequest, project: &Project) -> Markup {
+    let apps = &project.apps;
+    let further = project.total - apps.len() as u64;
     let Some(first) = apps.first() else { return Markup::default() };
     let title = if first.project.is_empty() { name_of(first) } else { first.project.clone() };
     let counts = || apps.iter().map(|app| u64::from(app.passed));
@@ -107,8 +98,8 @@ fn render_row(request: &PageRequest, apps: &[v1::App]) -> Markup {
             td.main.top { a.name href=(url_of(request, first)) { (title) } }
             td {
                 span.chips {
-                    @for app in apps.iter().take(ROWS as usize) { (render_environment(request, app, apps)) }
-                    @if apps.len() > ROWS as usize { span.faint { "and " (apps.len() - ROWS as usize) " more" } }
+                    @for app in apps { (render_environment(request, app, apps)) }
+                    @if further > 0 { span.faint { "and " (further) " more" } }
                 }
             }
             td.wide.faint { (ui::number(least)) @if most > least { " to " (ui::number(most)) } }

@@ -1,0 +1,144 @@
+//! Lists apps: by name for the API, and by project for the dashboard. Variables are counted only for the apps shown.
+
+use std::sync::Arc;
+
+use state::{Feature, GrantScope, RecordError, Right, State, VariableSurvey, record::AppRecord};
+use types::{AccountId, ConsumerRef};
+use wire::{
+    internal::{self, find_apps_request::By},
+    parse::{self, AccountTarget},
+    v1,
+};
+
+use super::projects::ListedApp;
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::ApiError,
+    operations::{
+        browse::parse_window,
+        lists::run_scan,
+        page_token, parse_page,
+        resolve::{self, parse_required},
+        write::require_feature,
+    },
+};
+
+pub(crate) static LIST: Operation<v1::ListAppsRequest, v1::ListAppsReply> =
+    Operation::read("apps.list", Need::Of(Right::ReadMetadata), &list);
+pub(crate) static LIST_PROJECTS: Operation<internal::ListProjectsRequest, internal::ListProjectsReply> =
+    LIST.variant(&list_projects);
+pub(crate) static FIND: Operation<internal::FindAppsRequest, internal::FindAppsReply> = LIST.variant(&find);
+
+async fn open_account(core: &Core, call: &Call, account: String) -> Result<(Caller, State, AccountId), ApiError> {
+    let account = AccountTarget::parse_optional("account", account)?;
+    let (caller, state) = core.identify_on_newest(call).await?;
+    let account = resolve::account(&state, &caller, account.as_ref())?;
+    require_feature(&state, Feature::Apps, "listing apps")?;
+    Ok((caller, state, account))
+}
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListAppsRequest) -> Result<v1::ListAppsReply, ApiError> {
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state, account) = open_account(&core, &call, message.account).await?;
+
+    let list = move || {
+        let found = state.apps(account, after.as_ref(), size, |app| caller.sees_store(account, app.store))?;
+        let mut survey = VariableSurvey::new(&state);
+        let apps = found.items.iter().map(|(consumer, app)| show_counted(&state, &mut survey, consumer, app));
+        Ok(v1::ListAppsReply { apps: apps.collect::<Result<_, _>>()?, next_page: page_token(found.next) })
+    };
+    run_scan(list).await
+}
+
+async fn list_projects(
+    core: Arc<Core>,
+    call: Call,
+    message: internal::ListProjectsRequest,
+) -> Result<internal::ListProjectsReply, ApiError> {
+    let window = parse_window(message.skip, message.take)?;
+    let (caller, state, account) = open_account(&core, &call, message.account).await?;
+
+    let list = move || {
+        let projects = core.projects.read(&core.recent, &state, account)?;
+        let search = message.search.to_lowercase();
+        let is_visible = |app: &&ListedApp| caller.sees_store(account, app.record.store);
+        let lists_all = search.is_empty() && caller.may(Right::ReadMetadata, GrantScope::Account(account));
+        let is_listed =
+            |apps: &&Vec<ListedApp>| lists_all || apps.iter().filter(is_visible).any(|app| app.matches(&search));
+        let listed = projects.iter().filter(is_listed);
+
+        let total = if lists_all { projects.len() } else { listed.clone().count() } as u64;
+        let mut reply = internal::ListProjectsReply { projects: Vec::new(), total };
+        let mut survey = VariableSurvey::new(&state);
+        for apps in listed.skip(window.skip as usize).take(window.take as usize) {
+            let visible = apps.iter().filter(is_visible);
+            let total = visible.clone().count() as u64;
+            let show = |app: &ListedApp| show_counted(&state, &mut survey, &app.consumer, &app.record);
+            let apps = visible.take(window.take as usize).map(show).collect::<Result<_, _>>()?;
+            reply.projects.push(internal::Project { apps, total });
+        }
+        Ok(reply)
+    };
+    run_scan(list).await
+}
+
+async fn find(
+    core: Arc<Core>,
+    call: Call,
+    message: internal::FindAppsRequest,
+) -> Result<internal::FindAppsReply, ApiError> {
+    let by = parse::required("by", message.by)?;
+    let (caller, state, account) = open_account(&core, &call, message.account).await?;
+
+    let find = move || {
+        let matches: Box<dyn Fn(&ListedApp) -> bool> = match by {
+            By::Project(name) => {
+                Box::new(move |app| app.record.project.as_ref().is_some_and(|own| own.as_str() == name))
+            }
+            By::Store(store) => {
+                let target = parse_required("store", Some(v1::StoreRef { account: account.to_string(), store }))?;
+                let store = resolve::store(&state, &caller, &target)?.id;
+                Box::new(move |app| app.record.store == store)
+            }
+            By::Consumer(consumer) => {
+                let consumer = resolve::consumer(&state, &caller, &parse_required("consumer", Some(consumer))?)?;
+                Box::new(move |app| app.consumer == consumer)
+            }
+        };
+
+        let projects = core.projects.read(&core.recent, &state, account)?;
+        let found =
+            projects.iter().flatten().filter(|app| matches(app) && caller.sees_store(account, app.record.store));
+        let apps = found.map(|app| show_uncounted(&state, &app.consumer, &app.record));
+        Ok(internal::FindAppsReply { apps: apps.collect::<Result<_, _>>()? })
+    };
+    run_scan(find).await
+}
+
+fn show_counted(
+    state: &State,
+    survey: &mut VariableSurvey<'_>,
+    consumer: &ConsumerRef,
+    app: &AppRecord,
+) -> Result<v1::App, RecordError> {
+    let summary = survey.summarise(consumer, app)?;
+    let uncounted = show_uncounted(state, consumer, app)?;
+    Ok(v1::App { passed: summary.passed as u32, not_passed: summary.not_passed as u32, ..uncounted })
+}
+
+pub(super) fn show_uncounted(state: &State, consumer: &ConsumerRef, app: &AppRecord) -> Result<v1::App, RecordError> {
+    Ok(v1::App {
+        consumer: Some(consumer.clone().into()),
+        store_id: app.store.to_string(),
+        store_name: state.store(app.store)?.map(|store| store.name.into()).unwrap_or_default(),
+        project: app.project.clone().map(String::from).unwrap_or_default(),
+        environment: app.environment.clone().map(String::from).unwrap_or_default(),
+        allowed: app.allowed.iter().cloned().collect(),
+        ..v1::App::default()
+    })
+}
