@@ -1,8 +1,11 @@
 //! User-chosen names. Each kind of name has its own alphabet and maximum length.
+//!
+//! Most records contain names, so short ones are stored inline: decoding or cloning them allocates nothing.
 
 use std::{fmt, str::FromStr};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use smol_str::SmolStr;
 
 /// The reason why a text is not a valid name. It leaves out the text, which may be a secret value that was pasted into
 /// the wrong field.
@@ -61,9 +64,9 @@ fn check(
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $what:literal, $max:literal, $allowed:literal, $is_allowed:expr) => {
         $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[serde(try_from = "String", into = "String")]
-        pub struct $name(String);
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+        #[serde(transparent)]
+        pub struct $name(SmolStr);
 
         impl $name {
             /// The maximum length in bytes.
@@ -74,7 +77,10 @@ macro_rules! name {
             /// # Errors
             /// Returns [`NameError`], which names the kind of name and the first problem.
             pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
-                let text = text.into();
+                text.into().parse()
+            }
+
+            fn checked(text: SmolStr) -> Result<Self, NameError> {
                 check($what, &text, $max, $allowed, $is_allowed)?;
                 Ok(Self(text))
             }
@@ -94,14 +100,20 @@ macro_rules! name {
 
         impl From<$name> for String {
             fn from(name: $name) -> Self {
-                name.0
+                name.0.into()
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                Self::checked(SmolStr::deserialize(deserializer)?).map_err(de::Error::custom)
             }
         }
 
         impl FromStr for $name {
             type Err = NameError;
             fn from_str(text: &str) -> Result<Self, NameError> {
-                Self::new(text)
+                Self::checked(text.into())
             }
         }
 
@@ -214,7 +226,7 @@ pub fn is_visible(c: char) -> bool {
 impl ConsumerName {
     /// Builds the name of a worker, or of one of its versions: `shop.3f2a…`. Both are valid consumer names.
     pub(crate) fn of_worker(worker: &WorkerName, version: Option<crate::WorkerVersionId>) -> Self {
-        Self(version.map_or_else(|| worker.to_string(), |version| format!("{worker}.{version}")))
+        Self(version.map_or_else(|| worker.to_string(), |version| format!("{worker}.{version}")).into())
     }
 }
 
