@@ -59,10 +59,9 @@ impl LogError {
     }
 
     pub(super) fn io(operation: &'static str, file: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
-        let file = file.into();
         move |source| match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { operation, file },
-            _ => Self::Io { operation, file, source },
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { operation, file: file.into() },
+            _ => Self::Io { operation, file: file.into(), source },
         }
     }
 }
