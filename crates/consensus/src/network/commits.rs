@@ -4,8 +4,8 @@
 //! of a single write. The next append carries the commit index too, so the empty one is dropped if another follows
 //! promptly. openraft treats a response as acknowledging all earlier appends.
 //!
-//! During a burst of appends, the commit index advances only every few entries, so that the follower applies them in
-//! cheaper batches. An older commit index is always safe, and an empty append always has the newest.
+//! During a burst of appends, the commit index advances in large steps, so that the follower applies the entries in
+//! cheaper batches. An older commit index is always safe. An empty append always has the newest, and so has a heartbeat.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::{
 /// client sends its next write within a few milliseconds.
 const COMMIT_WAIT: Duration = Duration::from_millis(5);
 /// The minimum step, in entries, by which a non-empty append advances the follower's commit index.
-const COMMIT_STEP: u64 = 8;
+const COMMIT_STEP: u64 = 256;
 
 /// Merges commit notifications into later appends while `may_wait` returns true. The first append is never delayed,
 /// because the leader needs its response to find the end of the follower's log.
@@ -67,7 +67,7 @@ mod tests {
     use crate::raft::{Entry, Vote, log_id};
 
     fn append(entries: usize, leader_commit: Option<LogId>) -> AppendEntriesRequest<Types<SimRuntime>> {
-        let entries = vec![Entry { log_id: log_id(1, 10), payload: EntryPayload::Blank }; entries];
+        let entries = vec![Entry { log_id: log_id(1, 300), payload: EntryPayload::Blank }; entries];
         AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries, leader_commit }
     }
 
@@ -92,14 +92,14 @@ mod tests {
     #[test]
     fn burst_of_appends_batches_commit_index_updates() {
         let commits_sent = |may_wait: bool| {
-            let requests = [(0, 1), (1, 2), (1, 8), (1, 9), (1, 10), (0, 11)]
+            let requests = [(0, 1), (1, 2), (1, 256), (1, 257), (1, 300), (0, 301)]
                 .map(|(entries, commit)| append(entries, Some(log_id(1, commit))));
             let merged = merge_commits::<SimRuntime>(stream::iter(requests), move || may_wait);
             SimRuntime::with_seed(1)
                 .block_on(merged.map(|request| request.leader_commit.unwrap().index).collect::<Vec<_>>())
         };
 
-        assert_eq!(commits_sent(true), [1, 1, 1, 9, 10, 11], "the entry 10 needs no further commit");
-        assert_eq!(commits_sent(false), [1, 2, 8, 9, 10, 11]);
+        assert_eq!(commits_sent(true), [1, 1, 1, 257, 300, 301], "the entry 300 needs no further commit");
+        assert_eq!(commits_sent(false), [1, 2, 256, 257, 300, 301]);
     }
 }
