@@ -85,16 +85,26 @@ pub struct Change {
 impl Change {
     /// The leaf of this change in the Merkle tree of its set.
     pub fn leaf(&self) -> Hash {
-        const LABEL: &str = "cinnabar change v1";
-        match &self.value {
-            Some(value) => hash_parts(LABEL, &[self.key.as_bytes(), &[1], value]),
-            None => hash_parts(LABEL, &[self.key.as_bytes(), &[0]]),
-        }
+        hash_change(self.borrow())
     }
 
-    fn encoded_len(&self) -> usize {
-        2 + self.key.as_bytes().len() + 1 + self.value.as_ref().map_or(0, |value| 4 + value.len())
+    fn borrow(&self) -> BorrowedChange<'_> {
+        (&self.key, self.value.as_deref())
     }
+}
+
+pub(crate) type BorrowedChange<'a> = (&'a Key, Option<&'a [u8]>);
+
+fn hash_change((key, value): BorrowedChange<'_>) -> Hash {
+    const LABEL: &str = "cinnabar change v1";
+    match value {
+        Some(value) => hash_parts(LABEL, &[key.as_bytes(), &[1], value]),
+        None => hash_parts(LABEL, &[key.as_bytes(), &[0]]),
+    }
+}
+
+fn measure_change((key, value): BorrowedChange<'_>) -> usize {
+    2 + key.as_bytes().len() + 1 + value.map_or(0, |value| 4 + value.len())
 }
 
 impl fmt::Debug for Change {
@@ -138,36 +148,50 @@ pub enum ChangeSetError {
 impl ChangeSet {
     /// Builds the change set that follows the one with the hash `previous`. `changes` must be sorted by key.
     pub fn new(chain: ChainId, position: Position, time: UnixMillis, previous: Hash, changes: Vec<Change>) -> Self {
-        let leaves: Vec<Hash> = changes.iter().map(Change::leaf).collect();
-        let header = ChangeSetHeader {
-            chain,
-            position,
-            time,
-            previous,
-            changes_root: merkle(&leaves),
-            count: changes.len() as u32,
-        };
-        Self::from_claims(header, changes, header.hash())
+        Self::copy_from(chain, position, time, previous, &Vec::from_iter(changes.iter().map(Change::borrow)))
+    }
+
+    pub(crate) fn copy_from(
+        chain: ChainId,
+        position: Position,
+        time: UnixMillis,
+        previous: Hash,
+        changes: &[BorrowedChange<'_>],
+    ) -> Self {
+        let leaves: Vec<Hash> = changes.iter().copied().map(hash_change).collect();
+        let count = changes.len() as u32;
+        let header = ChangeSetHeader { chain, position, time, previous, changes_root: merkle(&leaves), count };
+        Self::encode(header, changes, header.hash())
     }
 
     /// Builds a set without verifying its header or hash. Tests use this to forge sets that must be rejected.
     pub fn from_claims(header: ChangeSetHeader, changes: Vec<Change>, hash: Hash) -> Self {
-        let length = PREFIX_BYTES + changes.iter().map(Change::encoded_len).sum::<usize>();
-        let mut bytes = Vec::with_capacity(length);
+        Self::encode(header, &Vec::from_iter(changes.iter().map(Change::borrow)), hash)
+    }
+
+    fn encode(header: ChangeSetHeader, changes: &[BorrowedChange<'_>], hash: Hash) -> Self {
+        let mut bytes = Vec::with_capacity(PREFIX_BYTES + changes.iter().copied().map(measure_change).sum::<usize>());
         bytes.extend_from_slice(&header.encode());
         bytes.extend_from_slice(hash.as_bytes());
 
-        for change in &changes {
-            bytes.extend_from_slice(&(change.key.as_bytes().len() as u16).to_be_bytes());
-            bytes.extend_from_slice(change.key.as_bytes());
-            bytes.push(u8::from(change.value.is_some()));
-            if let Some(value) = &change.value {
+        for (key, value) in changes {
+            bytes.extend_from_slice(&(key.as_bytes().len() as u16).to_be_bytes());
+            bytes.extend_from_slice(key.as_bytes());
+            bytes.push(u8::from(value.is_some()));
+            if let Some(value) = value {
                 bytes.extend_from_slice(&(value.len() as u32).to_be_bytes());
                 bytes.extend_from_slice(value);
             }
         }
 
-        Self { header, changes, hash, encoded: bytes.into() }
+        // The values share the encoded bytes.
+        let encoded = Bytes::from(bytes);
+        let mut end = PREFIX_BYTES;
+        let share = |&(key, value): &BorrowedChange<'_>| {
+            end += measure_change((key, value));
+            Change { key: key.clone(), value: value.map(|value| encoded.slice(end - value.len()..end)) }
+        };
+        Self { header, changes: changes.iter().map(share).collect(), hash, encoded }
     }
 
     pub const fn encoded(&self) -> &Bytes {

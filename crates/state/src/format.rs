@@ -59,18 +59,22 @@ impl Flavor for Buffer {
 /// Encodes a format byte and a postcard body. The result has no spare capacity, because `Bytes` would need a second
 /// allocation for that.
 pub(crate) fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
-    encode_with_tail(format, value, &[])
+    encode_with_tail(format, value, &[], Bytes::copy_from_slice)
 }
 
-fn encode_with_tail<T: Serialize>(format: u8, value: &T, tail: &[u8]) -> Bytes {
+/// Passes the encoded bytes to `keep`, which copies them.
+fn encode_with_tail<T: Serialize, R>(format: u8, value: &T, tail: &[u8], keep: impl FnOnce(&[u8]) -> R) -> R {
     let mut short = [format; STACK_BYTES];
-    if let Ok(len) = postcard::to_slice(value, &mut short[1..]).map(|body| body.len()) {
-        return [&short[..=len], tail].concat().into();
+    if let Ok(len) = postcard::to_slice(value, &mut short[1..]).map(|body| 1 + body.len())
+        && let Some(end) = short.get_mut(len..len + tail.len())
+    {
+        end.copy_from_slice(tail);
+        return keep(&short[..len + tail.len()]);
     }
 
     let mut long = encode_with_header(&[format], value);
     long.extend_from_slice(tail);
-    long.into_boxed_slice().into()
+    keep(&long)
 }
 
 /// Returns `header` followed by the value as postcard.
@@ -91,7 +95,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: 
 }
 
 #[inline]
-fn strip_format<'a>(what: &'static str, known: u8, bytes: &'a [u8]) -> Result<&'a [u8], FormatError> {
+pub(crate) fn strip_format<'a>(what: &'static str, known: u8, bytes: &'a [u8]) -> Result<&'a [u8], FormatError> {
     match bytes.split_first() {
         None => Err(FormatError::Empty { what }),
         Some((&format, body)) if format == known => Ok(body),
@@ -143,10 +147,14 @@ pub(crate) trait Stored: Serialize + DeserializeOwned {
     }
 
     fn to_stored(&self) -> Bytes {
-        match self.optional().filter(|fields| fields.level().is_some()) {
-            Some(fields) => encode_with_tail(Self::FORMAT, self, &fields.append_to(Vec::with_capacity(TAIL_BYTES))),
-            None => encode(Self::FORMAT, self),
-        }
+        self.with_stored(Bytes::copy_from_slice)
+    }
+
+    /// Lends the stored bytes to `keep`.
+    fn with_stored<R>(&self, keep: impl FnOnce(&[u8]) -> R) -> R {
+        let fields = self.optional().filter(|fields| fields.level().is_some());
+        let tail = fields.map(|fields| fields.append_to(Vec::with_capacity(TAIL_BYTES)));
+        encode_with_tail(Self::FORMAT, self, &tail.unwrap_or_default(), keep)
     }
 
     fn from_stored(bytes: &[u8]) -> Result<Self, FormatError> {
