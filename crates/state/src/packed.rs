@@ -57,12 +57,18 @@ pub(crate) mod versions {
     use types::{UnixMillis, ValueId, Version};
 
     use super::{BytesVisitor, Deserializer, Serializer};
-    use crate::record::VersionEntry;
+    use crate::{limits::VERSIONS_MAX, record::VersionEntry};
 
     const ENTRY_BYTES: usize = 32;
 
     pub(crate) fn serialize<S: Serializer>(entries: &[VersionEntry], serializer: S) -> Result<S::Ok, S::Error> {
-        let mut packed = vec![[0_u8; ENTRY_BYTES]; entries.len()];
+        let mut on_stack = [[0_u8; ENTRY_BYTES]; VERSIONS_MAX];
+        let mut on_heap = Vec::new();
+        let packed = on_stack.get_mut(..entries.len()).unwrap_or_else(|| {
+            on_heap.resize(entries.len(), [0; ENTRY_BYTES]);
+            &mut on_heap
+        });
+
         for (bytes, entry) in packed.iter_mut().zip(entries) {
             bytes[..8].copy_from_slice(&entry.version.get().to_be_bytes());
             bytes[8..24].copy_from_slice(entry.value_id.as_bytes());
@@ -83,6 +89,13 @@ pub(crate) mod versions {
             versions.extend(entries.iter().map(read_entry));
             Ok(versions)
         }))
+    }
+
+    /// Finds a version without decoding the others.
+    pub(crate) fn find(packed: &[u8], version: Version) -> Option<VersionEntry> {
+        let entries = packed.as_chunks::<ENTRY_BYTES>().0;
+        let index = entries.binary_search_by_key(&version.get(), |entry| read_u64(entry, 0)).ok()?;
+        Some(read_entry(&entries[index]))
     }
 
     #[inline]

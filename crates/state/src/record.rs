@@ -23,6 +23,7 @@ mod rotators;
 mod secrets;
 mod sessions;
 mod storage;
+mod summary;
 mod time;
 mod time_window;
 mod workers;
@@ -69,6 +70,7 @@ pub use secrets::{
 };
 pub use sessions::{SessionRecord, SessionStage};
 pub use storage::{DestroyedRecord, OverdraftRecord, StorageLimitsRecord};
+pub use summary::SecretSummary;
 pub use time::TimeResetRecord;
 pub use time_window::{InvalidWindow, TimeWindow};
 pub use types::OWN_SECRETS_STORE;
