@@ -88,7 +88,7 @@ pub use propagated::{
     BUCKETS, Basis, BucketSizes, ChainError, ChainHead, Entries, Layer, Propagated, ReadError, ReadMode, RecordError,
     ServedState, bucket_hash, find_in_layers, merge_entries, state_root_of_buckets,
 };
-pub use reads::{Read, guard_reads, has_missed_cache, trace_reads};
+pub use reads::{Read, count_read_records, guard_reads, has_missed_cache, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody, WrittenSecret};
 pub use state::{

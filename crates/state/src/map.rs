@@ -490,6 +490,7 @@ impl<'a> Iterator for RecordIter<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             if let Some(content) = self.leaf.next() {
+                reads::count_record();
                 return Some((content.key(), content));
             }
             if !self.next_leaf() {

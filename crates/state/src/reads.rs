@@ -6,6 +6,7 @@
 use std::{
     cell::{Cell, RefCell},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use crate::{Keyspace, ReadError, ReadMode};
@@ -75,8 +76,25 @@ pub fn trace_reads<T>(query: impl FnOnce() -> T) -> (T, Vec<Read>) {
     (result, TRACED_READS.take())
 }
 
+/// Zero until a test asks for it, so that threads do not contend for it.
+static COUNTED_RECORDS: AtomicU64 = AtomicU64::new(0);
+
+/// Returns a count that rises with each search for a record in memory and each step of a scan, on any thread. It lets
+/// tests check that an operation's cost does not grow with the state.
+pub fn count_read_records() -> u64 {
+    COUNTED_RECORDS.fetch_max(1, Ordering::Relaxed).max(1)
+}
+
+#[inline]
+pub(crate) fn count_record() {
+    if COUNTED_RECORDS.load(Ordering::Relaxed) > 0 {
+        COUNTED_RECORDS.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 #[inline]
 pub(crate) fn record_read(is_scan: bool, key: &[u8]) {
+    count_record();
     if IS_TRACING.get() {
         let tracked = if is_scan { find_group(key) } else { Some(key) };
         let keyspace = key.first().copied().unwrap_or_default();
