@@ -105,8 +105,10 @@ pub const UNDELETE_SECRETS_UNLIMITED: u32 = u32::MAX;
 pub const DELETED_SECRET_BYTES: usize = 256;
 /// Upper bound for an account's limit on the total size of deleted secrets kept for undelete: 1 GiB.
 pub const UNDELETE_BYTES_MAX: u64 = 1 << 30;
-/// Maximum number of changes in a store's history.
-pub const HISTORY_CHANGES_MAX: u32 = 100;
+/// A store's history keeps this many changes. Older ones are dropped [`HISTORY_CHANGES_DROPPED`] at a time, so that few
+/// writes have to find them.
+pub const HISTORY_CHANGES_KEPT: u32 = 100;
+pub const HISTORY_CHANGES_DROPPED: u32 = 16;
 /// Maximum size of a store's history, unless its newest change alone is larger. That fits about 3,000 changed secrets.
 pub const HISTORY_BYTES_MAX: u64 = 96 << 10;
 /// Maximum size of the deleted names in one change, so that it fits into one record.

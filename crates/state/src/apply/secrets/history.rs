@@ -17,8 +17,8 @@ use crate::{
     CommandBody, Feature, Keyspace, Modifier, Prefix,
     apply::{Halt, View, view::WrittenSecretRecord},
     key::{self, RecordKey},
-    limits::{HISTORY_BYTES_MAX, HISTORY_CHANGES_MAX, HISTORY_NAME_BYTES_MAX},
-    record::{ChangeCause, ChangeRecord, ChangedSecret, SecretRecord, Served},
+    limits::{HISTORY_BYTES_MAX, HISTORY_CHANGES_DROPPED, HISTORY_CHANGES_KEPT, HISTORY_NAME_BYTES_MAX},
+    record::{ChangeCause, ChangeRecord, ChangedSecret, SecretRecord, SecretSummary, Served},
     target::{SecretEffect, Target},
 };
 
@@ -116,17 +116,19 @@ fn append(view: &mut View<'_>, at: key::History, change: &ChangeRecord) -> Resul
     size.changes += 1;
     size.bytes += measure(view, at);
 
-    let state = view.state;
-    let prefix = Prefix::history(store);
-    let mut stored = state.keys_of::<key::History>(&prefix);
-    while (size.changes > HISTORY_CHANGES_MAX || size.bytes > HISTORY_BYTES_MAX)
-        && let Some(oldest) = stored.next()
-    {
-        size.changes -= 1;
-        // A reset of log time may have changed the record's size since it was counted.
-        size.bytes = size.bytes.saturating_sub(measure(view, oldest.clone()));
-        size.is_cut = true;
-        view.delete(oldest);
+    if size.changes >= HISTORY_CHANGES_KEPT + HISTORY_CHANGES_DROPPED || size.bytes > HISTORY_BYTES_MAX {
+        let state = view.state;
+        let prefix = Prefix::history(store);
+        let mut stored = state.keys_of::<key::History>(&prefix);
+        while (size.changes > HISTORY_CHANGES_KEPT || size.bytes > HISTORY_BYTES_MAX)
+            && let Some(oldest) = stored.next()
+        {
+            size.changes -= 1;
+            // A reset of log time may have changed the record's size since it was counted.
+            size.bytes = size.bytes.saturating_sub(measure(view, oldest.clone()));
+            size.is_cut = true;
+            view.delete(oldest);
+        }
     }
 
     view.put(key::HistorySize { store }, &size);
