@@ -31,7 +31,7 @@ use std::{collections::VecDeque, io, path::PathBuf, sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use seams::Disk;
-use state::AuditEntry;
+use state::{AuditEntry, EncodedAuditEntry};
 use storage::LogError;
 use types::{Hash, LogIndex, UnixMillis};
 
@@ -47,7 +47,7 @@ pub trait AuditSink: Send + Sync + 'static {
     ///
     /// # Errors
     /// The failure of an earlier sync. The voter then stops.
-    fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool>;
+    fn emit(&self, entries: Vec<EncodedAuditEntry>, now: UnixMillis) -> io::Result<bool>;
 
     /// Makes all emitted entries durable and enforces the retention limits. Called before a snapshot file is written.
     /// Blocks.
@@ -113,7 +113,7 @@ pub struct AuditLog {
 
 /// The entries that are only in memory.
 struct Pending {
-    entries: VecDeque<AuditEntry>,
+    entries: VecDeque<EncodedAuditEntry>,
     weight: usize,
     /// The next expected sequence number. 0 means that nothing is stored, so any entry may come first.
     next: u64,
@@ -129,14 +129,8 @@ struct Pending {
 
 /// How long an entry may stay unsynced, in log time.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
-/// The limit on the estimated bytes of pending entries, not counting the latest batch.
+/// The limit on the bytes of pending entries, not counting the latest batch.
 const PENDING_WEIGHT_MAX: usize = 4 << 20;
-/// The estimated bytes of an entry, excluding its list of secrets.
-const ENTRY_WEIGHT: usize = 512;
-
-fn weight(entry: &AuditEntry) -> usize {
-    ENTRY_WEIGHT + 16 * entry.target.secrets.len()
-}
 
 impl AuditLog {
     /// Opens the audit log in its directory, or creates it. Blocks while it reads the newest files from disk.
@@ -299,7 +293,7 @@ impl AuditSink for AuditLog {
         Ok(entries.first().map(|(_, entry)| AuditEntry::hash_of(entry)))
     }
 
-    fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool> {
+    fn emit(&self, entries: Vec<EncodedAuditEntry>, now: UnixMillis) -> io::Result<bool> {
         self.check_not_failed()?;
 
         let mut pending = self.pending.lock();
@@ -318,7 +312,7 @@ impl AuditSink for AuditLog {
                 pending.due = pending.due.min(now.plus(SYNC_DELAY));
             }
             pending.next = entry.sequence + 1;
-            pending.weight += weight(&entry);
+            pending.weight += entry.bytes.len();
             pending.entries.push_back(entry);
         }
 

@@ -33,7 +33,7 @@ use seams::{
     Clock,
     mutation::{self, Mutation},
 };
-use state::{AuditEntry, ChangeSet, Command, CommandBody, State};
+use state::{ChangeSet, Command, CommandBody, EncodedAuditEntry, State};
 use tokio::sync::{Notify, SetOnce};
 use types::{FeatureLevel, LogIndex, UnixMillis, debug_invariant};
 
@@ -145,7 +145,7 @@ struct Batch<R: Runtime> {
     bytes: usize,
     responses: Vec<(openraft::storage::ApplyResponder<Types<R>>, ApplyOutcome)>,
     sets: Vec<Arc<ChangeSet>>,
-    audit: Vec<AuditEntry>,
+    audit: Vec<EncodedAuditEntry>,
     tick: Option<UnixMillis>,
 }
 
@@ -215,7 +215,7 @@ impl<R: Runtime> Machine<R> {
         // Collect the results for `publish`.
         batch.bytes += bytes.len();
         batch.sets.extend(outcome.change_set);
-        batch.audit.extend(outcome.audit);
+        batch.audit.extend(outcome.encoded_audit);
         match command.body {
             CommandBody::Tick if outcome.result.is_ok() => batch.tick = Some(self.state.last_time()),
             // Log time was reset, so drop any earlier tick of this batch. Otherwise a checkpoint would combine the old
@@ -272,7 +272,7 @@ impl<R: Runtime> Machine<R> {
 
     /// Passes audit entries to the sink, and starts a background sync if one is due. Only one sync runs at a time, so
     /// this may wait for the previous one.
-    async fn emit_audit(&mut self, entries: Vec<AuditEntry>) -> io::Result<()> {
+    async fn emit_audit(&mut self, entries: Vec<EncodedAuditEntry>) -> io::Result<()> {
         if !self.core.audit.emit(entries, self.state.last_time())? {
             return Ok(());
         }

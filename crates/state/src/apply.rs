@@ -127,16 +127,21 @@ impl State {
         debug_invariant!(time >= self.time || reset_to.is_some(), "log time went backwards");
 
         // Commit. The state changes only from here on, where nothing can fail.
-        for (key, value) in view.into_control_writes() {
-            self.set_control(key, value);
+        let mut writes = view.into_writes();
+        for (key, content) in writes.drain(writes.partition_point(|(key, _)| key.is_propagated())..) {
+            match content {
+                Some(content) => self.control.insert(content),
+                None => drop(self.control.remove(&key)),
+            }
         }
         if let Some(set) = &change_set {
-            self.propagated.advance(set);
+            self.propagated.advance_with(set, writes.into_iter().filter_map(|(_, content)| content));
         }
         self.applied = index;
         self.time = time;
 
-        Ok(Applied { result, change_set, audit })
+        let (audit, encoded_audit) = audit.unzip();
+        Ok(Applied { result, change_set, audit, encoded_audit })
     }
 
     /// Checks that a node that supports feature levels up to `known` can apply `command` and continue after it. A node

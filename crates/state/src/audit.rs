@@ -219,6 +219,20 @@ const WITH_ROTATION: u8 = 9;
 /// Format byte for a context followed by an entry in one of the formats above. Since level 10.
 const WITH_CONTEXT: u8 = 10;
 
+/// An entry as the audit log stores it.
+#[derive(Clone, Debug)]
+pub struct EncodedAuditEntry {
+    pub sequence: u64,
+    pub time: UnixMillis,
+    pub bytes: bytes::Bytes,
+}
+
+impl From<&AuditEntry> for EncodedAuditEntry {
+    fn from(entry: &AuditEntry) -> Self {
+        Self { sequence: entry.sequence, time: entry.time, bytes: entry.encode() }
+    }
+}
+
 impl AuditEntry {
     /// Returns the stored bytes: one format byte, then the fields in order as postcard. The format depends on which
     /// parts of the detail are set, and determines what follows the entry's own fields.

@@ -60,7 +60,7 @@ pub use access_item::AccessItem;
 pub use apply::{DeletionPreview, DestroyedSecret, Halt, Rehearsal};
 pub use audit::{
     AuditChange, AuditContext, AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights,
-    AuditTarget, AuditValue, CopySources, NodePublicKeys, StoreSearch, fields::AuditField,
+    AuditTarget, AuditValue, CopySources, EncodedAuditEntry, NodePublicKeys, StoreSearch, fields::AuditField,
 };
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{

@@ -15,6 +15,7 @@
 //! Merging pairs of siblings is the only rebalancing. Performance depends on the depth, which stays between 3 and 6.
 
 mod diff;
+mod keyspaces;
 
 use std::{
     ops::Bound,
@@ -22,7 +23,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use bytes::Bytes;
+pub(crate) use keyspaces::Keyspaces;
 
 use crate::{Content, Key, reads};
 
@@ -110,7 +111,8 @@ impl Records {
     }
 
     /// Stores a copy of `bytes` under `key`. `None` removes the record.
-    pub(crate) fn set(&mut self, key: Key, bytes: Option<Bytes>) {
+    #[cfg(test)]
+    fn set(&mut self, key: Key, bytes: Option<bytes::Bytes>) {
         match bytes {
             Some(bytes) => self.insert(Content::copied(key, &bytes)),
             None => drop(self.remove(&key)),
@@ -180,10 +182,9 @@ impl Records {
         RecordIter::from(&self.root, start).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
     }
 
-    /// Lists the keys whose records differ between the maps. It skips the nodes that they share, so the cost follows
-    /// the changes. Returns `None` instead of opening more than `nodes_max` nodes.
-    pub(crate) fn list_differences(&self, other: &Self, nodes_max: usize) -> Option<Vec<Key>> {
-        diff::list_differences(&self.root, &other.root, nodes_max)
+    /// Like [`Keyspaces::list_differences`].
+    pub(crate) fn list_differences(&self, other: &Self, mut nodes_max: usize) -> Option<Vec<Key>> {
+        diff::list_differences(&self.root, &other.root, &mut nodes_max)
     }
 
     /// Counts the records in `first..end` without visiting them.
@@ -300,7 +301,7 @@ fn split_leaf(records: &mut Vec<Content>) -> Split {
 impl Branch {
     /// The child that a key belongs to.
     fn child_index(&self, key: &Key) -> usize {
-        self.bounds.iter().position(|bound| bound > key).unwrap_or(self.bounds.len())
+        self.bounds.partition_point(|bound| bound <= key)
     }
 
     fn split(&mut self) -> Split {
@@ -504,6 +505,7 @@ impl<'a> Iterator for RecordIter<'a> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;

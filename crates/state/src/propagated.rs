@@ -32,9 +32,12 @@ pub use changed::Basis;
 pub use layers::{Entries, Layer, ReadError, ReadMode, find_in_layers};
 pub use merge::merge_entries;
 pub use readers::RecordError;
-pub(crate) use readers::{decode, decode_content};
+pub(crate) use readers::{decode, decode_content, decode_summary};
 
-use crate::{BatchStatement, ChangeSet, Content, Key, Keyspace, Prefix, Signed, map::Records};
+use crate::{
+    BatchStatement, Change, ChangeSet, Content, Key, Keyspace, Prefix, Signed,
+    map::{Keyspaces, Records},
+};
 
 /// The end of a chain of change sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +61,7 @@ impl Default for ChainHead {
 #[derive(Clone, Default)]
 pub struct Propagated {
     /// All records on a control node, and the resident ones on an edge.
-    pub(crate) records: Records,
+    pub(crate) records: Keyspaces,
     layout: Layout,
     changed: changed::ChangeTracker,
     head: ChainHead,
@@ -132,7 +135,7 @@ impl Propagated {
     #[inline]
     fn map_for(&self, key: &[u8]) -> &Records {
         assert!(self.stack_for(key).is_none(), "a paged record was expected in memory");
-        &self.records
+        self.records.tree_for(key)
     }
 
     fn buckets(&self) -> &buckets::Buckets {
@@ -187,7 +190,8 @@ impl Propagated {
 
     /// All records of a control node, sorted by key. An edge uses [`Propagated::read_all`].
     pub fn records(&self) -> impl Iterator<Item = (&Key, &Content)> {
-        self.map_for(&[Keyspace::Value.number()]).iter()
+        assert!(self.stack().is_none(), "the paged records were expected in memory");
+        self.records.iter()
     }
 
     /// The records of a range of buckets, by bucket and then by key. This is a chunk of a snapshot. The state root
@@ -216,12 +220,25 @@ impl Propagated {
         self.head = head;
     }
 
-    /// Applies a change set that has been verified, or that `apply` has just produced.
+    /// Applies a change set that has been verified.
     pub(crate) fn advance(&mut self, set: &ChangeSet) {
+        self.advance_with(set, std::iter::empty());
+    }
+
+    /// Like [`Propagated::advance`], but takes each record from `written` if that has it, instead of copying it.
+    /// `written` is sorted by key.
+    pub(crate) fn advance_with(&mut self, set: &ChangeSet, written: impl Iterator<Item = Content>) {
         debug_invariant!(set.header.previous == self.head.hash, "a change set does not continue the hash chain");
         debug_invariant!(set.header.position > self.head.position, "a position was used again");
-        for change in &set.changes {
-            self.change(&change.key, change.value.as_deref());
+
+        let mut written = written.peekable();
+        for Change { key, value } in &set.changes {
+            while written.next_if(|content| content.key() < key).is_some() {}
+            let content = value.as_deref().map(|value| {
+                let same = written.next_if(|content| content.key() == key && content.as_bytes() == value);
+                same.unwrap_or_else(|| Content::unhashed(key.clone(), value))
+            });
+            self.change(key, content);
         }
 
         let header = &set.header;
@@ -229,11 +246,11 @@ impl Propagated {
     }
 
     /// Sets the record under `key`. `None` removes it.
-    fn change(&mut self, key: &Key, value: Option<&[u8]>) {
+    fn change(&mut self, key: &Key, content: Option<Content>) {
         self.changed.record_change(key);
-        match (&mut self.layout, value) {
-            (Layout::InMemory(buckets), Some(value)) => {
-                let content = Content::copied(key.clone(), value);
+        match (&mut self.layout, content) {
+            (Layout::InMemory(buckets), Some(mut content)) => {
+                content.store_hashes();
                 buckets.bucket_mut(content.bucket()).insert(content.clone());
                 self.records.insert(content);
             }
@@ -242,11 +259,11 @@ impl Propagated {
                     buckets.bucket_mut(removed.bucket()).remove(key);
                 }
             }
-            (Layout::Layered(stack), _) => {
+            (Layout::Layered(stack), content) => {
                 stack.root = None;
-                match value {
-                    _ if Keyspace::is_paged(key.as_bytes()) => stack.set(key, value),
-                    Some(value) => self.records.insert(Content::unhashed(key.clone(), value)),
+                match content {
+                    _ if Keyspace::is_paged(key.as_bytes()) => stack.set(key, content),
+                    Some(content) => self.records.insert(content),
                     None => drop(self.records.remove(key)),
                 }
             }

@@ -29,7 +29,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use types::{
-    AccountId, DekId, FeatureLevel, Hash, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, StoreId, TokenId,
+    AccountId, DekId, FeatureLevel, Hash, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, SecretId, StoreId, TokenId,
     UnixMillis,
 };
 
@@ -49,15 +49,15 @@ pub(crate) use storage::{measure_record, measure_version};
 pub use variables::{BoundSecret, VariableSummary, VariableSurvey};
 
 use crate::{
-    AuditEntry, ChangeSet, Content, EnvelopeHolder, Feature, JobId, Key, Keyspace, Prefix, Propagated, RecordError,
-    Rejection, Reply, TypedKey, digest,
+    AuditEntry, ChangeSet, Content, EncodedAuditEntry, EnvelopeHolder, Feature, JobId, Key, Keyspace, Prefix,
+    Propagated, RecordError, Rejection, Reply, TypedKey, digest,
     key::{self, RecordKey},
     limits::{DEK_AGE, Quota},
-    map::Records,
-    propagated::decode_content,
+    map::Keyspaces,
+    propagated::{decode_content, decode_summary},
     record::{
         AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord,
-        OperatorTokenRecord, OutcomeRecord, RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
+        OperatorTokenRecord, OutcomeRecord, RequestOwner, RequestRecord, SecretSummary, TotalsRecord, UsageRecord,
     },
 };
 
@@ -84,6 +84,7 @@ pub struct Applied {
     /// The entry for the audit log; `None` for a retry, and for successful housekeeping such as a tick or a report of
     /// reads.
     pub audit: Option<AuditEntry>,
+    pub encoded_audit: Option<EncodedAuditEntry>,
 }
 
 /// The data key that a node should use to seal its next value.
@@ -102,11 +103,9 @@ pub enum SealingDek {
 #[derive(Clone, Default)]
 pub struct State {
     pub(crate) propagated: Propagated,
-    pub(crate) control: Records,
+    pub(crate) control: Keyspaces,
     pub(crate) applied: LogIndex,
     pub(crate) time: UnixMillis,
-    /// The size of the records in `control` that cache requests.
-    pub(crate) request_bytes: u64,
 }
 
 /// Control nodes and edges share the methods that read propagated records.
@@ -177,13 +176,16 @@ impl State {
 
     /// Writes a record that only control nodes hold. `None` deletes it.
     pub(crate) fn set_control(&mut self, key: Key, value: Option<Bytes>) {
-        let is_request = is_request_key(&key);
-        let before = self.control.bytes();
-        self.control.set(key, value);
-
-        if is_request {
-            self.request_bytes = self.request_bytes + self.control.bytes() - before;
+        match value {
+            Some(value) => self.control.insert(Content::unhashed(key, &value)),
+            None => drop(self.control.remove(&key)),
         }
+    }
+
+    /// The size of the records that cache requests.
+    pub(crate) fn request_bytes(&self) -> u64 {
+        let keyspaces = [Keyspace::Request, Keyspace::RequestAge, Keyspace::RequestOutcome];
+        keyspaces.iter().map(|keyspace| self.control.tree_for(&[keyspace.number()]).bytes()).sum()
     }
 
     pub(crate) fn read_control<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, RecordError> {
@@ -192,13 +194,13 @@ impl State {
     }
 
     pub(crate) fn scan_control<'a>(&'a self, prefix: &'a Prefix) -> impl Iterator<Item = (&'a Key, &'a Content)> {
-        self.control.scan(prefix.as_bytes(), None)
+        self.control.tree_for(prefix.as_bytes()).scan(prefix.as_bytes(), None)
     }
 
     /// The decoded keys under a prefix, in ascending order, whether their records are propagated or not.
     pub(crate) fn keys<'a>(&'a self, prefix: &'a Prefix) -> impl Iterator<Item = TypedKey> {
         let records = if prefix.is_propagated() { &self.propagated.records } else { &self.control };
-        records.scan(prefix.as_bytes(), None).filter_map(|(key, _)| key.decode().ok())
+        records.tree_for(prefix.as_bytes()).scan(prefix.as_bytes(), None).filter_map(|(key, _)| key.decode().ok())
     }
 
     /// Like [`State::keys`], for a prefix within the keyspace of `K`. The keys can be used to read their records.
@@ -211,7 +213,7 @@ impl State {
         prefix: &'a Prefix,
         after: Option<&'a Key>,
     ) -> impl Iterator<Item = (&'a Key, &'a Content)> {
-        self.control.scan(prefix.as_bytes(), after.map(Key::as_bytes))
+        self.control.tree_for(prefix.as_bytes()).scan(prefix.as_bytes(), after.map(Key::as_bytes))
     }
 
     /// Finds an operator's token by its SHA-256, even if it has expired.
@@ -339,16 +341,17 @@ impl State {
         self.read_control(key::RequestOutcome { owner, request })
     }
 
+    /// Like [`Propagated::secret`], but quicker for a secret with many versions.
+    pub fn secret_summary(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretSummary>, RecordError> {
+        let key = key::Secret { store, secret }.encode();
+        let summary = self.stored(&key).map(|bytes| decode_summary(&key, bytes)).transpose()?;
+        Ok(if self.store(store)?.is_some() { summary.filter(|summary| !summary.deleting) } else { None })
+    }
+
     /// Returns whether a store has secrets that are not being deleted.
     pub fn has_secrets(&self, store: StoreId) -> bool {
         self.propagated.scan(&Prefix::secret_names(store)).next().is_some()
     }
-}
-
-fn is_request_key(key: &Key) -> bool {
-    const REQUEST_KEYSPACES: [u8; 3] =
-        [Keyspace::Request.number(), Keyspace::RequestAge.number(), Keyspace::RequestOutcome.number()];
-    key.as_bytes().first().is_some_and(|number| REQUEST_KEYSPACES.contains(number))
 }
 
 impl std::fmt::Debug for State {

@@ -24,7 +24,7 @@ use std::{
 use bytes::Bytes;
 use futures::FutureExt;
 use seams::{Disk, OpenMode};
-use state::AuditEntry;
+use state::{AuditEntry, EncodedAuditEntry};
 use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
@@ -260,7 +260,7 @@ impl Parts {
     }
 
     /// Stores entries durably, with one write for each run of consecutive sequence numbers.
-    pub(super) fn store(&mut self, mut entries: VecDeque<AuditEntry>) -> Result<(), LogError> {
+    pub(super) fn store(&mut self, mut entries: VecDeque<EncodedAuditEntry>) -> Result<(), LogError> {
         while let Some(first) = entries.front() {
             let sequence = first.sequence;
             let time = first.time;
@@ -272,9 +272,8 @@ impl Parts {
             while bytes < APPEND_BYTES_MAX
                 && let Some(entry) = entries.pop_front_if(|entry| entry.sequence == expected)
             {
-                let record = entry.encode();
-                bytes += record.len() + RECORD_OVERHEAD as usize;
-                records.push(record);
+                bytes += entry.bytes.len() + RECORD_OVERHEAD as usize;
+                records.push(entry.bytes);
                 expected += 1;
                 last = entry.time;
             }

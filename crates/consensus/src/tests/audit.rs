@@ -48,7 +48,7 @@ fn open(disk: &SimDisk, age_max: Option<Duration>) -> AuditLog {
 
 fn emit(log: &AuditLog, entries: &[AuditEntry]) -> bool {
     let now = entries.last().map_or(UnixMillis::default(), |last| last.time);
-    log.emit(entries.to_vec(), now).unwrap()
+    log.emit(entries.iter().map(Into::into).collect(), now).unwrap()
 }
 
 fn sequences(log: &AuditLog) -> Vec<u64> {

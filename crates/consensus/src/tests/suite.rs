@@ -149,7 +149,7 @@ impl crate::AuditSink for NoAudit {
         Ok(None)
     }
 
-    fn emit(&self, _entries: Vec<state::AuditEntry>, _now: types::UnixMillis) -> std::io::Result<bool> {
+    fn emit(&self, _entries: Vec<state::EncodedAuditEntry>, _now: types::UnixMillis) -> std::io::Result<bool> {
         Ok(false)
     }
 

@@ -642,9 +642,10 @@ fn begin_audit_log(config: &ControlConfig, new_node: &RestoredNode, earlier: &mu
 
     let log = AuditLog::open(Arc::new(RealDisk), options)?;
     for entries in earlier {
-        log.emit(entries?, no_time)?;
+        log.emit(entries?.iter().map(Into::into).collect(), no_time)?;
         log.sync()?;
     }
-    log.emit([std::slice::from_ref(&new_node.generation.audit), &new_node.withdrawal_entries].concat(), no_time)?;
+    let entries = std::iter::once(&new_node.generation.audit).chain(&new_node.withdrawal_entries);
+    log.emit(entries.map(Into::into).collect(), no_time)?;
     Ok(log.close()?)
 }

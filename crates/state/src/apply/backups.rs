@@ -10,7 +10,7 @@ use types::LogIndex;
 
 use super::{Halt, Verdict, View};
 use crate::{
-    Feature, Keyspace, RecordError, ReplyBody, State, TypedKey, key,
+    Feature, Keyspace, RecordError, ReplyBody, State, key,
     record::{BackupInvalidationRecord, LastBackupRecord},
 };
 
@@ -54,11 +54,13 @@ fn has_removed_values(view: &View<'_>) -> Result<bool, Halt> {
 }
 
 fn has_promoted(view: &View<'_>) -> Result<bool, Halt> {
-    for (key, _) in view.list_writes(Keyspace::Secret) {
-        if let Ok(TypedKey::Secret { store, secret }) = key.decode()
-            && let Some(before) = view.state.secret(store, secret)?
-            && let Some(after) = view.live_secret(store, secret)?
+    for written in view.list_written_secrets()? {
+        if let Some((before, after)) = written.before.as_ref().zip(written.after.as_ref())
             && before.current != after.current
+            && !before.deleting
+            && !after.deleting
+            && view.state.store(written.store)?.is_some()
+            && view.read(key::Store { store: written.store })?.is_some_and(|store| !store.deleting)
         {
             return Ok(true);
         }

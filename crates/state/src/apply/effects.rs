@@ -35,7 +35,8 @@ pub(super) fn list_changes(view: &View<'_>) -> Result<Vec<AuditChange>, Halt> {
         if let TypedKey::Secret { store, secret } = key
             && let Some(written) = view.find_written_secret(store, secret)?
         {
-            let with_scopes = may_change_scopes(view, written);
+            // Most writes only replace a value, and so need not describe the same scopes twice.
+            let with_scopes = view.may_change_scopes(written);
             let before = describe_secret(&unchanged, secret, written.before.as_ref(), with_scopes)?;
             let after = describe_secret(view, secret, written.after.as_ref(), with_scopes)?;
             compare_properties(before, after, &mut changes);
@@ -46,26 +47,13 @@ pub(super) fn list_changes(view: &View<'_>) -> Result<Vec<AuditChange>, Halt> {
     Ok(changes)
 }
 
-/// Most writes only replace a value, and so need not describe the same scopes twice.
-fn may_change_scopes(view: &View<'_>, written: &WrittenSecretRecord) -> bool {
-    let WrittenSecretRecord { store, before: Some(before), after: Some(after), .. } = written else { return true };
-    before.deleting
-        || after.deleting
-        || before.scopes != after.scopes
-        || view.has_changed(key::StoreScopes { store: *store })
-        || view.has_changed(key::Store { store: *store })
-}
-
 fn compare_properties(mut before: Vec<Property>, mut after: Vec<Property>, changes: &mut Vec<AuditChange>) {
     before.retain(|old| after.extract_if(.., |new| new == old).count() == 0);
 
     for old in before {
         let new = after.iter().position(|new| new.replaces(&old)).map(|index| after.remove(index));
-        changes.push(AuditChange {
-            before: Some(old.value.clone()),
-            after: new.map(|new| new.value),
-            ..old.into_addition()
-        });
+        let added = old.into_addition();
+        changes.push(AuditChange { before: added.after, after: new.map(|new| new.value), ..added });
     }
     changes.extend(after.into_iter().map(Property::into_addition));
 }

@@ -8,8 +8,9 @@ use types::{AccountId, ConsumerRef, PrincipalName, ROLLOUT_EVENTS_MAX};
 use super::{Halt, Identity, View, access::operators, effects, identity_entry};
 use crate::{
     AccountEdit, AuditChange, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command,
-    CommandBody, CommandKind, CopySources, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys,
-    Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
+    CommandBody, CommandKind, CopySources, EncodedAuditEntry, Feature, Grant, GrantScope, MemberRef, Modifier,
+    NewEpoch, NodePublicKeys, Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder,
+    key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     properties::AuditType,
     record::{AuditHeadRecord, BindingTarget, BoundTo, OperatorTokenRecord},
@@ -28,7 +29,7 @@ pub(crate) fn append_audit_entry(
     command: &Command,
     result: &Result<Reply, Rejection>,
     changes: Vec<AuditChange>,
-) -> Result<Option<AuditEntry>, Halt> {
+) -> Result<Option<(AuditEntry, EncodedAuditEntry)>, Halt> {
     // A rotator's survey is routine, unless it requests a repair.
     let requests_repair = command.body.kind() == CommandKind::StepRotator && !changes.is_empty();
     if result.is_ok() && is_housekeeping(&command.body) && !requests_repair {
@@ -86,8 +87,9 @@ pub(crate) fn append_audit_entry(
         entry.context = Some(Box::new(effects::build_context(view, &entry, changes)?));
     }
 
-    view.put(key::AuditHead, &AuditHeadRecord { sequence: entry.sequence, hash: AuditEntry::hash_of(&entry.encode()) });
-    Ok(Some(entry))
+    let encoded = EncodedAuditEntry::from(&entry);
+    view.put(key::AuditHead, &AuditHeadRecord { sequence: entry.sequence, hash: AuditEntry::hash_of(&encoded.bytes) });
+    Ok(Some((entry, encoded)))
 }
 
 /// Whether the command is internal bookkeeping, such as a tick, that changes nothing that operators manage.

@@ -15,7 +15,7 @@ use crate::{
     limits::{REQUEST_AGE, REQUEST_BYTES_MAX, REQUESTS_EVICTED_MAX, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
     properties::Retry,
-    record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretRecord},
+    record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretSummary},
     target::{Secrets, Target},
 };
 
@@ -112,10 +112,10 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
     let mut secrets = Vec::with_capacity(ids.len());
     for id in ids {
         let written = view.find_written_secret(store, id)?;
-        let unchanged = if written.is_none() { view.read(key::Secret { store, secret: id })? } else { None };
+        let unchanged =
+            if written.is_none() { view.read(key::Secret { store, secret: id })?.map(Into::into) } else { None };
         let Some(record) = written.map_or(&unchanged, |written| &written.after) else { continue };
-        let SecretRecord { current, previous, candidate, modified, .. } = *record;
-        let tag = record.current_entry().map_or(0, |entry| entry.value_id.tag());
+        let SecretSummary { current, tag, previous, candidate, modified, .. } = *record;
         let is_staged = candidate.is_some() && view.has(key::Staged { secret: id });
         secrets.push(SecretOutcome { id, current, tag, previous, candidate, is_staged, modified });
     }
@@ -129,7 +129,7 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let before = totals;
     let state = view.state;
 
-    let mut excess_bytes = state.request_bytes.saturating_sub(REQUEST_BYTES_MAX);
+    let mut excess_bytes = state.request_bytes().saturating_sub(REQUEST_BYTES_MAX);
     if excess_bytes > 0 && !state.supports(Feature::ByteLimits)? {
         excess_bytes = 0;
     }

@@ -7,29 +7,39 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
 use types::{
-    AccountId, ConsumerRef, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, StoreId,
-    TokenId, UnixMillis,
+    AccountId, ConsumerRef, FeatureLevel, LogIndex, NodeId, Position, PrincipalName, ScopeSet, SecretId, SecretScopes,
+    StoreId, TokenId, UnixMillis,
     mutation::{self, Mutation},
 };
 
 use super::{Halt, Verdict, reject};
 use crate::{
-    AuditChange, Change, ChangeSet, Feature, Key, Keyspace, Modifier, Prefix, Reason, State, TypedKey,
+    AuditChange, ChangeSet, Content, Feature, Key, Keyspace, Modifier, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
     format::Stored,
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
-    propagated::decode,
+    propagated::{decode, decode_summary},
     record::{
         AccountRecord, AuthorityRecord, BindingTarget, ChangeStamp, NodeRecord, RolloutEvent, SecretRecord,
-        SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
+        SecretSummary, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
     },
 };
 
-/// Buffered writes in key order. `None` is a deletion.
-pub(crate) type Overlay = BTreeMap<Key, Option<Bytes>>;
+/// A write that is not committed yet.
+struct Pending<'a> {
+    /// `None` is a deletion.
+    after: Option<Content>,
+    /// The stored record, which is looked up at most once.
+    before: OnceCell<Option<&'a [u8]>>,
+}
+
+impl Pending<'_> {
+    fn after(&self) -> Option<&[u8]> {
+        self.after.as_ref().map(Content::as_bytes)
+    }
+}
 
 /// A record before and after a command. It is `None` where it does not exist.
 pub(crate) struct WrittenRecord<'a> {
@@ -38,12 +48,18 @@ pub(crate) struct WrittenRecord<'a> {
     pub(crate) after: Option<&'a [u8]>,
 }
 
+impl WrittenRecord<'_> {
+    fn is_changed(&self) -> bool {
+        self.before != self.after
+    }
+}
+
 /// A secret's record before and after a command, also while the secret is being deleted.
 pub(crate) struct WrittenSecretRecord {
     pub(crate) store: StoreId,
     pub(crate) secret: SecretId,
-    pub(crate) before: Option<SecretRecord>,
-    pub(crate) after: Option<SecretRecord>,
+    pub(crate) before: Option<SecretSummary>,
+    pub(crate) after: Option<SecretSummary>,
 }
 
 pub(crate) struct View<'a> {
@@ -59,7 +75,7 @@ pub(crate) struct View<'a> {
     pub(crate) author: Option<&'a PrincipalName>,
     /// The highest feature level among the optional fields that were written.
     pub(crate) level_of_fields: Option<FeatureLevel>,
-    overlay: Overlay,
+    overlay: BTreeMap<Key, Pending<'a>>,
     /// Decoded once for all the rules that follow a handler, and dropped when a secret is written.
     written_secrets: OnceCell<Vec<WrittenSecretRecord>>,
 }
@@ -98,21 +114,26 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn stored(&self, key: &Key) -> Option<&[u8]> {
-        self.overlay.get(key).map_or_else(|| self.state.stored(key), Option::as_deref)
+        self.overlay.get(key).map_or_else(|| self.state.stored(key), Pending::after)
     }
 
     pub(crate) fn put<K: RecordKey>(&mut self, key: K, record: &K::Record) {
         if let Some(fields) = record.optional() {
             self.level_of_fields = self.level_of_fields.max(fields.level());
         }
-        self.write(key.encode(), Some(record.to_stored()));
+        let key = key.encode();
+        self.write(key.clone(), Some(record.with_stored(|bytes| Content::unhashed(key, bytes))));
     }
 
-    fn write(&mut self, key: Key, value: Option<Bytes>) {
+    fn write(&mut self, key: Key, after: Option<Content>) {
         if key.keyspace() == Some(Keyspace::Secret) {
             self.written_secrets.take();
         }
-        self.overlay.insert(key, value);
+        self.overlay.insert(key, Pending { after, before: OnceCell::new() });
+    }
+
+    fn compare<'v>(&'v self, (key, write): (&'v Key, &'v Pending<'a>)) -> WrittenRecord<'v> {
+        WrittenRecord { key, before: *write.before.get_or_init(|| self.state.stored(key)), after: write.after() }
     }
 
     /// Writes a secret's record, which gives the secret a new etag.
@@ -131,7 +152,7 @@ impl<'a> View<'a> {
     /// Whether this command has created, changed or deleted the record.
     pub(crate) fn has_changed(&self, key: impl Into<TypedKey>) -> bool {
         let key = key.into().encode();
-        self.overlay.get(&key).is_some_and(|written| written.as_deref() != self.state.stored(&key))
+        self.overlay.get_key_value(&key).is_some_and(|write| self.compare(write).is_changed())
     }
 
     /// Changes a record, which starts from its default if it does not exist yet.
@@ -148,7 +169,8 @@ impl<'a> View<'a> {
 
     /// Stores a record under a second key.
     pub(crate) fn copy_record<K: RecordKey>(&mut self, from: K, to: impl RecordKey<Record = K::Record>) {
-        self.write(to.encode(), self.stored(&from.encode()).map(Bytes::copy_from_slice));
+        let to = to.encode();
+        self.write(to.clone(), self.stored(&from.encode()).map(|bytes| Content::unhashed(to, bytes)));
     }
 
     pub(crate) fn delete(&mut self, key: impl Into<TypedKey>) {
@@ -160,30 +182,35 @@ impl<'a> View<'a> {
         let start = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
         let mut written =
             self.overlay.range::<[u8], _>(start).take_while(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()));
-        written.any(|(_, value)| value.is_some())
+        written.any(|(_, write)| write.after.is_some())
             || self.state.scan_control(prefix).any(|(key, _)| !self.overlay.contains_key(key))
     }
 
     /// The keys in `keyspaces` whose records this command has created, changed or deleted so far, in key order.
     pub(crate) fn list_changed_keys(&self, keyspaces: &[Keyspace]) -> Vec<Key> {
-        let is_wanted = |key: &Key| keyspaces.iter().any(|keyspace| key.as_bytes().starts_with(&[keyspace.number()]));
-        let changed =
-            self.overlay.iter().filter(|(key, value)| is_wanted(key) && self.state.stored(key) != value.as_deref());
-        changed.map(|(key, _)| key.clone()).collect()
+        let wanted = self.overlay.iter().filter(|(key, _)| key.keyspace().is_some_and(|own| keyspaces.contains(&own)));
+        wanted
+            .map(|write| self.compare(write))
+            .filter(WrittenRecord::is_changed)
+            .map(|write| write.key.clone())
+            .collect()
     }
 
     /// The records for edges that this command has written so far, in key order.
     pub(crate) fn list_propagated_writes(&self) -> impl Iterator<Item = WrittenRecord<'_>> {
         let propagated = self.overlay.iter().take_while(|(key, _)| key.is_propagated());
-        propagated.map(|(key, value)| WrittenRecord { key, before: self.state.stored(key), after: value.as_deref() })
+        propagated.map(|write| self.compare(write))
     }
 
     /// The records of one keyspace that this command has written so far. `None` is a deletion.
     pub(crate) fn list_writes(&self, keyspace: Keyspace) -> impl Iterator<Item = (&Key, Option<&[u8]>)> {
+        self.list_pending(keyspace).map(|(key, write)| (key, write.after()))
+    }
+
+    fn list_pending(&self, keyspace: Keyspace) -> impl Iterator<Item = (&Key, &Pending<'a>)> {
         let start = (Bound::Included(&[keyspace.number()][..]), Bound::Unbounded);
         let is_inside = move |(key, _): &(&Key, _)| key.as_bytes().first() == Some(&keyspace.number());
-        let written = self.overlay.range::<[u8], _>(start).take_while(is_inside);
-        written.map(|(key, value)| (key, value.as_deref()))
+        self.overlay.range::<[u8], _>(start).take_while(is_inside)
     }
 
     /// The secrets whose records this command has written so far, in key order.
@@ -193,10 +220,11 @@ impl<'a> View<'a> {
         }
 
         let mut written = Vec::with_capacity(self.list_writes(Keyspace::Secret).count());
-        for (key, after) in self.list_writes(Keyspace::Secret) {
+        for WrittenRecord { key, before, after } in self.list_pending(Keyspace::Secret).map(|write| self.compare(write))
+        {
             let Ok(TypedKey::Secret { store, secret }) = key.decode() else { continue };
-            let before = self.state.stored(key).map(|bytes| decode(key, bytes)).transpose()?;
-            let after = after.map(|bytes| decode(key, bytes)).transpose()?;
+            let before = before.map(|bytes| decode_summary(key, bytes)).transpose()?;
+            let after = after.map(|bytes| decode_summary(key, bytes)).transpose()?;
             written.push(WrittenSecretRecord { store, secret, before, after });
         }
         Ok(self.written_secrets.get_or_init(|| written))
@@ -211,6 +239,16 @@ impl<'a> View<'a> {
         let written = self.list_written_secrets()?;
         let found = written.binary_search_by_key(&(store, secret), |written| (written.store, written.secret));
         Ok(found.ok().map(|index| &written[index]))
+    }
+
+    /// Returns false if the secret existed before and after the command, with the same effective scopes.
+    pub(crate) fn may_change_scopes(&self, written: &WrittenSecretRecord) -> bool {
+        let WrittenSecretRecord { store, before: Some(before), after: Some(after), .. } = written else { return true };
+        before.deleting
+            || after.deleting
+            || before.scopes != after.scopes
+            || self.has_changed(key::StoreScopes { store: *store })
+            || self.has_changed(key::Store { store: *store })
     }
 
     pub(crate) fn count_writes(&self) -> usize {
@@ -287,8 +325,11 @@ impl<'a> View<'a> {
 
     /// Returns a secret's effective scopes: its own, or those of its store.
     pub(crate) fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, Halt> {
-        let of_store = self.read(key::StoreScopes { store: secret.store })?;
-        Ok(secret.scopes.within(of_store.unwrap_or(ScopeSet::WORKERS)))
+        self.scopes_in(secret.store, secret.scopes)
+    }
+
+    pub(crate) fn scopes_in(&self, store: StoreId, scopes: SecretScopes) -> Result<ScopeSet, Halt> {
+        Ok(scopes.within(self.read(key::StoreScopes { store })?.unwrap_or(ScopeSet::WORKERS)))
     }
 
     pub(crate) fn usage(&self, account: AccountId) -> Result<UsageRecord, Halt> {
@@ -313,10 +354,9 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// The writes to records that only control nodes hold.
-    pub(crate) fn into_control_writes(mut self) -> Overlay {
-        self.overlay.retain(|key, _| !key.is_propagated());
-        self.overlay
+    /// All writes in key order. `None` is a deletion.
+    pub(crate) fn into_writes(self) -> Vec<(Key, Option<Content>)> {
+        self.overlay.into_iter().map(|(key, write)| (key, write.after)).collect()
     }
 
     /// The position that this command's change set gets, if it has one.
@@ -328,13 +368,13 @@ impl<'a> View<'a> {
     /// has changed.
     pub(crate) fn change_set(&self) -> Verdict<Option<Arc<ChangeSet>>> {
         let mut changes = Vec::new();
-        for (key, value) in &self.overlay {
-            let size = record_bytes(key, value.as_deref());
+        for (key, write) in &self.overlay {
+            let size = record_bytes(key, write.after());
             if size > RECORD_BYTES_MAX {
                 return reject(Reason::RecordTooLarge { bytes: size, max: RECORD_BYTES_MAX });
             }
-            if key.is_propagated() && self.state.stored(key) != value.as_deref() {
-                changes.push(Change { key: key.clone(), value: value.clone() });
+            if key.is_propagated() && self.compare((key, write)).is_changed() {
+                changes.push((key, write.after()));
             }
         }
 
@@ -353,7 +393,7 @@ impl<'a> View<'a> {
             position
         };
 
-        let set = ChangeSet::new(head.chain, position, self.time, head.hash, changes);
+        let set = ChangeSet::copy_from(head.chain, position, self.time, head.hash, &changes);
         if set.encoded().len() > CHANGE_SET_BYTES_MAX {
             return reject(Reason::ChangesTooLarge { bytes: set.encoded().len(), max: CHANGE_SET_BYTES_MAX });
         }

@@ -25,7 +25,7 @@ impl<'a> Rest<'a> {
     }
 }
 
-pub(super) fn list_differences(one: &Node, other: &Node, mut nodes_left: usize) -> Option<Vec<Key>> {
+pub(super) fn list_differences(one: &Node, other: &Node, nodes_left: &mut usize) -> Option<Vec<Key>> {
     let mut left = Rest(vec![Item::Node(one)]);
     let mut right = Rest(vec![Item::Node(other)]);
     let mut keys = Vec::new();
@@ -36,12 +36,12 @@ pub(super) fn list_differences(one: &Node, other: &Node, mut nodes_left: usize) 
             (None, None) => return Some(keys),
             (Some(Item::Node(one)), Some(Item::Node(other))) if ptr::eq(one, other) => (Ordering::Equal, None),
             (Some(Item::Node(node)), other) if !is_larger(other, node) => {
-                nodes_left = nodes_left.checked_sub(1)?;
+                *nodes_left = nodes_left.checked_sub(1)?;
                 left.open(node);
                 continue;
             }
             (_, Some(Item::Node(node))) => {
-                nodes_left = nodes_left.checked_sub(1)?;
+                *nodes_left = nodes_left.checked_sub(1)?;
                 right.open(node);
                 continue;
             }

@@ -129,7 +129,7 @@ mod tests {
     }
 
     fn set(state: &mut Propagated, node: u64, value: &[u8]) {
-        state.change(&key(node), Some(value));
+        state.change(&key(node), Some(crate::Content::unhashed(key(node), value)));
     }
 
     #[test]

@@ -17,7 +17,11 @@ use bytes::Bytes;
 use types::Hash;
 
 use super::{ChainHead, Layout, Propagated, merge::merge_entries};
-use crate::{Content, Key, Keyspace, map::Records, reads};
+use crate::{
+    Content, Key, Keyspace,
+    map::{Keyspaces, Records},
+    reads,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadMode {
@@ -105,9 +109,9 @@ pub(super) struct Stack {
 }
 
 impl Stack {
-    pub(super) fn set(&mut self, key: &Key, value: Option<&[u8]>) {
-        match value {
-            Some(value) => self.overlay.insert(Content::unhashed(key.clone(), value)),
+    pub(super) fn set(&mut self, key: &Key, content: Option<Content>) {
+        match content {
+            Some(content) => self.overlay.insert(content),
             // Without this, versions that come and go would fill the memory of an edge that cannot fold.
             None if find_in_layers(&self.layers, key, ReadMode::CachedOnly) == Ok(None) => {
                 drop(self.overlay.remove(key))
@@ -136,10 +140,9 @@ impl Stack {
 
 impl Propagated {
     /// Builds an edge's state from its resident records in any order, and its layers, oldest first.
-    pub fn from_layers(head: ChainHead, mut resident: Vec<Content>, layers: Vec<Arc<dyn Layer>>) -> Self {
-        Records::sort(&mut resident);
+    pub fn from_layers(head: ChainHead, resident: Vec<Content>, layers: Vec<Arc<dyn Layer>>) -> Self {
         let layout = Layout::Layered(Stack { layers: layers.into(), ..Stack::default() });
-        Self { records: Records::from_sorted(resident.into_iter()), layout, head, ..Self::default() }
+        Self { records: Keyspaces::from_records(resident), layout, head, ..Self::default() }
     }
 
     /// Sets the state root of an edge's state, which cannot compute it without reading every record.
@@ -208,7 +211,8 @@ impl Propagated {
             Box::new(PREFIXES.chunks(1).flat_map(|prefix| layer.scan(prefix, None, ReadMode::Bulk)))
         }
 
-        let mut sources = vec![Layer::scan(&self.records, &[], None, ReadMode::Bulk)];
+        let resident = self.records.iter().map(|(key, content)| Ok((key.clone(), Some(content.to_bytes()))));
+        let mut sources: Vec<Entries<'_>> = vec![Box::new(resident)];
         sources.extend(self.stack().map(|stack| scan_paged(&stack.overlay)));
         sources.extend(self.layers().iter().rev().map(|layer| scan_paged(&**layer)));
         merge_entries(sources)

@@ -6,7 +6,11 @@
 use bytes::Bytes;
 
 use super::{ChainHead, Layout, Propagated, buckets::Buckets};
-use crate::{Content, Key, map::Records, parallel};
+use crate::{
+    Content, Key,
+    map::{Keyspaces, Records},
+    parallel,
+};
 
 /// The number of records that a thread hashes at a time.
 const HASH_BATCH_SIZE: usize = 1024;
@@ -30,7 +34,7 @@ impl Propagated {
 
         Records::sort(&mut contents);
         let layout = Layout::InMemory(Buckets::from_sorted(&contents));
-        Self { records: Records::from_sorted(contents.into_iter()), layout, head, ..Self::empty() }
+        Self { records: Keyspaces::from_records(contents), layout, head, ..Self::empty() }
     }
 }
 
@@ -49,7 +53,7 @@ mod tests {
 
         for number in 0..18_000 {
             records.push((key(number), Bytes::copy_from_slice(&number.to_be_bytes())));
-            grown.change(&key(number), Some(&number.to_be_bytes()));
+            grown.change(&key(number), Some(Content::unhashed(key(number), &number.to_be_bytes())));
         }
         let loaded = Propagated::from_records(ChainHead::default(), records);
 

@@ -17,9 +17,9 @@ use crate::{
     record::{
         AccountRecord, AppRecord, BindingRecord, BindingTarget, ClusterNameRecord, ConsumerRecord, ConsumerTokenRecord,
         DekRecord, DomainSet, DroppedRecord, GenerationRecord, IssuerRecord, IssuersEdition, KekEpochRecord, KekState,
-        NodeRecord, OtherUrlsRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SelectionRecord, SettingsRecord,
-        SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, VaultMountsRecord,
-        WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        NodeRecord, OtherUrlsRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SecretSummary, SelectionRecord,
+        SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord,
+        VaultMountsRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -39,6 +39,10 @@ pub enum RecordError {
 
 pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, RecordError> {
     T::from_stored(bytes).map_err(|source| RecordError::Format { key: key.clone(), source })
+}
+
+pub(crate) fn decode_summary(key: &Key, bytes: &[u8]) -> Result<SecretSummary, RecordError> {
+    SecretSummary::decode(bytes).map_err(|source| RecordError::Format { key: key.clone(), source })
 }
 
 pub(crate) fn decode_content<T: Stored>(key: &Key, content: &Content) -> Result<T, RecordError> {
@@ -239,9 +243,14 @@ impl Propagated {
 
     /// Returns a secret's effective scopes: its own, or those inherited from its store.
     pub fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, RecordError> {
-        match secret.scopes {
+        self.scopes_in(secret.store, secret.scopes)
+    }
+
+    /// Like [`Propagated::scopes_of`], for a secret in `store` with these scopes.
+    pub fn scopes_in(&self, store: StoreId, scopes: SecretScopes) -> Result<ScopeSet, RecordError> {
+        match scopes {
             SecretScopes::Own(own) => Ok(own),
-            SecretScopes::OfStore => Ok(self.store_scopes(secret.store)?.unwrap_or(ScopeSet::WORKERS)),
+            SecretScopes::OfStore => Ok(self.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS)),
         }
     }
 

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::{State, is_request_key};
+use super::State;
 use crate::{
-    ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, RecordError, TypedKey, map::Records,
-    record::HeadRecord,
+    ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, RecordError, TypedKey,
+    map::Keyspaces, record::HeadRecord,
 };
 
 /// The records are corrupt, incomplete or too new for this build. Load the state from another source.
@@ -104,15 +104,6 @@ impl State {
             return Err(LoadError::Level { got: level });
         }
 
-        Records::sort(&mut control);
-        let requests = control.iter().filter(|content| is_request_key(content.key()));
-        let request_bytes = requests.map(|content| (content.key().as_bytes().len() + content.len()) as u64).sum();
-        Ok(Self {
-            propagated,
-            request_bytes,
-            control: Records::from_sorted(control.into_iter()),
-            applied: head.applied,
-            time: head.time,
-        })
+        Ok(Self { propagated, control: Keyspaces::from_records(control), applied: head.applied, time: head.time })
     }
 }

@@ -21,7 +21,9 @@ impl State {
     /// envelope, which ends the counted range.
     pub fn count_node_envelopes(&self, domain: &KeyDomain, epoch: KekEpoch) -> usize {
         let encode = |recipient| TypedKey::Envelope { domain: domain.clone(), epoch, recipient }.encode();
-        self.control.count_between(&encode(EnvelopeHolder::Node(NodeId::new(0))), &encode(EnvelopeHolder::Recovery))
+        self.control
+            .tree_for(&[crate::Keyspace::Envelope.number()])
+            .count_between(&encode(EnvelopeHolder::Node(NodeId::new(0))), &encode(EnvelopeHolder::Recovery))
     }
 
     /// How many data keys an epoch wraps.

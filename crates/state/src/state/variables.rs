@@ -139,7 +139,7 @@ impl Propagated {
                 }
             }
         }
-        Ok(spellings.into_iter().filter_map(|spelling| SecretName::new(spelling).ok()).collect())
+        Ok(spellings.into_iter().filter_map(|spelling| spelling.parse().ok()).collect())
     }
 }
 
@@ -151,7 +151,7 @@ impl State {
         wanted: &BTreeSet<String>,
     ) -> Result<Vec<String>, RecordError> {
         let all = Prefix::secret_names(store);
-        if self.scan_skipping(&all, usize::MAX).0 <= wanted.len() * NAMES_PER_SEARCH {
+        if wanted.len() > 1 && self.scan_skipping(&all, usize::MAX).0 <= wanted.len() * NAMES_PER_SEARCH {
             let variables = self.keys_of::<key::SecretName>(&all).map(|key| name_variable(key.name.as_str()));
             return Ok(variables.filter(|variable| wanted.contains(variable)).collect());
         }

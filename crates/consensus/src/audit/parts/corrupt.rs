@@ -30,7 +30,7 @@ impl Parts {
         let files = self.disk.list(&dir).map_err(io_error("list", &dir))?;
         self.set_aside(&dir, &files, from..=intact.back().map_or(from, |entry| entry.sequence + 1), cause)?;
         self.remove(name)?;
-        self.store(intact)
+        self.store(intact.iter().map(Into::into).collect())
     }
 
     /// Like [`Self::rebuild_part`], for the closed part at `index`.

@@ -9,7 +9,7 @@ use crate::{
     GrantScope, List, Modifier, NewSecret, Reason, Right,
     apply::{Identity, Verdict, View, gate, reject},
     key,
-    record::SecretRecord,
+    record::SecretSummary,
 };
 
 /// An error names at most this many secrets.
@@ -70,7 +70,7 @@ pub(crate) fn check_allowed_values(view: &View<'_>, identity: &Identity) -> Verd
     Ok(())
 }
 
-fn may_serve_other_value(before: Option<&SecretRecord>, after: &SecretRecord) -> bool {
+fn may_serve_other_value(before: Option<&SecretSummary>, after: &SecretSummary) -> bool {
     let Some(before) = before.filter(|before| !before.deleting) else { return !after.deleting };
     let has_new_candidate = after.candidate.is_some() && after.candidate != before.candidate;
     after.current != before.current || has_new_candidate || after.scopes != before.scopes
@@ -78,7 +78,8 @@ fn may_serve_other_value(before: Option<&SecretRecord>, after: &SecretRecord) ->
 
 /// Checks that no new, empty secret hides a shared value from an app that owns `store`, if the command asks for that.
 pub(crate) fn check_empty_values_in(view: &View<'_>, store: StoreId, secrets: &[NewSecret]) -> Verdict<()> {
-    if !view.modifiers.contains(&Modifier::ProtectSharedValues) {
+    let has_empty_value = secrets.iter().any(|secret| secret.value.sealed.plaintext_len() == 0);
+    if !has_empty_value || !view.modifiers.contains(&Modifier::ProtectSharedValues) {
         return Ok(());
     }
 

@@ -71,15 +71,18 @@ fn list_new_names(view: &View<'_>) -> Result<BTreeMap<StoreId, Names>, Halt> {
         Ok::<_, Halt>(())
     };
 
-    for (key, _) in view.list_writes(Keyspace::Secret).chain(view.list_writes(Keyspace::StoreScopes)) {
-        match key.decode() {
-            Ok(TypedKey::Secret { store, secret }) if is_bound(store) => add(store, secret)?,
-            Ok(TypedKey::StoreScopes { store }) if is_bound(store) => {
-                for key::Secret { secret, .. } in view.state.keys_of(&Prefix::secrets(store)) {
-                    add(store, secret)?;
-                }
+    for written in view.list_written_secrets()? {
+        if view.may_change_scopes(written) && is_bound(written.store) {
+            add(written.store, written.secret)?;
+        }
+    }
+    for (key, _) in view.list_writes(Keyspace::StoreScopes) {
+        if let Ok(TypedKey::StoreScopes { store }) = key.decode()
+            && is_bound(store)
+        {
+            for key::Secret { secret, .. } in view.state.keys_of(&Prefix::secrets(store)) {
+                add(store, secret)?;
             }
-            _ => {}
         }
     }
     Ok(new_names)

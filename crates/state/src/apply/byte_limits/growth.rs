@@ -6,7 +6,10 @@ use types::{AccountId, SecretId, StoreId};
 
 use crate::{
     Key, Keyspace, TypedKey,
-    apply::{Halt, View, view::WrittenRecord},
+    apply::{
+        Halt, View,
+        view::{WrittenRecord, WrittenSecretRecord},
+    },
     key,
     propagated::decode,
     record::ConsumerTokenRecord,
@@ -84,14 +87,8 @@ impl Growth {
         }
 
         // A command that adds or removes a version also writes the secret's record. A reseal keeps the size.
-        version_bytes.retain(|_, bytes| *bytes != 0);
-        let mut writes = view.list_propagated_writes();
-        while !version_bytes.is_empty()
-            && let Some(WrittenRecord { key, before, .. }) = writes.next()
-        {
-            if let Ok(TypedKey::Secret { store, secret }) = key.decode()
-                && let Some(bytes) = version_bytes.remove(&secret)
-            {
+        for &WrittenSecretRecord { store, secret, ref before, .. } in view.list_written_secrets()? {
+            if let Some(bytes) = version_bytes.remove(&secret).filter(|bytes| *bytes != 0) {
                 growth.add_secret(view, SecretGrowth { store, secret, bytes, is_new: before.is_none() })?;
             }
         }

@@ -12,12 +12,11 @@ use super::{
     measure_stored_version,
 };
 use crate::{
-    CommandBody, Keyspace, Reason, State, TypedKey,
-    apply::{Halt, Verdict, View, reject, view::WrittenRecord},
+    CommandBody, Reason, State, TypedKey,
+    apply::{Halt, Verdict, View, reject, view::WrittenSecretRecord},
     key,
     limits::{OVERDRAFT_TOKENS_MAX, REPLACEMENT_GROWTH_MAX, WORKER_OVERDRAFT_VERSIONS},
-    propagated::decode,
-    record::{BindingKind, OverdraftRecord, SecretRecord},
+    record::{BindingKind, OverdraftRecord},
     state::measure_record,
 };
 
@@ -115,11 +114,8 @@ fn update_worker(view: &mut View<'_>, new: key::WorkerVersion, added: u64, excee
 
 /// Whether the command gives a secret a longer comment, but no new value or scopes.
 pub(super) fn lengthens_only_comment(view: &View<'_>) -> Result<bool, Halt> {
-    for written in view.list_propagated_writes().filter(|written| written.key.keyspace() == Some(Keyspace::Secret)) {
-        let WrittenRecord { key, before: Some(before), after: Some(after) } = written else { continue };
-        let before: SecretRecord = decode(key, before)?;
-        let after: SecretRecord = decode(key, after)?;
-
+    for written in view.list_written_secrets()? {
+        let WrittenSecretRecord { before: Some(before), after: Some(after), .. } = written else { continue };
         let is_longer = after.comment.as_str().len() > before.comment.as_str().len();
         if is_longer && after.newest == before.newest && after.scopes == before.scopes {
             return Ok(true);

@@ -13,7 +13,7 @@ use crate::{
     audit::fields::{AuditField, EXPIRES, NODE_ROLE, ObjectKind, name_binding},
     key,
     limits::VERSIONS_MAX,
-    record::{BindingTarget, NodeRole, RuleResult, SecretRecord, StoreOptions, StoreRecord, Urgency},
+    record::{BindingTarget, NodeRole, RuleResult, SecretSummary, StoreOptions, StoreRecord, Urgency},
     state::own_account,
 };
 
@@ -129,9 +129,12 @@ pub(super) type Properties = Result<Vec<Property>, Halt>;
 
 pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
     match key.clone() {
-        TypedKey::Secret { store, secret } => {
-            describe_secret(view, secret, view.read(key::Secret { store, secret })?.as_ref(), true)
-        }
+        TypedKey::Secret { store, secret } => describe_secret(
+            view,
+            secret,
+            view.read(key::Secret { store, secret })?.map(SecretSummary::from).as_ref(),
+            true,
+        ),
         TypedKey::Reminder { store, secret } => describe_reminder(view, store, secret),
         TypedKey::JsonObject { store, secret } => describe_json_mark(view, store, secret),
         TypedKey::VaultMounts { account } => describe_vault_mounts(view, account),
@@ -170,7 +173,7 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
     }
 }
 
-fn name_secret(view: &View<'_>, record: &SecretRecord) -> Result<Object, Halt> {
+fn name_secret(view: &View<'_>, record: &SecretSummary) -> Result<Object, Halt> {
     let name = [ObjectKind::Secret.prefix(), &find_store_name(view, record.store)?, "/", record.name.as_str()].concat();
     Ok(Object { scope: GrantScope::Store(record.account, record.store), name })
 }
@@ -178,7 +181,7 @@ fn name_secret(view: &View<'_>, record: &SecretRecord) -> Result<Object, Halt> {
 pub(super) fn describe_secret(
     view: &View<'_>,
     secret: SecretId,
-    record: Option<&SecretRecord>,
+    record: Option<&SecretSummary>,
     with_scopes: bool,
 ) -> Properties {
     let Some(record) = record.filter(|record| !record.deleting) else { return Ok(Vec::new()) };
@@ -186,7 +189,7 @@ pub(super) fn describe_secret(
 
     let mut properties = vec![object.text(AuditField::VERSION.name, record.current.get())];
     if with_scopes {
-        let scopes = view.scopes_of(record)?;
+        let scopes = view.scopes_in(record.store, record.scopes)?;
         let origin = if record.scopes == SecretScopes::from(scopes) { "" } else { " (inherited)" };
         properties.push(object.property(AuditField::SCOPES.name, AuditValue::Text(join_scopes(scopes) + origin)));
     }
@@ -213,7 +216,7 @@ pub(super) fn describe_secret(
 fn describe_json_mark(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {
     match view.live_secret(store, secret)? {
         Some(record) if view.has(key::JsonObject { store, secret }) => {
-            Ok(vec![name_secret(view, &record)?.text("json_object", true)])
+            Ok(vec![name_secret(view, &record.into())?.text("json_object", true)])
         }
         _ => Ok(Vec::new()),
     }
@@ -233,7 +236,7 @@ fn describe_reminder(view: &View<'_>, store: StoreId, secret: SecretId) -> Prope
         return Ok(Vec::new());
     };
 
-    let object = name_secret(view, &record)?;
+    let object = name_secret(view, &record.into())?;
     let mut properties = object.numbers(&[("rotate_every_ms", reminder.rotate_every_ms)]);
     properties.extend(reminder.expires.map(|expires| object.expiry(Some(expires))));
     Ok(properties)
@@ -243,7 +246,7 @@ fn describe_reminder(view: &View<'_>, store: StoreId, secret: SecretId) -> Prope
 fn describe_rotator(view: &View<'_>, store: StoreId, secret: SecretId) -> Properties {
     let requested = view.read(key::Rotator { store, secret })?.and_then(|rotator| rotator.requested);
     Ok(match (view.live_secret(store, secret)?, requested) {
-        (Some(record), Some(Urgency::Repair)) => vec![name_secret(view, &record)?.text("repair", "requested")],
+        (Some(record), Some(Urgency::Repair)) => vec![name_secret(view, &record.into())?.text("repair", "requested")],
         _ => Vec::new(),
     })
 }

@@ -72,8 +72,8 @@ fn compare_secret(view: &View<'_>, written: &WrittenSecretRecord) -> Result<Opti
     let unchanged = View::new(view.state, view.index, view.time);
     let old = written.before.as_ref().filter(|record| !record.deleting);
     let new = written.after.as_ref().filter(|record| !record.deleting);
-    let mut before = old.map(|record| read_served(&unchanged, id, record)).transpose()?;
-    let after = new.map(|record| read_served(view, id, record)).transpose()?;
+    let mut before = old.map(|record| find_served(&unchanged, id, record)).transpose()?;
+    let after = new.map(|record| find_served(view, id, record)).transpose()?;
     if before == after {
         return Ok(None);
     }
@@ -91,6 +91,10 @@ fn compare_secret(view: &View<'_>, written: &WrittenSecretRecord) -> Result<Opti
 }
 
 pub(super) fn read_served(view: &View<'_>, secret: SecretId, record: &SecretRecord) -> Result<Served, Halt> {
+    find_served(view, secret, &record.clone().into())
+}
+
+fn find_served(view: &View<'_>, secret: SecretId, record: &SecretSummary) -> Result<Served, Halt> {
     let staged = if record.candidate.is_some() { view.read(key::Staged { secret })? } else { None };
     Ok(Served { version: staged.map_or(record.current, |staged| staged.version), scopes: record.scopes })
 }
