@@ -36,8 +36,14 @@ const NAMED_MAX: usize = 5;
 /// The warnings travel in a response header, whose size gRPC clients limit.
 const BYTES_MAX: usize = 3000;
 
-/// What a command may change about variables, and the state before it.
+/// What a command may change about variables.
 pub(crate) struct VariableChange {
+    /// `None` if the command only replaces values, so that the state after it will do. Holding a state is not free.
+    before: Option<State>,
+    subject: Subject,
+}
+
+struct AppliedChange {
     before: State,
     subject: Subject,
 }
@@ -100,17 +106,21 @@ impl VariableChange {
             | Target::Membership(_)
             | Target::Reseal(_) => return None,
         };
-        state.supports(Feature::Apps).ok()?.then(|| Self { before: state.clone(), subject })
+        state
+            .supports(Feature::Apps)
+            .ok()?
+            .then(|| Self { before: (!only_replaces_values(body)).then(|| state.clone()), subject })
     }
 
     /// Adds the warnings to the call. The command has been applied, so a failure here must not fail the call.
     pub(crate) async fn report(self, core: &Core, call: &Call, after: State) {
         let Ok(caller) = Caller::identify(&after, call, core.now()) else { return };
+        let change = AppliedChange { before: self.before.unwrap_or_else(|| after.clone()), subject: self.subject };
 
-        let is_small = matches!(&self.subject, Subject::Secrets { secrets, .. } if secrets.len() <= FEW_SECRETS);
-        let planned = is_small.then(|| self.plan_check(&after));
+        let is_small = matches!(&change.subject, Subject::Secrets { secrets, .. } if secrets.len() <= FEW_SECRETS);
+        let planned = is_small.then(|| change.plan_check(&after));
         let is_quick = matches!(&planned, Some(Ok(check)) if check.consumers.len().min(check.limit) <= FEW_CONSUMERS);
-        let describe = move || self.describe(&after, &caller, planned.unwrap_or_else(|| self.plan_check(&after))?);
+        let describe = move || change.describe(&after, &caller, planned.unwrap_or_else(|| change.plan_check(&after))?);
 
         match if is_quick { Ok(describe()) } else { tokio::task::spawn_blocking(describe).await } {
             Ok(Ok(warnings)) => call.lock_trace().warnings.extend(warnings),
@@ -118,7 +128,19 @@ impl VariableChange {
             Err(_shutting_down) => {}
         }
     }
+}
 
+fn only_replaces_values(body: &CommandBody) -> bool {
+    match body {
+        CommandBody::SetValue { scopes, .. } => scopes.is_none(),
+        CommandBody::SetValues { values, create, .. } => {
+            create.is_empty() && values.iter().all(|new| new.scopes.is_none())
+        }
+        _ => false,
+    }
+}
+
+impl AppliedChange {
     fn plan_check(&self, after: &State) -> Result<Check, RecordError> {
         let before = &self.before;
         let (store, names, single) = match &self.subject {

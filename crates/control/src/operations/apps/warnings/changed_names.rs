@@ -32,8 +32,8 @@ pub(super) enum Candidates<'a> {
 
 /// A secret's variable and scopes, or `None` if the secret does not exist.
 fn read_supply(state: &State, store: StoreId, secret: SecretId) -> Result<Option<(String, ScopeSet)>, RecordError> {
-    let Some(record) = state.secret(store, secret)? else { return Ok(None) };
-    Ok(Some((name_variable(record.name.as_str()), state.scopes_of(&record)?)))
+    let Some(record) = state.secret_summary(store, secret)? else { return Ok(None) };
+    Ok(Some((name_variable(record.name.as_str()), state.scopes_in(store, record.scopes)?)))
 }
 
 impl ChangedNames {
@@ -48,7 +48,8 @@ impl ChangedNames {
         let mut has_only_new_values = true;
         for &secret in secrets {
             let old = read_supply(before, store, secret)?;
-            let new = read_supply(after, store, secret)?;
+            let new =
+                if before.position() == after.position() { old.clone() } else { read_supply(after, store, secret)? };
             let may_be_lost = old.is_some() && old != new;
             has_only_new_values &= old == new;
 
@@ -90,6 +91,8 @@ impl ChangedNames {
         for (binding, target) in state.list_binding_targets(consumer)? {
             match target {
                 BindingTarget::Store { store, .. } if store == self.store => is_shared = own_store != Some(store),
+                // The own store hides the others, and a new value changes nothing about that.
+                BindingTarget::Store { .. } if self.has_only_new_values && own_store == Some(self.store) => {}
                 BindingTarget::Store { store, .. } => {
                     contested.extend(self.find_overlap(state, store)?.iter().cloned())
                 }
