@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use state::{
-    AccessItem, GrantScope, Right, State,
+    AccessItem, Grant, GrantScope, Right, State,
     limits::PAGE_MAX,
     read_all_pages,
     review::{AccessEntry, AccessPath, Person, Relation, Reviewer, ValueAccess},
@@ -133,15 +133,33 @@ fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessP
     let mut reviewer = Reviewer::new(state);
     let mut names = Vec::new();
 
+    // Most paths name their stores. Only the others have to be tried on every store.
+    let mut named = BTreeSet::new();
+    let mut broad = Vec::new();
+    for path in paths {
+        match path {
+            AccessPath::Consumer(consumer) => {
+                named.extend(reviewer.stores_read_by(consumer)?.iter().map(|store| (consumer.account, *store)))
+            }
+            AccessPath::Role(grant) if !grant.allows(Right::Bind, grant.scope) => {}
+            AccessPath::ReadOnlyRole(_) => {}
+            AccessPath::Role(Grant { scope: GrantScope::Store(account, store), .. }) => {
+                named.extend(state.store(*store)?.map(|_| (*account, *store)))
+            }
+            AccessPath::Role(_) | AccessPath::Keys(_) => broad.push(path),
+        }
+    }
+
     for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))) {
         let (account, record) = account?;
-        for store in read_all_pages(|after| state.stores(account, after, PAGE_MAX, |id| caller.sees_store(account, id)))
-        {
-            let (store, _) = store?;
-            for path in paths {
-                if reviewer.access_to_store(path, account, store)?.reads {
-                    names.push(state.name_scope(GrantScope::Store(account, store))?);
-                    break;
+        if !broad.is_empty() {
+            for store in read_all_pages(|after| state.stores(account, after, PAGE_MAX, |_| true)) {
+                let (store, _) = store?;
+                for path in &broad {
+                    if reviewer.access_to_store(path, account, store)?.reads {
+                        named.insert((account, store));
+                        break;
+                    }
                 }
             }
         }
@@ -160,6 +178,9 @@ fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessP
         }
     }
 
+    for (account, store) in named.into_iter().filter(|(account, store)| caller.sees_store(*account, *store)) {
+        names.push(state.name_scope(GrantScope::Store(account, store))?);
+    }
     names.sort();
     Ok(names)
 }
