@@ -266,7 +266,7 @@ pub(super) async fn dry_run(
     let (command, reply) = apply_to_copy(core, call, &mut after, principal, planned)?;
 
     if let Some(change) = VariableChange::expect(state, &command.body) {
-        change.report(core, call, after.clone()).await;
+        change.for_dry_run().report(core, call, after.clone()).await;
     }
     if let Some(deletion) = Deletion::expect(state, &command.body) {
         deletion.report(core, call).await;

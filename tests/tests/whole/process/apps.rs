@@ -286,6 +286,33 @@ async fn warnings_name_only_what_the_caller_may_see() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_name_is_checked_for_every_reader_and_new_value_for_ten() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_store("shared", "OTHER=x\n").await;
+    let apps: String = (10..22).map(|number| format!("[apps.app-{number}]\nstores = ['shared']\n")).collect();
+    let file = cluster.dir.join("apps.toml");
+    std::fs::write(&file, format!("account = '{}'\nowns = ['app-*']\n{apps}[end]\n", cluster.account)).unwrap();
+    cluster.ok(&format!("apply -f {}", file.display())).await;
+    for app in ["app-10", "app-21"] {
+        cluster.ok(&format!("secret create {app}/DB --generate 20")).await;
+    }
+
+    cluster.ok("bind app-11 --store shared --as again").await;
+    let created = cluster.ok("secret create shared/DB --generate 20").await;
+    assert_contains(&created, &["app-10/DB hides it", "app-21/DB hides it"]);
+    assert!(!created.contains("were checked"), "{created}");
+
+    let replaced = cluster.ok("secret set shared/DB --generate 20").await;
+    assert_contains(&replaced, &["app-10/DB hides it", "only 10 consumers were checked"]);
+    let previewed = cluster.expect(0, "DB=new\n", "secret import shared - --update --dry-run").await;
+    assert_contains(&previewed, &["app-10/DB hides it", "app-21/DB hides it"]);
+    assert!(!cluster.ok("secret set shared/OTHER --generate 20").await.contains("warning"));
+
+    let deleted = cluster.ok("secret delete shared/OTHER --force --yes").await;
+    assert_contains(&deleted, &["7 more will no longer get OTHER"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn set_on_a_missing_name_suggests_create_and_near_names() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "DATABASE_URL=one\n", "").await;

@@ -9,7 +9,7 @@ mod changed_names;
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use state::{
-    BoundSecret, CommandBody, Feature, RecordError, State,
+    BoundSecret, CommandBody, Feature, NewValue, RecordError, State,
     record::{AppRecord, BindingTarget, BoundTo},
     target::{SecretEffect, StoreEffect, Target},
 };
@@ -41,11 +41,13 @@ pub(crate) struct VariableChange {
     /// `None` if the command only replaces values, so that the state after it will do. Holding a state is not free.
     before: Option<State>,
     subject: Subject,
+    limit_for_new_values: usize,
 }
 
 struct AppliedChange {
     before: State,
     subject: Subject,
+    limit_for_new_values: usize,
 }
 
 enum Subject {
@@ -106,16 +108,20 @@ impl VariableChange {
             | Target::Membership(_)
             | Target::Reseal(_) => return None,
         };
-        state
-            .supports(Feature::Apps)
-            .ok()?
-            .then(|| Self { before: (!only_replaces_values(body)).then(|| state.clone()), subject })
+        let before = (!only_replaces_values(body)).then(|| state.clone());
+        state.supports(Feature::Apps).ok()?.then_some(Self { before, subject, limit_for_new_values: FEW_CONSUMERS })
+    }
+
+    /// A dry run exists for its warnings, so it checks new values as widely as other changes.
+    pub(crate) fn for_dry_run(self) -> Self {
+        Self { limit_for_new_values: CONSUMERS_MAX, ..self }
     }
 
     /// Adds the warnings to the call. The command has been applied, so a failure here must not fail the call.
     pub(crate) async fn report(self, core: &Core, call: &Call, after: State) {
         let Ok(caller) = Caller::identify(&after, call, core.now()) else { return };
-        let change = AppliedChange { before: self.before.unwrap_or_else(|| after.clone()), subject: self.subject };
+        let Self { before, subject, limit_for_new_values } = self;
+        let change = AppliedChange { before: before.unwrap_or_else(|| after.clone()), subject, limit_for_new_values };
 
         let is_small = matches!(&change.subject, Subject::Secrets { secrets, .. } if secrets.len() <= FEW_SECRETS);
         let planned = is_small.then(|| change.plan_check(&after));
@@ -131,12 +137,30 @@ impl VariableChange {
 }
 
 fn only_replaces_values(body: &CommandBody) -> bool {
+    let keep_scopes = |values: &[NewValue]| values.iter().all(|new| new.scopes.is_none());
     match body {
         CommandBody::SetValue { scopes, .. } => scopes.is_none(),
-        CommandBody::SetValues { values, create, .. } => {
-            create.is_empty() && values.iter().all(|new| new.scopes.is_none())
+        CommandBody::SetValues { values, create, .. } | CommandBody::SetValuesByPlan { values, create, .. } => {
+            create.is_empty() && keep_scopes(values)
+        }
+        CommandBody::WriteSecrets(write) => {
+            write.create.is_empty() && write.delete.is_empty() && keep_scopes(&write.values)
         }
         _ => false,
+    }
+}
+
+/// Adds those who bind `target`, until there are more than `limit`. A consumer can bind it several times.
+fn add_readers(state: &State, target: BoundTo, limit: usize, consumers: &mut BTreeSet<ConsumerRef>) {
+    let mut after = None;
+    while consumers.len() <= limit {
+        let wanted = limit + 1 - consumers.len();
+        let page = state.bound_by_after(target, after.as_ref(), wanted);
+        after = page.get(wanted - 1).cloned();
+        consumers.extend(page.into_iter().map(|(consumer, _)| consumer));
+        if after.is_none() {
+            return;
+        }
     }
 }
 
@@ -154,11 +178,10 @@ impl AppliedChange {
             }
         };
 
-        let limit = if names.has_only_new_values() { FEW_CONSUMERS } else { CONSUMERS_MAX };
-        let mut consumers = before.list_store_readers(store, limit + 1);
-        for secret in single {
-            let bound = before.bound_by_after(BoundTo::Secret(*secret), None, limit + 1).into_iter();
-            consumers.extend(bound.map(|(consumer, _)| consumer).take((limit + 1).saturating_sub(consumers.len())));
+        let limit = if names.has_only_new_values() { self.limit_for_new_values } else { CONSUMERS_MAX };
+        let mut consumers = BTreeSet::new();
+        for target in [BoundTo::Store(store)].into_iter().chain(single.iter().copied().map(BoundTo::Secret)) {
+            add_readers(before, target, limit, &mut consumers);
         }
         Ok(Check { consumers, limit, names: Some(names) })
     }
