@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use state::{
-    BoundSecret, RecordError, State,
+    BoundSecret, RecordError, State, VariableSurvey,
     limits::PAGE_MAX,
     read_all_pages,
-    record::{DomainSet, FileObject, NodeRole},
+    record::{AppRecord, DomainSet, FileObject, NodeRole},
 };
 use types::{
     ConsumerRef,
@@ -30,10 +30,18 @@ pub(super) fn add_changes(outcome: &Outcome<'_>, reply: &mut v1::PreviewAccessRe
     let needs: BTreeMap<_, _> = outcome.needs.iter().map(|(consumer, names)| (consumer, names)).collect();
     let mut breaking = BoundedList::default();
     let mut harmless = BoundedList::default();
+    let mut survey = VariableSurvey::new(outcome.after);
 
     for consumer in read_all_pages(|after| outcome.after.consumers(outcome.account, after, PAGE_MAX)) {
         let (consumer, _) = consumer?;
         if !may_differ(outcome.before, outcome.after, &consumer)? {
+            continue;
+        }
+        // A new app has nothing to lose, so only a conflict can matter.
+        if outcome.before.consumer(&consumer)?.is_none()
+            && let Some(app) = outcome.after.app(&consumer)?
+            && survey.summarise(&consumer, &app)?.contested.is_empty()
+        {
             continue;
         }
 
@@ -65,8 +73,10 @@ impl BoundedList {
 
 /// No step changes a secret, so the variables follow from the app, its bindings and their stores.
 fn may_differ(before: &State, after: &State, consumer: &ConsumerRef) -> Result<bool, RecordError> {
+    let without_labels = |app| AppRecord { project: None, environment: None, ..app };
+    let has_other_app = before.app(consumer)?.map(without_labels) != after.app(consumer)?.map(without_labels);
     let targets = after.list_binding_targets(consumer)?;
-    if before.list_binding_targets(consumer)? != targets || before.app(consumer)? != after.app(consumer)? {
+    if has_other_app || before.list_binding_targets(consumer)? != targets {
         return Ok(true);
     }
 
