@@ -28,6 +28,12 @@ pub(crate) fn record(view: &mut View<'_>, body: &CommandBody, position: Position
         return Ok(());
     }
     let Some(cause) = find_cause(view, body) else { return Ok(()) };
+    // A store's deletion is not recorded. Restoring its secrets one by one must not push out the real changes either.
+    if let CommandBody::Undelete { store, secret, .. } = body
+        && !is_recorded_as_deleted(view, *store, *secret)?
+    {
+        return Ok(());
+    }
 
     let mut by_store = BTreeMap::<StoreId, Vec<ChangedSecret>>::new();
     for written in view.list_written_secrets()? {
@@ -46,6 +52,17 @@ pub(crate) fn record(view: &mut View<'_>, body: &CommandBody, position: Position
         }
     }
     Ok(())
+}
+
+fn is_recorded_as_deleted(view: &View<'_>, store: StoreId, secret: SecretId) -> Result<bool, Halt> {
+    for position in view.state.list_changes(store).into_iter().rev() {
+        let change = view.read(key::History { store, position })?;
+        if let Some(changed) = change.into_iter().flat_map(|change| change.secrets).find(|changed| changed.id == secret)
+        {
+            return Ok(changed.after.is_none());
+        }
+    }
+    Ok(false)
 }
 
 /// Returns `None` for the secrets of a Worker, which has a history of its own.

@@ -271,6 +271,20 @@ async fn change_that_destroys_a_secret_permanently_needs_yes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn history_lists_a_restored_secret_but_not_those_of_a_restored_app() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=1\nB=2\nC=3\n", "").await;
+    cluster.ok("secret delete shop/A --yes").await;
+    cluster.ok("secret undelete shop/A").await;
+    let history = cluster.json("app history shop").await;
+    assert_eq!(history.as_array().unwrap().len(), 3, "{history}");
+
+    cluster.ok("app delete shop --yes").await;
+    cluster.ok("app delete shop --undo").await;
+    assert_eq!(cluster.json("app history shop").await, history);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reporter_can_preview_an_import() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "A=1\n", "").await;
