@@ -129,11 +129,15 @@ pub(super) async fn list(
     deleted: bool,
     plain: bool,
 ) -> Result<(), Failure> {
-    let stores = match store {
-        Some(store) => vec![session.store(store)?],
-        None => fetch_store_refs(session, client).await?,
-    };
     let mut rows = Vec::new();
+    let stores = if let Some(store) = store {
+        vec![session.store(store)?]
+    } else if !deleted && let Some(found) = search_account(session, client, &filter).await {
+        rows.extend(found.into_iter().map(SecretRow::from));
+        Vec::new()
+    } else {
+        fetch_store_refs(session, client).await?
+    };
     let mut unknown = v1::UnknownUse::default();
     for store in stores {
         let secrets = fetch_matching(client, &store, &filter, deleted, &mut unknown).await?;
@@ -196,6 +200,24 @@ pub(super) async fn add_values(session: &Session, client: &Client, rows: &mut [S
         }
     }
     Ok(())
+}
+
+/// Searches all stores in one call. Returns `None` if they must be listed one by one: for other filters, for more than
+/// one page of results, or at an older node.
+async fn search_account(session: &Session, client: &Client, filter: &v1::SecretFilter) -> Option<Vec<v1::Secret>> {
+    if filter.search.is_empty() || filter.unused_for_ms.is_some() {
+        return None;
+    }
+
+    let request = v1::BrowseSecretsRequest {
+        store: Some(v1::StoreRef { account: session.account().ok()?, store: String::new() }),
+        take: 1000,
+        filter: Some(filter.clone()),
+        ..Default::default()
+    };
+    let v1::BrowseSecretsReply { mut secrets, total, .. } = client.browse_secrets(request).await.ok()?;
+    secrets.sort_by(|a, b| (&a.store_name, &a.name).cmp(&(&b.store_name, &b.name)));
+    (secrets.len() as u64 == total).then_some(secrets)
 }
 
 async fn fetch_store_refs(session: &Session, client: &Client) -> Result<Vec<v1::StoreRef>, Failure> {
