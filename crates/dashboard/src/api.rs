@@ -1,4 +1,4 @@
-//! An in-process gRPC client for the public API of the control node that hosts the dashboard.
+//! An in-process gRPC client for the control node that hosts the dashboard.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -79,7 +79,9 @@ async fn list_projects(
             let visible = apps.iter().filter(is_visible);
             let total = visible.clone().count() as u64;
             let show = |app: &ListedApp| show_counted(&state, &mut survey, &app.consumer, &app.record);
-            let apps = visible.take(window.take as usize).map(show).collect::<Result<_, _>>()?;
+            // If the apps do not all fit, show those that were searched for.
+            let is_shown = |app: &&ListedApp| total <= window.take || app.matches(&search);
+            let apps = visible.filter(is_shown).take(window.take as usize).map(show).collect::<Result<_, _>>()?;
             reply.projects.push(internal::Project { apps, total });
         }
         Ok(reply)
