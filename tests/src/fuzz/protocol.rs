@@ -136,6 +136,7 @@ messages! {
     HandOverRequest, HandOverReply, SeenRequest, SeenReply,
     FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
     UnknownKeysReport, UsageReport, UsageReported,
+    ListProjectsRequest, ListProjectsReply, FindAppsRequest, FindAppsReply,
 }
 
 /// Lists the fuzzed messages, such as `v1.GetRequest`. A test checks that no RPC's messages are missing.

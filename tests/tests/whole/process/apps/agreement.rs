@@ -67,6 +67,14 @@ async fn read_show(cluster: &SharedCluster, app: &str) -> (Sources, BTreeSet<Str
     (passed, conflicts)
 }
 
+/// The list counts variables without resolving each of them.
+async fn check_list(cluster: &SharedCluster, app: &str, passed: usize) {
+    let shown = cluster.json(&format!("app show {app}")).await["variables"].as_array().unwrap().len();
+    let listed = cluster.json("app list").await;
+    let row = listed.as_array().unwrap().iter().find(|row| row["store"] == app).unwrap();
+    assert_eq!([&row["passed"], &row["not_passed"]], [passed, shown - passed], "{row}");
+}
+
 async fn read_page(cluster: &SharedCluster, pages: &Pages, app: &str) -> (Sources, BTreeSet<String>) {
     let page = pages.get(&format!("/accounts/{}/apps/worker/{app}", cluster.account)).await.text();
     let mut passed = Sources::new();
@@ -119,6 +127,7 @@ async fn show_exec_export_get_and_dashboard_agree_on_names_and_sources() {
         let shown = read_show(&cluster, &app).await;
         assert_eq!(read_page(&cluster, &pages, &app).await, shown, "{case:?}");
         let (mut passed, conflicts) = shown;
+        check_list(&cluster, &app, passed.len()).await;
 
         // Two spellings in the app's own store stop both `exec` and `export`, until a single binding decides.
         for name in conflicts {
@@ -134,6 +143,7 @@ async fn show_exec_export_get_and_dashboard_agree_on_names_and_sources() {
         }
 
         assert_eq!(read_show(&cluster, &app).await, (passed.clone(), BTreeSet::new()), "{case:?}");
+        check_list(&cluster, &app, passed.len()).await;
         check_readers(&cluster, &app, &passed).await;
     }
     assert!(conflicts_seen > 0, "no case had a conflict");

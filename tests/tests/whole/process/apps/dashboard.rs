@@ -42,6 +42,30 @@ async fn project_page_marks_the_names_that_an_environment_lacks() {
     assert!(!project.contains("-value"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn home_page_follows_each_change_to_the_apps() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    let read_home = async || pages.get(&account_path(&cluster, "/apps")).await.text();
+    cluster.ok("app create blog").await;
+    assert!(!read_home().await.contains("/worker/shop"));
+
+    for (command, project) in [
+        ("app create shop --project first --environment dev", Some("first")),
+        ("app create shop --project second --environment dev", Some("second")),
+        ("app delete shop --yes", None),
+        ("app delete shop --undo", Some("second")),
+    ] {
+        cluster.ok(command).await;
+        let home = read_home().await;
+        let shown = ["first", "second"].into_iter().filter(|name| home.contains(&format!(">{name}</a>")));
+        assert_eq!(Vec::from_iter(shown), Vec::from_iter(project), "{command}");
+    }
+
+    cluster.ok("store delete shop --force --yes").await;
+    assert_contains(&read_home().await, &["Store deleted"]);
+}
+
 /// Finds the base in the button that confirms a review.
 fn find_base(review: &str) -> String {
     review.split_once("name=\"base\" value=\"").unwrap().1.split('"').next().unwrap().to_owned()
