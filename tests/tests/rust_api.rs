@@ -183,7 +183,8 @@ impl Api {
             if self.private_types.contains(&name) {
                 return;
             }
-            self.add(header.clone());
+            // Callers cannot tell this from a derived implementation.
+            self.add(header.replace("impl<'de>Deserialize<'de>", "impl Deserialize"));
         }
 
         for member in split_items(&contents(tokens[tokens.len() - 1])) {
