@@ -131,6 +131,6 @@ fn writes_stay_within_their_memory_budgets() {
     let at_edge = average(1);
 
     println!("a secret takes {bytes_per_secret} bytes, `apply` {at_control:?} and an edge {at_edge:?}");
-    assert!(at_control.0 <= 150 && at_control.1 <= 35_000, "allocations and bytes of `apply`: {at_control:?}");
-    assert!(at_edge.0 <= 42 && at_edge.1 <= 8000, "allocations and bytes at an edge: {at_edge:?}");
+    assert!(at_control.0 <= 128 && at_control.1 <= 24_000, "allocations and bytes of `apply`: {at_control:?}");
+    assert!(at_edge.0 <= 39 && at_edge.1 <= 7500, "allocations and bytes at an edge: {at_edge:?}");
 }

@@ -13,7 +13,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// The allocation budget of one write, including the outcome that it stores for retries. The budget is about 5% above
 /// the measured cost, because random ids decide how many nodes of the state's map are copied. Bytes have a budget too,
 /// because all memory is wiped before it is freed.
-const ALLOCATIONS_MAX: usize = 480;
+const ALLOCATIONS_MAX: usize = 410;
 const BYTES_MAX: usize = 90_000;
 
 #[tokio::test]
