@@ -28,7 +28,7 @@ PAGES = """
     {}/stores/app-7/access {}/stores/shared/access {}/consumers/worker/app-7 {}/consumers/worker/app-7/access
     {}/consumers/worker/app-7/bind {}/services {}/compare {}/search?search=SHARED_1 {}/rollouts {}/quota
     /accounts /members /people?person=ana /tokens /issuers /fleet /fleet/keys /audit
-""".split()
+"""
 
 # A row with several commands leaves the cluster as it was.
 COMMANDS = """
@@ -158,7 +158,7 @@ def main() -> None:
     parser.add_argument("--only", default="")
     arguments = parser.parse_args()
 
-    rows: dict[str, Callable[[Company], int]] = {page.format("ACCOUNT"): partial(Company.open_page, page=page) for page in PAGES}
+    rows: dict[str, Callable[[Company], int]] = {page.format("ACCOUNT"): partial(Company.open_page, page=page) for page in PAGES.split()}
     rows |= {row.strip(): partial(Company.run_commands, row=row.strip()) for row in COMMANDS}
     companies = [Company(arguments.binary, Path(str(apps)).resolve()) for apps in SIZES]
     try:
