@@ -15,7 +15,8 @@ from cluster import read_cpu_seconds, stop, wait_until_idle
 from fleet import Fleet, choose_addresses
 from measure import Row, alternate, format_row, read_children_cpu_seconds
 
-SIZES = [1000, 10_000]
+# An account holds at most 10,000 consumers, and some commands add one.
+SIZES = [1000, 9999]
 READERS = 1000
 SECRETS = 20
 
