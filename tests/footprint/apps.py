@@ -55,7 +55,7 @@ COMMANDS = """
     store list
     store show shared
     store compare app-6 app-7
-    store edit shared --versions 10
+    store edit shared --versions 10 --yes
     store create spare; store delete spare --yes
     consumer list
     consumer bindings worker/app-7
