@@ -87,8 +87,7 @@ impl Account {
         state::count_read_records() - before
     }
 
-    /// Repeats the work until it stays within `budget`, because caches and background jobs add to a count. Returns the
-    /// lowest count.
+    /// Repeats the work until it stays within `budget`, because cold caches and background jobs add to a count.
     async fn find_lowest_count(&self, work: &str, runs: usize, budget: u64) -> u64 {
         let mut lowest = u64::MAX;
         for _ in 0..runs {
