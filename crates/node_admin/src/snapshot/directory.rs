@@ -136,7 +136,9 @@ pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
         ));
     }
     selection.revoked = collect_revoked(&all, newest, &files)?;
-    files.add_revoked(&all, chosen, newest, request.recovery, &mut selection)?;
+    let chosen = read_backup_with(request, &chosen.path, &[Keyspace::OperatorToken])
+        .with_context(|| chosen.path.display().to_string())?;
+    files.add_revoked(&all, &chosen, newest, request.recovery, &mut selection)?;
     Ok(selection)
 }
 
@@ -196,13 +198,20 @@ fn describe_skipped(path: &Path, error: &(dyn std::error::Error + 'static)) -> S
 }
 
 fn read_backup(request: &Request<'_>, path: &Path) -> Result<Saved, BackupError> {
+    read_backup_with(request, path, &[])
+}
+
+/// Also keeps the records of `more`, which would take too much memory for all backups.
+fn read_backup_with(request: &Request<'_>, path: &Path, more: &[Keyspace]) -> Result<Saved, BackupError> {
     use Keyspace::{ConsumerTokenId, FormerNode, OperatorTokenId, TimeReset, Trust};
 
     let reader = BackupReader::open(File::open(path).map_err(BackupError::io("open"))?)?;
     let header = reader.header().clone();
     let (_, key) = backup::unwrap_backup_key(&header, request.recovery.opening())?;
     let state = backup::open_excerpt(reader, &key, &[request.origin], &mut |key, _| {
-        matches!(key.keyspace(), Some(ConsumerTokenId | FormerNode | OperatorTokenId | TimeReset | Trust))
+        key.keyspace().is_some_and(|space| {
+            matches!(space, ConsumerTokenId | FormerNode | OperatorTokenId | TimeReset | Trust) || more.contains(&space)
+        })
     })?;
     Ok(Saved { path: path.to_owned(), header, audit: state.audit_head()?, state })
 }

@@ -38,6 +38,7 @@ struct AuditFile {
 /// The replacement of a token. Both ids are equal if only its text was replaced.
 struct Roll {
     entry: AuditHeadRecord,
+    time: UnixMillis,
     old: TokenId,
     new: Option<TokenId>,
 }
@@ -79,7 +80,7 @@ impl AuditFile {
             }
             Restore::Replay(Replay::TokenRoll | Replay::ConsumerTokenRoll) => {
                 if let Some(old) = entry.detail.as_ref().and_then(|detail| detail.replaced) {
-                    self.rolls.push(Roll { entry: self.last(), old, new: entry.target.token });
+                    self.rolls.push(Roll { entry: self.last(), time: entry.time, old, new: entry.target.token });
                 }
             }
             _ => {}
@@ -168,9 +169,19 @@ impl AuditFiles {
 
     /// Whether a backup with these tokens is proven to contain the roll. It then limits the old token by itself.
     fn contains_roll(&self, saved: &Saved, tokens: &BTreeSet<TokenId>, roll: &Roll) -> bool {
-        let has_new_token = roll.new.is_some_and(|new| new != roll.old && tokens.contains(&new));
+        if roll.new.is_some_and(|new| new != roll.old && tokens.contains(&new)) {
+            return true;
+        }
         let AuditHeadRecord { sequence, hash } = roll.entry;
-        has_new_token || sequence <= saved.audit.sequence && self.find_hash(saved.audit, sequence) == Some(hash)
+        if sequence > saved.audit.sequence {
+            return false;
+        }
+        if let Some(found) = self.find_hash(saved.audit, sequence) {
+            return found == hash;
+        }
+
+        // Audit files are missing. But a roll that keeps the id sets the token's creation time.
+        matches!(saved.state.operator_by_id(roll.old), Ok(Some(token)) if token.created >= roll.time)
     }
 
     /// Follows the log beyond the newest backup. Also describes a file that contradicts the result, if there is one.

@@ -215,10 +215,20 @@ async fn restore_withdraws_a_rolled_token_only_if_its_backup_lacks_the_roll() {
     // Without the later backups, only the audit files show the rolls.
     fs::create_dir(fixture.at("only-audit")).unwrap();
     ["audit", "before.cbsnap"].iter().for_each(|name| fixture.copy(&format!("one/backups/{name}"), "only-audit"));
+
+    // Here, the audit files do not lead up to the last backup.
+    fixture.copy("only-audit", "gap");
+    fixture.start("one");
+    fixture.until_runs(0, "store create later", "").await;
+    fixture.run(0, "backup save ~/gap/later.cbsnap").await;
+    fixture.stop("one");
+
     for (arguments, expected) in [
         ("~/one/backups".to_owned(), false),
         (format!("~/one/backups {before}"), true),
         ("~/only-audit".to_owned(), true),
+        ("~/gap".to_owned(), false),
+        (format!("~/gap {before}"), true),
     ] {
         let preview = fixture.preview_restore(0, &arguments).await;
         assert_eq!([&old, "pipeline"].map(|name| is_withdrawn(&preview, name)), [expected; 2], "{preview}");
