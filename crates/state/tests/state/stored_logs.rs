@@ -19,7 +19,7 @@ use std::{fmt::Write as _, path::Path};
 use state::{Command, CommandKind, State};
 use types::{FeatureLevel, Hash, LogIndex};
 
-const LAST_RELEASED: FeatureLevel = FeatureLevel::new(10);
+const LAST_RELEASED: FeatureLevel = FeatureLevel::new(11);
 
 fn encode(log: &[Command]) -> Vec<u8> {
     let mut bytes = Vec::new();
