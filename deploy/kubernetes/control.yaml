@@ -159,7 +159,7 @@ spec:
       initContainers:
         # Writes the configuration, then waits until this node has bootstrapped a cluster or has a join token.
         - name: wait
-          image: "cinnabar:0.3.0"
+          image: "cinnabar:0.4.0"
           imagePullPolicy: IfNotPresent
           env:
           - name: CINNABAR_CONFIG
@@ -202,7 +202,7 @@ spec:
               until [ -e /var/lib/cinnabar/start ] && [ ! -e /config/hold ]; do sleep 2; done
       containers:
         - name: control
-          image: "cinnabar:0.3.0"
+          image: "cinnabar:0.4.0"
           imagePullPolicy: IfNotPresent
           env:
           - name: CINNABAR_CONFIG
