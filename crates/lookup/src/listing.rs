@@ -9,8 +9,7 @@ use state::{
     record::{BindingTarget, BoundTo, SecretRecord},
 };
 use types::{
-    BindingName, ConsumerKind, ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId,
-    Version,
+    BindingName, ConsumerKind, ConsumerRef, Position, Scope, SecretId, SecretName, SecretScopes, StoreId, Version,
 };
 use wire::{
     parse::{FreshnessTarget, LookupTarget, VersionChoice},
@@ -269,7 +268,7 @@ pub fn count_excluded(
     kind: ConsumerKind,
 ) -> Result<Option<v1::ScopeExclusion>, RecordError> {
     let Some(record) = state.store(store)? else { return Ok(None) };
-    let inherited = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+    let inherited = state.scopes_of_store(store)?;
 
     let mut total = 0;
     let mut inheriting = 0;

@@ -21,7 +21,7 @@ mod person;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{AccountId, ConsumerKind, ConsumerRef, ScopeSet, StoreId, UnixMillis};
+use types::{AccountId, ConsumerKind, ConsumerRef, StoreId, UnixMillis};
 
 pub use changes::{AccessChange, Readable, Targets, compare_access, list_other_readers};
 pub use overlaps::RuleOverlaps;
@@ -186,7 +186,7 @@ impl<'a> Reviewer<'a> {
             return Ok(false);
         }
 
-        let inherited = self.state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+        let inherited = self.state.scopes_of_store(store)?;
         let admits = |secret| {
             Ok(self.state.secret(store, secret)?.is_some_and(|record| record.scopes.within(inherited).admits(kind)))
         };

@@ -36,7 +36,7 @@ fn scope_names(scopes: ScopeSet) -> Vec<String> {
 
 /// Builds the API message for an existing store, with its scopes, key domain and default rollout plan.
 pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, ApiError> {
-    let scopes = state.store_scopes(id)?.unwrap_or(ScopeSet::WORKERS);
+    let scopes = state.scopes_of_store(id)?;
     let domain = state.domain_of_store(id)?.to_string();
     let default_plan = state.default_plan(id)?.as_ref().map(show_plan);
     let versions_max = state.version_limit(id)?;
@@ -262,7 +262,7 @@ pub(crate) fn created(
         return secret_at_version(core, store, new.id, written, new.version);
     }
 
-    let store_scopes = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+    let store_scopes = state.scopes_of_store(store)?;
     let shown = v1::Secret { changed: Some(written.into()), ..new.to_message(store, store_scopes, core.now()) };
     with_stale_etag(&state, new.id, written, shown)
 }

@@ -141,7 +141,7 @@ async fn preview_secret_change(
 
     let scopes = convert_check_result(state.scopes_after(secret.id, &secret.record, &edits))?;
     let before = state.scopes_of(&secret.record)?;
-    let after = scopes.within(read_store_scopes(state, secret.store.id)?);
+    let after = scopes.within(state.scopes_of_store(secret.store.id)?);
     let removed = before.without(after);
 
     let tag = state.tag_lost_access(secret.store.id, &[(secret.id, removed)]);
@@ -161,7 +161,7 @@ async fn preview_store_edit(
     let after = parse::store_scopes("scopes", &message.scopes)?;
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
-    let removed = read_store_scopes(&state, store)?.without(after);
+    let removed = state.scopes_of_store(store)?.without(after);
 
     run_scan(move || {
         let follows_store = |(_, record): &(SecretId, SecretRecord)| record.scopes == SecretScopes::OfStore;
@@ -169,10 +169,6 @@ async fn preview_store_edit(
         find_lost_access(&state, store, removed, inheriting)
     })
     .await
-}
-
-fn read_store_scopes(state: &State, store: StoreId) -> Result<ScopeSet, ApiError> {
-    Ok(state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS))
 }
 
 type FoundSecret = Result<(SecretId, SecretRecord), ApiError>;

@@ -250,8 +250,13 @@ impl Propagated {
     pub fn scopes_in(&self, store: StoreId, scopes: SecretScopes) -> Result<ScopeSet, RecordError> {
         match scopes {
             SecretScopes::Own(own) => Ok(own),
-            SecretScopes::OfStore => Ok(self.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS)),
+            SecretScopes::OfStore => self.scopes_of_store(store),
         }
+    }
+
+    /// The scopes that a store passes on to its secrets, also if they were never set.
+    pub fn scopes_of_store(&self, store: StoreId) -> Result<ScopeSet, RecordError> {
+        Ok(self.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS))
     }
 
     /// A secret by its name in a store, with its id.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{AccountId, ConsumerKind, ScopeSet, SecretName, StoreId, StoreName, UnixMillis};
+use types::{AccountId, ConsumerKind, SecretName, StoreId, StoreName, UnixMillis};
 
 use super::{AccessEntry, AccessPath, Reviewer, ValueAccess};
 use crate::{
@@ -298,7 +298,7 @@ impl<'a> Collector<'a> {
 
         if let BindingTarget::Secret { name, .. } = target {
             reads.listed.extend(self.name_target(store, Some(name))?);
-        } else if state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS).admits(kind) {
+        } else if state.scopes_of_store(store)?.admits(kind) {
             reads.listed.extend(self.name_target(store, None)?);
         } else {
             for secret in read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {

@@ -13,7 +13,7 @@ use state::{
     limits::ITEMS_MAX,
     record::{BindingTarget, ChangeCause, ChangeRecord, ChangedSecret},
 };
-use types::{Position, ScopeSet, SecretId, StoreId};
+use types::{Position, SecretId, StoreId};
 use wire::{ErrorKind, parse::ConsumerTarget, v1};
 
 use super::view::ResolvedApp;
@@ -131,7 +131,7 @@ impl<'a> AppHistory<'a> {
             return Ok(Some(change));
         }
 
-        let of_store = self.state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+        let of_store = self.state.scopes_of_store(store)?;
         let concerns_app = |secret: &ChangedSecret| {
             let is_bound = !matches!(self.stores.get(&store), Some(Reads::Only(ids)) if !ids.contains(&secret.id));
             let mut scopes = secret.before.iter().chain(&secret.after).map(|served| served.scopes.within(of_store));

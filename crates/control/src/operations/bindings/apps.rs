@@ -85,7 +85,7 @@ fn plan_steps(
         steps.push(CommandBody::CreateStore { account, store, name: name.clone() });
     }
 
-    let scopes = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+    let scopes = state.scopes_of_store(store)?;
     let has_secrets = state.has_secrets(store);
     if !scopes.contains(scope) && has_secrets {
         let message = format!(

@@ -4,7 +4,7 @@ use state::{
     GrantScope, Right, State,
     record::{ChangeRecord, ChangedSecret, SecretRecord, Served},
 };
-use types::{AccountId, Scope, ScopeSet, SecretId, StoreId, Version};
+use types::{AccountId, Scope, SecretId, StoreId, Version};
 use wire::v1::{self, ChangeAction};
 
 use crate::{api::caller::Caller, core::Core, error::ApiError, keys};
@@ -88,7 +88,7 @@ impl ChangeView<'_> {
     }
 
     fn list_scopes(&self, served: Served) -> Result<v1::ScopeList, ApiError> {
-        let of_store = self.states[0].store_scopes(self.store)?.unwrap_or(ScopeSet::WORKERS);
+        let of_store = self.states[0].scopes_of_store(self.store)?;
         let scopes = served.scopes.within(of_store).iter().map(Scope::name).map(str::to_owned).collect();
         Ok(v1::ScopeList { scopes })
     }

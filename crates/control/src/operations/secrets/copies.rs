@@ -6,7 +6,7 @@ use state::{
     CommandBody, CommandKind, CopiedSecret, NewSecret, Principal, ReplyBody, Right, State,
     record::{SecretRecord, VersionRef},
 };
-use types::{Comment, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, ValueId, Version};
+use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, ValueId, Version};
 use wire::{
     ErrorKind, parse,
     parse::{FieldError, IdOrName, SecretTarget, StoreTarget},
@@ -189,7 +189,7 @@ fn plan_copy(
 ) -> Result<PlannedCommand, ApiError> {
     let ResolvedCopy { from, to, secrets } = copy;
     let key = SealingKey::for_store(core, state, to.account, to.id, secrets.len())?;
-    let read_scopes = |store| state.store_scopes(store).map(|scopes| scopes.unwrap_or(ScopeSet::WORKERS)).into_api();
+    let read_scopes = |store| state.scopes_of_store(store).into_api();
 
     let mut items = Vec::new();
     let mut bytes = 0;

@@ -347,7 +347,7 @@ impl Promotion {
     /// A copy inherits its store's scopes, unless that admits other kinds of consumer than the source and the target do.
     fn choose_scopes(&self, state: &State, source: &SecretRecord) -> Result<SecretScopes, ApiError> {
         let needed: ScopeSet = [Scope::of_kind(self.target.kind)].into_iter().collect();
-        let of_store = state.store_scopes(self.store.id)?.unwrap_or(ScopeSet::WORKERS);
+        let of_store = state.scopes_of_store(self.store.id)?;
         let widens = !of_store.without(state.scopes_of(source)?.with(needed)).is_empty();
         Ok(if widens || !of_store.admits(self.target.kind) { needed.into() } else { SecretScopes::OfStore })
     }

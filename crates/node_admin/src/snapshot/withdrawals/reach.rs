@@ -32,7 +32,7 @@ impl Withdrawals {
             let Some(account) = state.store(store)?.map(|record| record.account) else { continue };
             let own = match secret.map(|secret| state.secret(store, secret)).transpose()?.flatten() {
                 Some(record) => state.scopes_of(&record)?,
-                None => state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS),
+                None => state.scopes_of_store(store)?,
             };
             let scopes = own.without(own.without(allowed));
             if scopes != own {

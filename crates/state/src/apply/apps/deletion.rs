@@ -1,7 +1,7 @@
 //! Deletes an app with its store, and undeletes it. The store and its secrets are retained by the ordinary rules for
 //! deleted stores, and ordinary commands undelete them before the app returns.
 
-use types::{AccountId, ConsumerRef, ScopeSet, SecretId, StoreId, Version};
+use types::{AccountId, ConsumerRef, SecretId, StoreId, Version};
 
 use super::{Steps, find_app};
 use crate::{
@@ -66,7 +66,7 @@ fn describe_store(view: &View<'_>, store: StoreId) -> Result<Option<DeletedAppSt
     let Some(record) = view.state.store(store)? else { return Ok(None) };
     Ok(Some(DeletedAppStore {
         name: record.name,
-        scopes: view.state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS),
+        scopes: view.state.scopes_of_store(store)?,
         domain: domains::read_store_domain(view, store)?,
         secrets: view.state.count_secrets(store)? as u32,
     }))

@@ -172,7 +172,7 @@ impl Plan {
     /// In another store, a secret must not inherit more scopes than it had.
     fn choose_scopes(&self, live: &State, saved: &SavedSecret) -> Result<SecretScopes, ApiError> {
         let before = self.source.state.scopes_of(&saved.record)?;
-        let now = saved.record.scopes.within(live.store_scopes(self.store)?.unwrap_or(ScopeSet::WORKERS));
+        let now = saved.record.scopes.within(live.scopes_of_store(self.store)?);
         let added = now.without(before);
         Ok(if self.store == self.source.store || added.is_empty() {
             saved.record.scopes
