@@ -150,8 +150,8 @@ impl<'a> Comparison<'a> {
 
     fn compare_store(&mut self, store: StoreId) -> Result<()> {
         let Some(own) = self.state.store(store)?.and(self.replica.store(store)?) else { return Ok(()) };
-        let scopes = self.state.store_scopes(store)?.unwrap_or_default();
-        let withdrawn = scopes.without(self.replica.store_scopes(store)?.unwrap_or_default());
+        let scopes = self.state.scopes_of_store(store)?;
+        let withdrawn = scopes.without(self.replica.scopes_of_store(store)?);
         if !withdrawn.is_empty() {
             self.found.commands.push(CommandBody::EditStore {
                 account: own.account,

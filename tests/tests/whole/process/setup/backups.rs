@@ -199,6 +199,28 @@ async fn restore_to_an_earlier_time_keeps_revocations_and_new_edges() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn later_backup_withdraws_exactly_the_scopes_that_a_store_has_lost() {
+    let mut fixture = Fixture::with_cluster().await;
+    for store in ["narrowed", "closed"] {
+        fixture.run(0, &format!("store create {store}")).await;
+    }
+    fixture.run(0, "store edit narrowed --scope workers,containers --yes").await;
+    fs::create_dir(fixture.at("backups")).unwrap();
+    fixture.run(0, "backup save ~/backups/first.cbsnap").await;
+    let first = format!("--at {}", format_now());
+
+    fixture.run(0, "store edit narrowed --scope workers --yes").await;
+    fixture.run(0, "store edit closed --scope none --yes").await;
+    fixture.run(0, "backup save ~/backups/second.cbsnap").await;
+    fixture.follow_restore_guide(&first).await;
+
+    for (store, scopes) in [("narrowed", vec!["workers"]), ("closed", vec![])] {
+        let shown = fixture.try_run(&format!("--format json store show {store}")).await.json();
+        assert_eq!(shown["scopes"], serde_json::json!(scopes), "{store}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_withdraws_a_rolled_token_only_if_its_backup_lacks_the_roll() {
     let mut fixture = Fixture::with_cluster().await;
     fixture.run(0, "app create shop --from ~/.env").await;
