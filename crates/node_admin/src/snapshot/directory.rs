@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use backup::{BackupError, BackupReader, Header, Origin};
 use seal::RecoveryKey;
-use state::{AuditEntry, Keyspace, State, TypedKey, record::AuditHeadRecord};
+use state::{AuditEntry, AuditOutcome, CommandKind, Keyspace, State, TypedKey, record::AuditHeadRecord};
 use types::{Hash, NodeId, TokenId, UnixMillis};
 
 pub(super) use self::audit_chain::AuditChain;
@@ -51,6 +51,8 @@ pub(super) struct Revoked {
     pub(super) tokens: BTreeSet<TokenId>,
     /// The changes to access that the restored audit log lacks, by sequence number and hash.
     pub(super) entries: BTreeMap<(u64, Hash), AuditEntry>,
+    /// The restored log's entries that may grant some of that again, where no record has the time of the grant.
+    pub(super) grants: Vec<AuditEntry>,
 }
 
 pub(super) struct Request<'a> {
@@ -139,7 +141,22 @@ pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
     let chosen = read_backup_with(request, &chosen.path, &[Keyspace::OperatorToken])
         .with_context(|| chosen.path.display().to_string())?;
     files.add_revoked(&all, &chosen, newest, request.recovery, &mut selection)?;
+    selection.revoked.grants = collect_grants(&selection, request.recovery)?;
     Ok(selection)
+}
+
+fn collect_grants(selection: &Selection, recovery: &RecoveryKey) -> Result<Vec<AuditEntry>> {
+    let mut grants = Vec::new();
+    let Some(since) = selection.revoked.entries.values().map(|entry| entry.time).min() else { return Ok(grants) };
+
+    for entries in selection.audit.read(recovery) {
+        grants.extend(entries?.into_iter().filter(|entry| {
+            entry.time > since
+                && matches!(entry.outcome, AuditOutcome::Done { .. })
+                && matches!(entry.action, CommandKind::GrantRole | CommandKind::PutIssuer | CommandKind::ChangeApp)
+        }));
+    }
+    Ok(grants)
 }
 
 fn may_be_forged(other: &Saved, trusted: &Saved, files: &AuditFiles) -> bool {

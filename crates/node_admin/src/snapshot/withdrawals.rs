@@ -10,6 +10,7 @@
 
 mod later_backups;
 mod lost_history;
+mod other_histories;
 mod reach;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,7 @@
 //! Finds the withdrawals of access that later backups show, which needs no audit log.
 
 use anyhow::Result;
-use state::{
-    AuditEntry, AuditIdentity, CommandBody, Keyspace, RuleRef, State, TypedKey, Write,
-    limits::PAGE_MAX,
-    properties::{Replay, Restore},
-};
-use types::UnixMillis;
+use state::{CommandBody, Keyspace, State, TypedKey, Write, limits::PAGE_MAX};
 
 use super::{CA_ROTATED, Withdrawals, describe_join, review};
 use crate::snapshot::directory::Revoked;
@@ -83,23 +78,6 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// A grant on another history cancels none of this history's withdrawals.
-    fn add_other_histories(&mut self, state: &State, revoked: &Revoked) -> Result<()> {
-        let mut own = std::mem::take(&mut self.commands);
-        let sequences = || revoked.entries.keys().map(|(sequence, _)| sequence);
-        self.is_forked = sequences().zip(sequences().skip(1)).any(|(one, next)| one == next);
-
-        for entry in revoked.entries.values() {
-            let Restore::Replay(change) = entry.action.properties().restore else { continue };
-            if change != Replay::NodeKeys && find_creation(state, entry)? <= Some(entry.time) {
-                self.add_withdrawal(state, entry, change)?;
-            }
-        }
-        own.append(&mut self.commands);
-        self.commands = own;
-        Ok(())
-    }
-
     /// Registers the edges that only `newest` has. Call this first, so that they can be revoked like the others.
     pub(in crate::snapshot) fn add_joined_edges(&mut self, state: &State, newest: &State) -> Result<()> {
         self.add_later_edges(state, newest)?;
@@ -127,18 +105,4 @@ impl Withdrawals {
         }
         Ok(())
     }
-}
-
-/// When the binding, rule or consumer that an entry names was created in `state`. A later one only has the same name.
-fn find_creation(state: &State, entry: &AuditEntry) -> Result<Option<UnixMillis>> {
-    if let Some(AuditIdentity { issuer, rule: Some(name), .. }) =
-        entry.detail.clone().and_then(|detail| detail.identity)
-    {
-        return Ok(state.rule(&RuleRef { issuer, name })?.map(|rule| rule.created));
-    }
-    let Some(consumer) = &entry.target.consumer else { return Ok(None) };
-    Ok(match &entry.target.binding {
-        Some(name) => state.binding(consumer, name)?.map(|binding| binding.created),
-        None => state.consumer(consumer)?.map(|consumer| consumer.created),
-    })
 }

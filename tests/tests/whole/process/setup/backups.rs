@@ -366,3 +366,52 @@ async fn second_restore_repeats_the_withdrawals_that_the_first_one_lacked() {
     let preview = fixture.preview_restore(0, "~/one/backups").await;
     assert!(is_withdrawn(&preview, "ann") && is_withdrawn(&preview, "gone"), "{preview}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_keeps_what_was_granted_again_after_the_first() {
+    let mut fixture = Fixture::with_cluster().await;
+    fs::write(fixture.at("keys"), oidc::LocalIssuer::es256("one").unwrap().keys_json()).unwrap();
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.run(0, "role grant ann reporter@default").await;
+    fixture.run(0, "app allow shop --variable LD_PRELOAD").await;
+    fs::create_dir(fixture.at("backups")).unwrap();
+    fixture.run(0, "backup save ~/backups/first.cbsnap").await;
+
+    let grants = [
+        "issuer create idp --url https://idp.example --keys ~/keys",
+        "role grant ann admin@default",
+        "role grant bob admin@default",
+        "consumer grant create shop ann",
+        "app allow shop --variable PATH",
+    ];
+    let withdrawals = [
+        "issuer delete idp --yes",
+        "role revoke ann admin@default",
+        "role revoke bob --all --yes",
+        "consumer grant revoke shop ann",
+        "app deny shop --variable PATH --variable LD_PRELOAD",
+    ];
+    for line in grants.iter().chain(&withdrawals) {
+        fixture.run(0, line).await;
+    }
+    fixture.until_saved("one/backups").await;
+
+    // The first restore loses that history, but its audit files stay in the node's directory.
+    fixture.follow_restore_guide("").await;
+    for line in grants {
+        fixture.run(0, line).await;
+    }
+    fixture.until_saved("one/backups").await;
+    fixture.stop("one");
+    fixture.copy("one/backups/.", "backups");
+    fixture.follow_restore_guide("").await;
+
+    assert!(fixture.run(0, "issuer list").await.contains("idp.example"));
+    assert!(fixture.run(0, "consumer grant list shop").await.contains("ann"));
+    let roles = fixture.run(0, "role list").await;
+    for name in ["ann", "bob"] {
+        assert!(roles.lines().any(|line| line.contains(name) && line.contains("admin@")), "{roles}");
+    }
+    let app = fixture.run(0, "app show shop").await;
+    assert!(app.contains("PATH") && !app.contains("LD_PRELOAD"), "{app}");
+}

@@ -1,0 +1,89 @@
+//! Repeats the withdrawals of histories that the restored one does not continue, such as one that an earlier restore
+//! has lost. Access that the restored history has granted since then only has the same name, and stays.
+
+use anyhow::Result;
+use state::{
+    AppEdit, AuditEntry, AuditField, AuditIdentity, AuditValue, CommandBody, CommandKind, RuleRef, State,
+    properties::{Replay, Restore},
+};
+use types::UnixMillis;
+
+use super::{Withdrawals, deny_again};
+use crate::snapshot::directory::Revoked;
+
+impl Withdrawals {
+    /// A grant on another history cancels none of this history's withdrawals.
+    pub(super) fn add_other_histories(&mut self, state: &State, revoked: &Revoked) -> Result<()> {
+        let mut own = std::mem::take(&mut self.commands);
+        let sequences = || revoked.entries.keys().map(|(sequence, _)| sequence);
+        self.is_forked = sequences().zip(sequences().skip(1)).any(|(one, next)| one == next);
+
+        for entry in revoked.entries.values() {
+            let Restore::Replay(change) = entry.action.properties().restore else { continue };
+            if change == Replay::NodeKeys || find_creation(state, entry, change)? > Some(entry.time) {
+                continue;
+            }
+
+            let mut later = revoked.grants.iter().filter(|grant| grant.time > entry.time);
+            if change == Replay::AppEdit {
+                self.commands.extend(deny_unless_allowed(entry, &later.collect::<Vec<_>>()));
+            } else if !later.any(|grant| is_granted_again(entry, change, grant)) {
+                self.add_withdrawal(state, entry, change)?;
+            }
+        }
+        own.append(&mut self.commands);
+        self.commands = own;
+        Ok(())
+    }
+}
+
+/// When the object that an entry withdraws was created in `state`, if its record has that time.
+fn find_creation(state: &State, entry: &AuditEntry, change: Replay) -> Result<Option<UnixMillis>> {
+    let detail = entry.detail.clone().unwrap_or_default();
+    if let Some(AuditIdentity { issuer, rule: Some(name), .. }) = detail.identity {
+        return Ok(state.rule(&RuleRef { issuer, name })?.map(|rule| rule.created));
+    }
+
+    Ok(match (change, &entry.target.consumer, &entry.target.binding, &detail.member) {
+        (Replay::MemberDeletion | Replay::RoleRevocation, _, _, Some(member)) => {
+            state.member(member)?.map(|member| member.created)
+        }
+        (Replay::ReadGrantRevocation, Some(consumer), _, Some(member)) => {
+            state.read_grant(consumer, member)?.map(|grant| grant.created)
+        }
+        (_, Some(consumer), Some(name), _) => state.binding(consumer, name)?.map(|binding| binding.created),
+        (_, Some(consumer), None, _) => state.consumer(consumer)?.map(|consumer| consumer.created),
+        (_, None, _, _) => None,
+    })
+}
+
+fn is_granted_again(withdrawal: &AuditEntry, change: Replay, grant: &AuditEntry) -> bool {
+    let Some((withdrawn, granted)) = withdrawal.detail.as_ref().zip(grant.detail.as_ref()) else { return false };
+    match (change, grant.action) {
+        (Replay::RoleRevocation, CommandKind::GrantRole) => {
+            withdrawn.member == granted.member && withdrawn.grant == granted.grant
+        }
+        (Replay::IssuerDeletion, CommandKind::PutIssuer) => withdrawn
+            .identity
+            .as_ref()
+            .zip(granted.identity.as_ref())
+            .is_some_and(|(old, new)| old.issuer == new.issuer),
+        _ => false,
+    }
+}
+
+/// Denies the variable names that `entry` has denied, except those that a later entry has allowed.
+fn deny_unless_allowed(entry: &AuditEntry, later: &[&AuditEntry]) -> Option<CommandBody> {
+    let CommandBody::ChangeApp { consumer, mut edits } = deny_again(entry.target.consumer.clone()?, entry)? else {
+        return None;
+    };
+
+    for grant in later.iter().filter(|grant| grant.target.consumer == entry.target.consumer) {
+        for change in grant.changes().iter().filter(|change| change.is_of(AuditField::ALLOWED_VARIABLE)) {
+            if let Some(AuditValue::Text(name)) = &change.after {
+                edits.retain(|edit| *edit != AppEdit::Deny(name.clone()));
+            }
+        }
+    }
+    if edits.is_empty() { None } else { Some(CommandBody::ChangeApp { consumer, edits }) }
+}
