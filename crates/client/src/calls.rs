@@ -55,6 +55,11 @@ macro_rules! write_methods {
         let mut request = $request;
         $client.decode_reply::<v1::$type>($client.send(CallPolicy::change(&mut request.request_id), request).await)
     }};
+    (@call change_or_plan $client:ident $type:ident $request:ident) => {{
+        let mut request = $request;
+        let policy = CallPolicy::change(&mut request.request_id).for_dry_run(request.dry_run);
+        $client.decode_reply::<v1::$type>($client.send(policy, request).await)
+    }};
     (@call once $client:ident $type:ident $request:ident) => {{
         let mut request = $request;
         let needs_text = request.request_id.is_empty();

@@ -60,8 +60,9 @@ pub(crate) struct CallPolicy {
     /// The request id, as 32 hex digits. It is empty for a lookup, or if the system's random source failed.
     id: String,
     repeatable: bool,
-    /// Whether the call may modify the cluster's state.
+    /// Whether the call may modify the cluster's state, unless it is a dry run.
     changes: bool,
+    is_dry_run: bool,
     failover: Failover,
     is_upload: bool,
 }
@@ -98,6 +99,7 @@ impl CallPolicy {
             id: retry::make_request_id(),
             repeatable: true,
             changes: false,
+            is_dry_run: false,
             failover: Failover::WhenUnhealthy,
             is_upload: false,
         }
@@ -105,7 +107,14 @@ impl CallPolicy {
 
     /// The policy for a lookup. It generates no request id, to save time. The edge assigns an id if the lookup fails.
     pub(crate) fn lookup() -> Self {
-        Self { id: String::new(), repeatable: true, changes: false, failover: Failover::WhenSilent, is_upload: false }
+        Self {
+            id: String::new(),
+            repeatable: true,
+            changes: false,
+            is_dry_run: false,
+            failover: Failover::WhenSilent,
+            is_upload: false,
+        }
     }
 
     /// The policy for a slow call that is read-only or idempotent.
@@ -122,9 +131,19 @@ impl CallPolicy {
             id: request_id.clone(),
             repeatable: !request_id.is_empty(),
             changes: true,
+            is_dry_run: false,
             failover: Failover::WhenUnhealthy,
             is_upload: false,
         }
+    }
+
+    pub(crate) fn for_dry_run(self, is_dry_run: bool) -> Self {
+        Self { is_dry_run, ..self }
+    }
+
+    /// Whether the call may have modified the cluster's state.
+    const fn is_change(&self) -> bool {
+        self.changes && !self.is_dry_run
     }
 
     pub(crate) fn for_size(self, request_bytes: usize) -> Self {
@@ -267,7 +286,7 @@ impl Client {
                     trace("ok");
                     self.note_trust(&response);
                     self.relay_warnings(&response);
-                    if policy.changes
+                    if policy.is_change()
                         && let Some(seen) = &self.shared.changes_seen
                     {
                         seen.store(true, Ordering::Relaxed);
@@ -303,7 +322,7 @@ impl Client {
             }
             let error = ClientError {
                 attempts,
-                is_change: policy.changes,
+                is_change: policy.is_change(),
                 ..ClientError::new(call, &route.server, error).or_request_id(&policy.id)
             };
 

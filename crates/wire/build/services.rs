@@ -54,8 +54,12 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                 }
 
                 let shows_token = CARRIERS.contains(&method.output_type().trim_start_matches('.'));
+                let has_dry_run = with_id.iter().any(|message| {
+                    message.name() == request && message.field.iter().any(|field| field.name() == "dry_run")
+                });
                 let retry = match (has_id, shows_token) {
                     (false, _) => "repeatable",
+                    (true, false) if has_dry_run => "change_or_plan",
                     (true, false) => "change",
                     (true, true) => "once",
                 };

@@ -334,6 +334,19 @@ async fn app_create_validates_first_and_never_overwrites() {
 }
 
 #[tokio::test]
+async fn only_a_real_change_names_the_changed_context() {
+    let fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop").await;
+    let contexts = fixture.read("contexts.toml");
+    let own = &contexts[contexts.find("[contexts.default]").unwrap()..];
+    fs::write(fixture.at("contexts.toml"), contexts.clone() + &own.replace("contexts.default", "contexts.other"))
+        .unwrap();
+
+    assert!(!fixture.run(0, "secret import shop ~/.env --update --dry-run").await.contains("changed in context"));
+    assert!(fixture.run(0, "secret import shop ~/.env --update").await.contains("changed in context default"));
+}
+
+#[tokio::test]
 async fn app_deny_removes_the_rule_that_app_allow_added() {
     let fixture = Fixture::with_cluster().await;
     let original = fixture.read("one/edge.toml");
