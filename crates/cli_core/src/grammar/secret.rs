@@ -305,7 +305,7 @@ pub struct ImportArgs {
     /// and is otherwise rewritten. By default the whole import fails if any secret already exists
     #[arg(long)]
     pub update: bool,
-    /// Also delete the secrets that the file lacks. For a file from `app export`, only those that were exported
+    /// Also delete the secrets that the file lacks. If it ends with `app export`'s comment, only those exported
     #[arg(long, requires = "update", conflicts_with_all = ["from_vault", "from_file", "skip_empty"])]
     pub prune: bool,
     /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use
