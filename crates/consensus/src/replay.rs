@@ -7,9 +7,12 @@
 /// The estimated cost of replaying one changed record. Costs are measured in bytes: one record takes as long as this
 /// many bytes of commands.
 const RECORD_WEIGHT: u64 = 256;
-/// The amount of log at which a snapshot is due under load. The minimum is about 30,000 writes, which replay in a few
-/// seconds. With a quarter of that, files would take a fifth of the CPU time of batched writes.
-const BUSY: Threshold = Threshold { weight_min: 32 << 20, state_divisor: 4 };
+/// The amount of log at which a snapshot is due under load. The minimum is about 8,000 writes.
+const BUSY: Threshold = Threshold { weight_min: 8 << 20, state_divisor: 4 };
+/// Applies instead for [`BURST_TICKS`] after a snapshot. At full speed, files would otherwise take a fifth of the CPU
+/// time. A log that was written this quickly also replays quickly, even on a slow machine.
+const BURST: Threshold = Threshold { weight_min: 32 << 20, ..BUSY };
+const BURST_TICKS: u32 = 10;
 /// The amount of log at which a snapshot is due on a voter that is idle or shutting down.
 const IDLE: Threshold = Threshold { weight_min: 1 << 20, state_divisor: 16 };
 /// A voter counts as idle after this many ticks without a changed record.
@@ -32,6 +35,7 @@ struct Threshold {
 pub(crate) struct Replay {
     entries: u64,
     weight: u64,
+    ticks: u32,
     quiet_ticks: u32,
 }
 
@@ -40,11 +44,19 @@ impl Replay {
     pub(crate) fn add(&mut self, entries: usize, bytes: usize, records: usize, ticked: bool) {
         self.entries += entries as u64;
         self.weight += bytes as u64 + RECORD_WEIGHT * records as u64;
+        self.ticks = self.ticks.saturating_add(u32::from(ticked));
         self.quiet_ticks = if records > 0 { 0 } else { self.quiet_ticks.saturating_add(u32::from(ticked)) };
     }
 
     pub(crate) fn is_snapshot_due(&self, state_bytes: u64) -> bool {
-        self.outweighs(state_bytes, if self.quiet_ticks < QUIET_TICKS { BUSY } else { IDLE })
+        let threshold = if self.quiet_ticks >= QUIET_TICKS {
+            IDLE
+        } else if self.ticks < BURST_TICKS {
+            BURST
+        } else {
+            BUSY
+        };
+        self.outweighs(state_bytes, threshold)
     }
 
     pub(crate) fn is_snapshot_due_at_stop(&self, state_bytes: u64) -> bool {
@@ -118,6 +130,19 @@ mod tests {
         };
 
         assert_eq!([0, 256 << 20, 640 << 20].map(writes_until_due), [32_768, 65_536, 163_840]);
+    }
+
+    #[test]
+    fn only_fast_writes_may_leave_a_long_log() {
+        let writes_until_due = |per_tick| {
+            let mut replay = Replay::default();
+            while !replay.is_snapshot_due(0) {
+                replay.add(1, 256, 3, (replay.entries + 1) % per_tick == 0);
+            }
+            replay.entries
+        };
+
+        assert_eq!([10, 2_000, 10_000].map(writes_until_due), [8_192, 20_000, 32_768]);
     }
 
     #[test]
