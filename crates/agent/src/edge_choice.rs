@@ -75,17 +75,12 @@ fn find_context(session: &Session) -> Result<Option<Context>, Failure> {
     if has_contexts || session.global.context.is_some() { session.context().map(Some) } else { Ok(None) }
 }
 
-/// Creates a session that keeps the current context even if `context use` later selects another.
-fn pin_context(session: &Session) -> Result<Session, Failure> {
-    Ok(Session::new(&cli_core::Global { context: Some(session.context_name()?), ..session.global.clone() }))
-}
-
 pub(crate) fn choose_ca(session: &Session, arguments: &EdgeArgs) -> Result<ReadCa, Failure> {
     let Some(path) = arguments.ca.clone().or_else(|| variable("CINNABAR_CA_FILE").map(Into::into)) else {
         find_context(session)?.ok_or_else(|| {
             Failure::usage("HTTPS needs the cluster's CA certificate: pass --ca or set CINNABAR_CA_FILE")
         })?;
-        let session = pin_context(session)?;
+        let session = session.pin_context()?;
         return Ok(Box::new(move || Ok(session.context().map_err(io::Error::other)?.ca)));
     };
 
@@ -123,7 +118,7 @@ pub(crate) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &st
     let advice = match (context.consumer_token_file, GitHub::find()) {
         (Some(path), _) => return Ok(Credential::File(path)),
         (None, Some(github)) => return Ok(Credential::GitHub(github, audience)),
-        _ if !context.token.is_empty() => return Ok(Credential::Login(Box::new(pin_context(session)?))),
+        _ if !context.token.is_empty() => return Ok(Credential::Login(Box::new(session.pin_context()?))),
         _ if variable("GITHUB_ACTIONS").is_some() => "add `permissions: id-token: write` to the job".to_owned(),
         _ if variable("CI").is_some() => {
             format!("set {TOKEN_VARIABLE} to a JWT with the audience {audience}. In GitLab, use `id_tokens`")

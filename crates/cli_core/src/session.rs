@@ -105,6 +105,11 @@ impl Session {
         Ok(self.contexts()?.choose(self.global.context.as_deref())?.0.to_owned())
     }
 
+    /// Creates a session that keeps the current context even if `context use` later selects another.
+    pub fn pin_context(&self) -> Result<Self, Failure> {
+        Ok(Self::new(&Global { context: Some(self.context_name()?), ..self.global.clone() }))
+    }
+
     /// Changes this session's context in the user's file.
     pub(crate) fn change_context(&self, change: impl FnOnce(&mut Context)) -> Result<(), Failure> {
         Ok(Contexts::change(&Contexts::path()?, |contexts| {

@@ -127,6 +127,28 @@ async fn follow_writes_each_entry_once_across_crash_failover_and_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn follow_reconnects_after_its_first_ca_was_dropped() {
+    let mut fixture = Fixture::start(0, FleetOptions::default()).await;
+    fixture.write("root", &fixture.fleet.credentials().1);
+    fixture.add_context("root").await;
+    let follower = fixture.spawn("audit export ~/log --follow --cursor-file ~/cursor", "");
+
+    for round in 0..3 {
+        fixture.operate("cluster ca rotate --yes").await;
+        fixture.until_output("cluster ca show", "\"behind\":[]").await;
+        // The follower updates its context between two rounds.
+        write_and_wait(&fixture, &format!("rotated-{round}")).await;
+        write_and_wait(&fixture, &format!("updated-{round}")).await;
+        fixture.operate("cluster ca finish --yes").await;
+    }
+
+    fixture.fleet.stop("control-1").await;
+    fixture.fleet.start_node("control-1").await;
+    write_and_wait(&fixture, "restarted").await;
+    follower.kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn follow_stops_rather_than_lose_or_overwrite_anything() {
     let fixture = Fixture::start(0, FleetOptions::default()).await;
     fixture.write("root", &fixture.fleet.credentials().1);

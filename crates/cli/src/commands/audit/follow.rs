@@ -71,7 +71,9 @@ pub(super) async fn run(
     output: &Path,
     cursor_file: &Path,
 ) -> Result<(), Failure> {
-    let client = session.control()?;
+    let session = &session.pin_context()?;
+    let mut ca = session.context()?.ca;
+    let mut client = session.control()?;
     let _lock = lock_cursor(cursor_file)?;
     let mut sink = Sink::open(output)?;
     let saved = read_cursor(cursor_file)?;
@@ -96,7 +98,15 @@ pub(super) async fn run(
             _ => {}
         }
 
+        // A client keeps the CAs that it was made with.
         cli_core::trust::refresh(session).await;
+        if let Ok(context) = session.context()
+            && context.ca != ca
+        {
+            client = session.control()?;
+            ca = context.ca;
+        }
+
         #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
         tokio::time::sleep(POLL_INTERVAL).await;
     }
