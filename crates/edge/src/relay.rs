@@ -129,6 +129,6 @@ struct Registry(Arc<Serving>);
 impl Registered for Registry {
     fn is_registered(&self, certificate: &PeerCertificate) -> bool {
         let record = certificate.identity.node().and_then(|node| self.0.newest_state()?.node(node).ok()?);
-        record.is_some_and(|record| record.revoked.is_none() && certificate.continues(&record.public_key))
+        record.is_some_and(|record| record.may_connect() && certificate.continues(&record.public_key))
     }
 }

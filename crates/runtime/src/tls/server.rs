@@ -39,7 +39,8 @@ pub enum ClientCertificates {
 /// A registry that knows nodes by their keys. A node in it can connect with any certificate for its key, even one from
 /// a CA that was replaced. The certificate is then treated as expired.
 pub trait Registered: Send + Sync {
-    /// True if the registry has this node with the key of the certificate. The call must not block.
+    /// True if the registry has this node with the key of the certificate. It may be a revoked one, which each call
+    /// must reject. This must not block.
     fn is_registered(&self, node: &PeerCertificate) -> bool;
 }
 

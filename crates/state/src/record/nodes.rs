@@ -102,6 +102,11 @@ impl NodeRecord {
     pub fn is_active_control(&self) -> bool {
         self.role == NodeRole::Control && self.revoked.is_none()
     }
+
+    /// Whether its key alone may complete a TLS handshake. A revoked edge or relay must, to receive the proof of that.
+    pub fn may_connect(&self) -> bool {
+        self.role != NodeRole::Control || self.revoked.is_none()
+    }
 }
 
 /// A signer: a node and its Ed25519 public key.

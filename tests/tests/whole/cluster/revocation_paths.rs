@@ -45,6 +45,25 @@ rows! {
     heavy_revocation_arrives_after_a_relay_outage: 1 voters, stop_relay;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn edge_learns_of_its_own_revocation_after_its_ca_was_dropped() {
+    let mut row = Row::start(1).await;
+    for edge in OFF {
+        row.fleet.cli.ok(&["node", "revoke", edge, "--yes"]).await;
+    }
+    for number in [2, 3] {
+        row.fleet.cli.ok(&["cluster", "ca", "rotate", "--yes"]).await;
+        drop_former_authorities(&row.fleet, CONTROL, number).await;
+    }
+    row.outlast_certificates().await;
+
+    for edge in OFF {
+        row.fleet.launch(edge);
+    }
+    row.tokens.iter_mut().for_each(|token| token.is_revoked = true);
+    row.check_edges(&OFF).await;
+}
+
 struct Row {
     fleet: Fleet,
     /// The first token stays valid. The others are for revoking.
