@@ -414,6 +414,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     }
 
     // List what the operator still has to do.
+    warn_of_neighbours(session, &client, &row).await;
     if had_keys {
         let node = row.node_id;
         session.out.say(&format!(
@@ -456,6 +457,28 @@ async fn warn_of_followers(session: &Session, client: &client::Client, removed: 
             removed.node
         ));
     }
+}
+
+/// Warns about active nodes that `init` or `join` would have given their names on the same machine.
+async fn warn_of_neighbours(session: &Session, client: &client::Client, revoked: &NodeRow) {
+    let nodes = fetch_all_pages(|page| async {
+        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former: false }).await?;
+        Ok((reply.nodes, reply.next_page))
+    });
+
+    for node in nodes.await.unwrap_or_default() {
+        if node.revoked_ms == 0 && node.name != revoked.node && name_host(&node.name) == name_host(&revoked.node) {
+            session.out.warn(&format!(
+                "{} seems to run on the same machine, and is still trusted. If the machine is lost or compromised, \
+                 revoke that node too",
+                node.name
+            ));
+        }
+    }
+}
+
+fn name_host(node: &str) -> &str {
+    ["-control", "-edge", "-relay"].iter().find_map(|role| node.strip_suffix(role)).unwrap_or(node)
 }
 
 /// The id of the node that ran `cluster init`.

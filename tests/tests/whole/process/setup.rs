@@ -334,6 +334,13 @@ async fn app_create_validates_first_and_never_overwrites() {
 }
 
 #[tokio::test]
+async fn revoking_a_node_names_the_other_one_on_its_machine() {
+    let fixture = Fixture::with_cluster().await;
+    let output = fixture.run(0, "node revoke one-edge --yes").await;
+    assert!(output.contains("one seems to run on the same machine"), "{output}");
+}
+
+#[tokio::test]
 async fn only_a_real_change_names_the_changed_context() {
     let fixture = Fixture::with_cluster().await;
     fixture.run(0, "app create shop").await;
