@@ -2,11 +2,16 @@
 //! context.
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
-use cli_core::{Context, Contexts, EdgeArgs, Failure, Session, job_identity::GitHub, system::CONFIG_DIRECTORY, value};
+use cli_core::{
+    Context, Contexts, EdgeArgs, Failure, Session,
+    job_identity::GitHub,
+    system::{CONFIG_DIRECTORY, SHARED_DIRECTORY},
+    value,
+};
 use runtime::{text_variable, variable};
 
 use crate::credential::{Credential, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE};
@@ -66,7 +71,17 @@ fn is_on_this_machine(socket: &Path) -> bool {
 
 /// Whether this machine has an edge. During boot it may not have started yet, so its configuration counts too.
 fn has_local_edge() -> bool {
-    Path::new(DEFAULT_SOCKET).with_file_name("").exists() || Path::new(CONFIG_DIRECTORY).join("edge.toml").exists()
+    Path::new(DEFAULT_SOCKET).with_file_name("").exists()
+        || is_configured(CONFIG_DIRECTORY.as_ref(), SHARED_DIRECTORY.as_ref())
+}
+
+/// The package installs its sample on every machine, so that does not count.
+fn is_configured(own: &Path, samples: &Path) -> bool {
+    let [own, sample] = [own, samples].map(|directory| directory.join("edge.toml"));
+    match (fs::read(&own), fs::read(sample)) {
+        (Ok(own), Ok(sample)) => own != sample,
+        _ => own.exists(),
+    }
 }
 
 /// Returns the selected context, if any. A systemd service has no HOME, and therefore no context file.
@@ -147,4 +162,23 @@ pub(crate) async fn choose_addresses(
         ));
     }
     Ok(addresses)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unchanged_sample_is_no_local_edge() {
+        let [own, samples] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let has_edge = || is_configured(own.path(), samples.path());
+        assert!(!has_edge());
+
+        fs::write(own.path().join("edge.toml"), "sample").unwrap();
+        assert!(has_edge());
+        fs::write(samples.path().join("edge.toml"), "sample").unwrap();
+        assert!(!has_edge());
+        fs::write(own.path().join("edge.toml"), "edited").unwrap();
+        assert!(has_edge());
+    }
 }

@@ -8,6 +8,8 @@ use runtime::http::HttpClient;
 use crate::{Failure, failed};
 
 pub const CONFIG_DIRECTORY: &str = "/etc/cinnabar";
+/// Where the package keeps its sample configurations and scripts.
+pub const SHARED_DIRECTORY: &str = "/usr/share/cinnabar";
 /// The user that runs the nodes, and the group that may open the edge's socket.
 pub const SERVICE_USER: &str = "cinnabar";
 

@@ -8,14 +8,14 @@ use std::{
 
 use cli_core::{
     Failure, misused,
-    system::{SERVICE_USER, run_tool},
+    system::{SERVICE_USER, SHARED_DIRECTORY, run_tool},
 };
 use keeper::ENCRYPTED_CREDENTIAL;
 use runtime::{OsEntropy, config::KeeperConfig};
 use seams::Entropy;
 use toml::{Table, Value};
 
-use crate::machine::{Machine, SHARED_DIRECTORY, write_public};
+use crate::machine::{Machine, write_public};
 
 /// Each kind with its required keys. Keys in upper case are passed on as environment variables.
 const KINDS: [(&str, &[&str]); 7] = [

@@ -18,8 +18,6 @@ use nix::unistd::{User, geteuid};
 use runtime::RealClock;
 use seams::Clock;
 
-pub(crate) const SHARED_DIRECTORY: &str = "/usr/share/cinnabar";
-
 pub(crate) struct Machine<'a> {
     pub(crate) arguments: &'a MachineArgs,
     /// The directory of the configuration files. With `--dir`, it holds all other files too.
