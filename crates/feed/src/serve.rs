@@ -138,6 +138,7 @@ async fn serve(
     // Run both directions until one fails, or the stream is superseded or no longer allowed.
     let level = greeting.level;
     let is_relay = greeting.is_relay;
+    let first_generation = fanout.head().generation;
     let downward = Downward::new(sender, source, node, wanted, &upward, greeting);
     let Err(end) = tokio::select! {
         biased;
@@ -147,6 +148,14 @@ async fn serve(
         never = source.pace() => match never {},
         end = downward.run() => end,
     };
+
+    // A relay's stream outlives a restore. A node that the restore has revoked can verify that only once it knows the
+    // new generation, which the next handshake announces.
+    if matches!(end, ServeEnd::Rejected { kind: RefusedKind::Revoked, .. })
+        && fanout.head().generation > first_generation
+    {
+        return Err(reject(RefusedKind::Unavailable, "the node's registration has changed: connect again"));
+    }
     Err(end)
 }
 

@@ -47,7 +47,7 @@ rows! {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_learns_of_its_own_revocation_after_its_ca_was_dropped() {
-    let mut row = Row::start(1).await;
+    let mut row = Row::start_with(1, String::new()).await;
     for edge in OFF {
         row.fleet.cli.ok(&["node", "revoke", edge, "--yes"]).await;
     }
@@ -55,13 +55,19 @@ async fn edge_learns_of_its_own_revocation_after_its_ca_was_dropped() {
         row.fleet.cli.ok(&["cluster", "ca", "rotate", "--yes"]).await;
         drop_former_authorities(&row.fleet, CONTROL, number).await;
     }
-    row.outlast_certificates().await;
 
     for edge in OFF {
         row.fleet.launch(edge);
     }
-    row.tokens.iter_mut().for_each(|token| token.is_revoked = true);
-    row.check_edges(&OFF).await;
+    row.until_revoked(OFF).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_edges_stop_when_a_restore_revokes_them() {
+    let mut row = Row::start_with(1, String::new()).await;
+    let backup = row.save_backup().await;
+    restore_node(&mut row.fleet, CONTROL, &[&backup, "--revoke", "direct", "--revoke", "relayed"]).await;
+    row.until_revoked(["direct", "relayed"]).await;
 }
 
 struct Row {
@@ -78,7 +84,10 @@ struct ConsumerToken {
 
 impl Row {
     async fn start(voters: usize) -> Self {
-        let control = format!("[certificates]\nlifetime = \"{}s\"\n", LIFETIME.as_secs());
+        Self::start_with(voters, format!("[certificates]\nlifetime = \"{}s\"\n", LIFETIME.as_secs())).await
+    }
+
+    async fn start_with(voters: usize, control: String) -> Self {
         let options = FleetOptions { control, disks: Disks::Delayable, direct: true, ..FleetOptions::default() };
         let mut fleet = Fleet::start_with(voters, 0, options).await;
         fleet.operator().create_bound("DB", b"one").await;
@@ -130,6 +139,18 @@ impl Row {
             self.fleet.launch(edge);
         }
         self.check_edges(&EDGES).await;
+    }
+
+    async fn until_revoked(&self, edges: [&str; 2]) {
+        for edge in edges {
+            let client = Client::new(Config::unix(self.fleet.socket(edge)).retries(Retries::NONE)).unwrap();
+            let reader = Reader::new(client, Fleet::ACCOUNT);
+            until(&format!("{edge} to stop serving"), async || match reader.get("DB").await {
+                Err(error) if error.error.message.contains("this edge has been revoked") => Ok(()),
+                other => Err(format!("{:?}", other.err())),
+            })
+            .await;
+        }
     }
 
     /// The last revocation is checked first, so that the earlier ones are checked on the state that has it.
