@@ -45,7 +45,7 @@ async fn until_following(fleet: &Fleet, edge: &str, relay: &str) {
 }
 
 /// Deploys a worker with this script, and returns the hash of its module.
-async fn deploy(fleet: &Fleet, content: &'static str) -> String {
+pub(super) async fn deploy(fleet: &Fleet, content: &'static str) -> String {
     let module =
         v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: content.into(), ..Default::default() };
     let main_module = module.name.clone();

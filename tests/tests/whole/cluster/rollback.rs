@@ -136,6 +136,28 @@ async fn rollback_to_before_a_key_rotation_is_noticed() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_keeps_its_identity_if_a_later_deployment_is_lost() {
+    let mut fleet = start_cluster(1, 1, "").await;
+    super::relays::deploy(&fleet, "first").await;
+    let consumers = fleet.cli.ok(&["consumer", "list"]).await.stdout;
+    let identity = consumers.split_whitespace().find(|word| word.starts_with("worker/shop.")).unwrap();
+    fleet.stop(CONTROL).await;
+    save_disk_image(&fleet, CONTROL);
+    fleet.start_node(CONTROL).await;
+
+    // The deletion retires the first version at once.
+    fleet.cli.ok(&["worker", "delete", "shop", "--yes"]).await;
+    super::relays::deploy(&fleet, "second").await;
+    restore_disk_image(&mut fleet, CONTROL);
+    fleet.launch(CONTROL);
+    until_not_ready(&mut fleet, CONTROL, "an edge's copy is saved").await;
+
+    assert!(restore_from_data(&mut fleet, CONTROL).await.stdout.contains("the Worker shop has its previous version"));
+    drop_former_authorities(&fleet, CONTROL, 2).await;
+    assert!(fleet.cli.ok(&["consumer", "list"]).await.stdout.contains(identity));
+}
+
 async fn assert_rejects_writes(fleet: &Fleet) {
     let request = v1::CreateAccountRequest { name: "other".to_owned(), ..Default::default() };
     let error = client_without_retries(fleet, CONTROL, None).create_account(request).await.unwrap_err();

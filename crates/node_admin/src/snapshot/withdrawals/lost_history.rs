@@ -4,6 +4,8 @@
 //! Whatever the replica lacks was either withdrawn in the lost changes, or created after the rollback. The time in the
 //! replica's signed checkpoint tells the two apart. Without one, everything that it lacks counts as withdrawn.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use feed::SignedReplica;
 use state::{
@@ -42,16 +44,32 @@ impl Withdrawals {
         let mut comparison =
             Comparison { purpose: Purpose::Repair, state, replica: &replica.state, known_until, found: self };
 
-        for (key, _) in state.propagated().records() {
-            comparison.compare_record(key.decode()?)?;
-        }
+        let mut workers = BTreeSet::new();
         for record in replica.state.read_all() {
             let (key, _) = record?;
-            if matches!(
-                key.keyspace(),
-                Some(Keyspace::Node | Keyspace::KekEpoch | Keyspace::Secret | Keyspace::ConsumerToken)
-            ) {
-                comparison.find_lost_record(key.decode()?)?;
+            match key.keyspace() {
+                Some(Keyspace::Node | Keyspace::KekEpoch | Keyspace::Secret | Keyspace::ConsumerToken) => {
+                    comparison.find_lost_record(key.decode()?)?;
+                }
+                Some(Keyspace::Consumer) if let TypedKey::Consumer { consumer } = key.decode()? => {
+                    workers.extend(consumer.split_worker_version().map(|(worker, _)| (consumer.account, worker)));
+                }
+                _ => {}
+            }
+        }
+
+        for (key, _) in state.propagated().records() {
+            let key = key.decode()?;
+            // A lost deployment has retired this version, but the restored Worker still runs it.
+            if let TypedKey::Consumer { consumer } | TypedKey::Binding { consumer, .. } = &key
+                && let Some((worker, _)) = consumer.split_worker_version()
+                && workers.contains(&(consumer.account, worker.clone()))
+                && replica.state.consumer(consumer)?.is_none()
+            {
+                let note = format!("the Worker {worker} has its previous version and bindings: deploy it again");
+                comparison.found.to_check.insert(note);
+            } else {
+                comparison.compare_record(key)?;
             }
         }
         self.note_deleted_apps(state)
