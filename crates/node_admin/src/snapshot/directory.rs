@@ -29,6 +29,7 @@ use self::{
     ancestry::{find_conflict, find_restore_time, is_rehearsal, is_revoked},
     audit_chain::AuditFiles,
 };
+use super::withdrawals::scopes::edits_scopes;
 
 /// Deep enough for the directories of several voters side by side.
 const DEPTH_MAX: usize = 3;
@@ -146,6 +147,8 @@ pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
 }
 
 fn collect_grants(selection: &Selection, recovery: &RecoveryKey) -> Result<Vec<AuditEntry>> {
+    use CommandKind::{Bind, ChangeApp, GrantRole, PutIssuer};
+
     let mut grants = Vec::new();
     let Some(since) = selection.revoked.entries.values().map(|entry| entry.time).min() else { return Ok(grants) };
 
@@ -153,7 +156,7 @@ fn collect_grants(selection: &Selection, recovery: &RecoveryKey) -> Result<Vec<A
         grants.extend(entries?.into_iter().filter(|entry| {
             entry.time > since
                 && matches!(entry.outcome, AuditOutcome::Done { .. })
-                && matches!(entry.action, CommandKind::GrantRole | CommandKind::PutIssuer | CommandKind::ChangeApp)
+                && (matches!(entry.action, Bind | ChangeApp | GrantRole | PutIssuer) || edits_scopes(entry))
         }));
     }
     Ok(grants)

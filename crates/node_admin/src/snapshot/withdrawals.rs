@@ -5,13 +5,14 @@
 //! the restored state is written to disk. The revoked access therefore never works again, even briefly, and the audit
 //! log shows each withdrawal.
 //!
-//! An audit entry has no values, and describes scopes only as text. Changes to either are
-//! listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
+//! An audit entry has no values, so changes to them are listed for the operator to repeat. So are deletions of secrets,
+//! because a restore should not destroy data by itself.
 
 mod later_backups;
 mod lost_history;
 mod other_histories;
 mod reach;
+pub(super) mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +48,7 @@ pub(super) struct Withdrawals {
     /// The commands that withdraw access, such as token revocations, in order. Node revocations are kept in `nodes`
     /// instead.
     commands: Vec<CommandBody>,
+    pub(super) scopes: scopes::ScopeLimits,
     /// The changes that the operator has to repeat or check, one sentence each.
     pub(super) to_check: BTreeSet<String>,
     /// Like `to_check`, for individual secrets. There may be many, so they are listed last.
@@ -238,7 +240,12 @@ impl Withdrawals {
             Replay::ConsumerTokenRevocation => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
             }
-            Replay::AppEdit => consumer.and_then(|consumer| deny_again(consumer, entry)),
+            Replay::AppEdit => {
+                if !self.is_forked {
+                    drop_denials(&mut self.commands, entry);
+                }
+                consumer.and_then(|consumer| deny_again(consumer, entry))
+            }
             Replay::NewConsumerToken => {
                 self.with_new_tokens.extend(consumer);
                 None
@@ -495,6 +502,7 @@ impl Withdrawals {
         now: UnixMillis,
     ) -> Result<Vec<AuditEntry>> {
         self.add_key_replacements(state)?;
+        self.commands.extend(self.scopes.make_commands(state)?);
 
         // The nodes to revoke have no envelope of an active key epoch, so revoking them needs no new epoch.
         let nodes =
@@ -553,6 +561,20 @@ fn deny_again(consumer: ConsumerRef, entry: &AuditEntry) -> Option<CommandBody> 
 
     let edits: Vec<_> = denied.collect();
     if edits.is_empty() { None } else { Some(CommandBody::ChangeApp { consumer, edits }) }
+}
+
+/// Removes from `commands` the denials of the variable names that `entry` has allowed.
+fn drop_denials(commands: &mut Vec<CommandBody>, entry: &AuditEntry) {
+    for change in entry.changes().iter().filter(|change| change.is_of(AuditField::ALLOWED_VARIABLE)) {
+        let Some(AuditValue::Text(name)) = &change.after else { continue };
+        commands.retain_mut(|body| match body {
+            CommandBody::ChangeApp { consumer, edits } if entry.target.consumer.as_ref() == Some(consumer) => {
+                edits.retain(|edit| *edit != AppEdit::Deny(name.clone()));
+                !edits.is_empty()
+            }
+            _ => true,
+        });
+    }
 }
 
 /// Names the options of a store that an entry has changed. Otherwise the scopes are what matters for access.

@@ -21,6 +21,7 @@ use state::{
 use types::{Hash, NodeId, Position, TokenId, UnixMillis};
 
 use super::{Saved, Selection, describe_skipped, find_restore_time, has_extension, is_rehearsal, is_revoked};
+use crate::snapshot::withdrawals::scopes::edits_scopes;
 
 /// A file whose entries link to each other.
 struct AuditFile {
@@ -296,10 +297,9 @@ impl AuditFiles {
 
             for (entry, &hash) in read_again(&file.path, file.last(), recovery)?.into_iter().zip(&file.hashes) {
                 let sequence = entry.sequence;
-                if matches!(
-                    (&entry.outcome, entry.action.properties().restore),
-                    (AuditOutcome::Done { .. }, Restore::Replay(_))
-                ) && self.is_outside(audit.head, AuditHeadRecord { sequence, hash })
+                if matches!(entry.outcome, AuditOutcome::Done { .. })
+                    && (matches!(entry.action.properties().restore, Restore::Replay(_)) || edits_scopes(&entry))
+                    && self.is_outside(audit.head, AuditHeadRecord { sequence, hash })
                 {
                     revoked.entries.insert((sequence, hash), entry);
                 }

@@ -48,7 +48,7 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
             open(&directory.last_of_generation)?
         };
         add_directory(&mut withdrawals, state, &last, directory).map_err(failed)?;
-        withdrawals.add_removed_scopes(state, &later).map_err(failed)?;
+        withdrawals.scopes.add_history(state, &later).map_err(failed)?;
     }
     if let Some(replica) = &opened.lost {
         withdrawals.add_lost_history(state, replica).map_err(failed)?;

@@ -168,14 +168,9 @@ impl<'a> Comparison<'a> {
 
     fn compare_store(&mut self, store: StoreId) -> Result<()> {
         let Some(own) = self.state.store(store)?.and(self.replica.store(store)?) else { return Ok(()) };
-        let scopes = self.state.scopes_of_store(store)?;
-        let withdrawn = scopes.without(self.replica.scopes_of_store(store)?);
-        if !withdrawn.is_empty() {
-            self.found.commands.push(CommandBody::EditStore {
-                account: own.account,
-                store,
-                scopes: scopes.without(withdrawn),
-            });
+        let allowed = self.replica.scopes_of_store(store)?;
+        if !self.state.scopes_of_store(store)?.without(allowed).is_empty() {
+            self.found.scopes.limit((store, None), allowed);
             self.found.to_check.insert(format!("store {} keeps only the scopes that the edges allow", own.name));
         }
         Ok(())
@@ -210,15 +205,12 @@ impl<'a> Comparison<'a> {
         let withdrawn = scopes.without(allowed);
         let follows_store =
             own.scopes == SecretScopes::OfStore && later.as_ref().is_some_and(|later| later.scopes == own.scopes);
-        if !withdrawn.is_empty() && !follows_store {
-            let scopes = Some(SecretScopes::Own(scopes.without(withdrawn)));
-            self.found.commands.push(CommandBody::EditSecret {
-                account: own.account,
-                store,
-                secret,
-                scopes,
-                comment: None,
-            });
+        let has_left_store = later.is_some() && own.scopes == SecretScopes::OfStore && !follows_store;
+        if has_left_store {
+            self.found.scopes.with_own_scopes.insert(secret);
+        }
+        if has_left_store || (!withdrawn.is_empty() && !follows_store) {
+            self.found.scopes.limit((store, Some(secret)), allowed);
         }
 
         if let Some(later) = &later

@@ -3,12 +3,13 @@
 
 use anyhow::Result;
 use state::{
-    AppEdit, AuditEntry, AuditField, AuditIdentity, AuditValue, CommandBody, CommandKind, RuleRef, State,
+    AuditEntry, AuditIdentity, CommandBody, CommandKind, RuleRef, State,
+    limits::PAGE_MAX,
     properties::{Replay, Restore},
 };
 use types::UnixMillis;
 
-use super::{Withdrawals, deny_again};
+use super::{Withdrawals, deny_again, drop_denials};
 use crate::snapshot::directory::Revoked;
 
 impl Withdrawals {
@@ -26,13 +27,31 @@ impl Withdrawals {
 
             let mut later = revoked.grants.iter().filter(|grant| grant.time > entry.time);
             if change == Replay::AppEdit {
-                self.commands.extend(deny_unless_allowed(entry, &later.collect::<Vec<_>>()));
+                let mut denial = Vec::from_iter(entry.target.consumer.clone().and_then(|app| deny_again(app, entry)));
+                later.for_each(|grant| drop_denials(&mut denial, grant));
+                self.commands.extend(denial);
             } else if !later.any(|grant| is_granted_again(entry, change, grant)) {
                 self.add_withdrawal(state, entry, change)?;
+            } else if change == Replay::IssuerDeletion {
+                self.delete_older_rules(state, entry)?;
             }
         }
         own.append(&mut self.commands);
         self.commands = own;
+        self.scopes.add_other_histories(state, revoked)
+    }
+
+    /// An issuer that was set up again stays, but the rules that its deletion removed do not.
+    fn delete_older_rules(&mut self, state: &State, deletion: &AuditEntry) -> Result<()> {
+        let Some(identity) = deletion.detail.as_ref().and_then(|detail| detail.identity.as_ref()) else {
+            return Ok(());
+        };
+        for found in state::read_all_pages(|after| state.rules(Some(&identity.issuer), after, PAGE_MAX)) {
+            let (rule, record) = found?;
+            if record.created <= deletion.time {
+                self.commands.push(CommandBody::DeleteRule { rule });
+            }
+        }
         Ok(())
     }
 }
@@ -58,6 +77,11 @@ fn find_creation(state: &State, entry: &AuditEntry, change: Replay) -> Result<Op
 }
 
 fn is_granted_again(withdrawal: &AuditEntry, change: Replay, grant: &AuditEntry) -> bool {
+    if (change, grant.action) == (Replay::Binding, CommandKind::Bind) {
+        return withdrawal.target.consumer == grant.target.consumer
+            && withdrawal.target.binding == grant.target.binding;
+    }
+
     let Some((withdrawn, granted)) = withdrawal.detail.as_ref().zip(grant.detail.as_ref()) else { return false };
     match (change, grant.action) {
         (Replay::RoleRevocation, CommandKind::GrantRole) => {
@@ -70,20 +94,4 @@ fn is_granted_again(withdrawal: &AuditEntry, change: Replay, grant: &AuditEntry)
             .is_some_and(|(old, new)| old.issuer == new.issuer),
         _ => false,
     }
-}
-
-/// Denies the variable names that `entry` has denied, except those that a later entry has allowed.
-fn deny_unless_allowed(entry: &AuditEntry, later: &[&AuditEntry]) -> Option<CommandBody> {
-    let CommandBody::ChangeApp { consumer, mut edits } = deny_again(entry.target.consumer.clone()?, entry)? else {
-        return None;
-    };
-
-    for grant in later.iter().filter(|grant| grant.target.consumer == entry.target.consumer) {
-        for change in grant.changes().iter().filter(|change| change.is_of(AuditField::ALLOWED_VARIABLE)) {
-            if let Some(AuditValue::Text(name)) = &change.after {
-                edits.retain(|edit| *edit != AppEdit::Deny(name.clone()));
-            }
-        }
-    }
-    if edits.is_empty() { None } else { Some(CommandBody::ChangeApp { consumer, edits }) }
 }

@@ -1,56 +1,12 @@
 //! Keeps a restore from a directory from giving old values to readers that later changes have excluded.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Result, ensure};
-use state::{AuditField, AuditValue, CommandBody, GrantScope, Keyspace, State, TypedKey, record::NodeRole};
-use types::{Scope, ScopeSet, SecretScopes, join_first};
+use state::{Keyspace, State, TypedKey, record::NodeRole};
+use types::join_first;
 
-use super::{LaterHistory, Names, Withdrawals, review};
+use super::{Names, Withdrawals, review};
 
 impl Withdrawals {
-    /// Removes the scopes that the audit log has removed. Unlike a later backup, it also knows those of deleted secrets.
-    pub(in crate::snapshot) fn add_removed_scopes(&mut self, state: &State, later: &LaterHistory) -> Result<()> {
-        let mut last = BTreeMap::new();
-        for entry in later.done.values() {
-            for change in entry.changes().iter().filter(|change| change.before.is_some()) {
-                let (GrantScope::Store(_, store), Some(AuditValue::Text(text))) = (change.scope, &change.after) else {
-                    continue;
-                };
-                if change.is_of(AuditField::STORE_SCOPES) {
-                    last.insert((store, None), parse_scopes(text));
-                } else if change.is_of(AuditField::SCOPES)
-                    && let Some(name) = change.object.split_once('/').and_then(|(_, name)| name.parse().ok())
-                    && let Some(secret) = state.secret_id(store, &name)?.filter(|id| entry.target.secrets.contains(id))
-                {
-                    last.insert((store, Some(secret)), parse_scopes(text));
-                }
-            }
-        }
-
-        for ((store, secret), allowed) in last {
-            let Some(account) = state.store(store)?.map(|record| record.account) else { continue };
-            let own = match secret.map(|secret| state.secret(store, secret)).transpose()?.flatten() {
-                Some(record) => state.scopes_of(&record)?,
-                None => state.scopes_of_store(store)?,
-            };
-            let scopes = own.without(own.without(allowed));
-            if scopes != own {
-                self.commands.push(match secret {
-                    Some(secret) => CommandBody::EditSecret {
-                        account,
-                        store,
-                        secret,
-                        scopes: Some(SecretScopes::Own(scopes)),
-                        comment: None,
-                    },
-                    None => CommandBody::EditStore { account, store, scopes },
-                });
-            }
-        }
-        Ok(())
-    }
-
     /// Fails if a store returns to a key domain that has gained edges. They may never have been able to decrypt it.
     pub(in crate::snapshot) fn check_moved_stores(&self, state: &State, newest: &State) -> Result<()> {
         for key in review::list_keys(state, Keyspace::Store) {
@@ -93,9 +49,4 @@ impl Withdrawals {
         }
         Ok(())
     }
-}
-
-/// Parses an audit entry's text, such as `workers,containers (inherited)` or `none`.
-fn parse_scopes(text: &str) -> ScopeSet {
-    text.split([',', ' ']).filter_map(|name| name.parse::<Scope>().ok()).collect()
 }

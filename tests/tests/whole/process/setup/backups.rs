@@ -64,6 +64,13 @@ impl Fixture {
         .await;
     }
 
+    /// Causes an extra backup with a revocation, and waits for it.
+    async fn save_by_revoking(&self) {
+        self.run(0, "token create spare --grant reporter").await;
+        self.run(0, "token revoke spare").await;
+        self.until_saved("one/backups").await;
+    }
+
     fn copy(&self, from: &str, to: &str) {
         assert!(Command::new("cp").arg("-a").args([self.at(from), self.at(to)]).status().unwrap().success());
     }
@@ -102,6 +109,11 @@ impl Fixture {
         self.run(0, "audit export ~/audit.jsonl --force").await;
         assert!(self.run(0, "audit verify ~/audit.jsonl").await.contains(", from 1 to"));
         assert!(self.read("audit.jsonl").contains("revoke-consumer-token"));
+    }
+
+    async fn assert_scopes(&self, show: &str, scopes: &[&str]) {
+        let shown = self.try_run(&format!("--format json {show}")).await.json();
+        assert_eq!(shown["scopes"], serde_json::json!(scopes), "{show}");
     }
 
     async fn preview_restore(&self, code: i32, arguments: &str) -> String {
@@ -199,24 +211,51 @@ async fn restore_to_an_earlier_time_keeps_revocations_and_new_edges() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn later_backup_withdraws_exactly_the_scopes_that_a_store_has_lost() {
+async fn restore_withdraws_exactly_the_scopes_and_names_that_were_lost() {
     let mut fixture = Fixture::with_cluster().await;
-    for store in ["narrowed", "closed"] {
-        fixture.run(0, &format!("store create {store}")).await;
+    let before = [
+        "store create narrowed",
+        "store create closed",
+        "store edit narrowed --scope workers,containers --yes",
+        "secret create narrowed/PINNED",
+        "secret create narrowed/WIDE --scope workers,containers,ai_gateway",
+        "app create shop",
+        "app allow shop --variable PATH",
+    ];
+    let after = [
+        "secret edit narrowed/PINNED --scope workers,containers",
+        "secret edit narrowed/WIDE --scope store",
+        "store edit narrowed --scope workers --yes",
+        "store edit closed --scope none --yes",
+        "app deny shop --variable PATH",
+        "app allow shop --variable PATH",
+    ];
+    for line in before {
+        fixture.run(0, line).await;
     }
-    fixture.run(0, "store edit narrowed --scope workers,containers --yes").await;
-    fs::create_dir(fixture.at("backups")).unwrap();
-    fixture.run(0, "backup save ~/backups/first.cbsnap").await;
+    fixture.until_runs(0, "backup save ~/one/backups/first.cbsnap", "").await;
     let first = format!("--at {}", format_now());
+    for line in after {
+        fixture.run(0, line).await;
+    }
+    fixture.save_by_revoking().await;
+    fixture.stop("one");
 
-    fixture.run(0, "store edit narrowed --scope workers --yes").await;
-    fixture.run(0, "store edit closed --scope none --yes").await;
-    fixture.run(0, "backup save ~/backups/second.cbsnap").await;
-    fixture.follow_restore_guide(&first).await;
+    // A later backup alone gives the same result as with the audit files.
+    fixture.copy("one/backups", "all");
+    for has_audit_files in [false, true] {
+        fixture.copy("all", "backups");
+        if !has_audit_files {
+            fs::remove_dir_all(fixture.at("backups/audit")).unwrap();
+        }
+        fixture.follow_restore_guide(&first).await;
+        fs::remove_dir_all(fixture.at("backups")).unwrap();
 
-    for (store, scopes) in [("narrowed", vec!["workers"]), ("closed", vec![])] {
-        let shown = fixture.try_run(&format!("--format json store show {store}")).await.json();
-        assert_eq!(shown["scopes"], serde_json::json!(scopes), "{store}");
+        fixture.assert_scopes("store show narrowed", &["workers"]).await;
+        fixture.assert_scopes("store show closed", &[]).await;
+        fixture.assert_scopes("secret show narrowed/PINNED", &["containers", "workers"]).await;
+        fixture.assert_scopes("secret show narrowed/WIDE", &["workers"]).await;
+        assert!(fixture.run(0, "app show shop").await.contains("PATH"));
     }
 }
 
@@ -374,6 +413,10 @@ async fn second_restore_keeps_what_was_granted_again_after_the_first() {
     fixture.run(0, "app create shop --from ~/.env").await;
     fixture.run(0, "role grant ann reporter@default").await;
     fixture.run(0, "app allow shop --variable LD_PRELOAD").await;
+    fixture.run(0, "store create shared").await;
+    fixture.run(0, "consumer bind shop --store shared").await;
+    fixture.run(0, "issuer create old --url https://old.example --keys ~/keys").await;
+    fixture.run(0, "issuer rule create old/removed --claim sub=x --consumer shop").await;
     fs::create_dir(fixture.at("backups")).unwrap();
     fixture.run(0, "backup save ~/backups/first.cbsnap").await;
 
@@ -383,8 +426,14 @@ async fn second_restore_keeps_what_was_granted_again_after_the_first() {
         "role grant bob admin@default",
         "consumer grant create shop ann",
         "app allow shop --variable PATH",
+        "consumer bind shop --store shared",
+        "issuer create old --url https://old.example --keys ~/keys --replace",
     ];
     let withdrawals = [
+        "secret edit shop/DB --scope none",
+        "store edit shared --scope none --yes",
+        "consumer unbind shop --store shared",
+        "issuer delete old --yes",
         "issuer delete idp --yes",
         "role revoke ann admin@default",
         "role revoke bob --all --yes",
@@ -394,19 +443,25 @@ async fn second_restore_keeps_what_was_granted_again_after_the_first() {
     for line in grants.iter().chain(&withdrawals) {
         fixture.run(0, line).await;
     }
-    fixture.until_saved("one/backups").await;
+    fixture.save_by_revoking().await;
 
     // The first restore loses that history, but its audit files stay in the node's directory.
     fixture.follow_restore_guide("").await;
     for line in grants {
         fixture.run(0, line).await;
     }
-    fixture.until_saved("one/backups").await;
+    fixture.run(0, "store edit shared --scope workers,containers --yes").await;
+    fixture.save_by_revoking().await;
     fixture.stop("one");
     fixture.copy("one/backups/.", "backups");
     fixture.follow_restore_guide("").await;
 
-    assert!(fixture.run(0, "issuer list").await.contains("idp.example"));
+    fixture.assert_scopes("secret show shop/DB", &[]).await;
+    fixture.assert_scopes("store show shared", &["containers", "workers"]).await;
+    assert!(fixture.run(0, "consumer bindings").await.contains("shared"));
+    let issuers = fixture.run(0, "issuer list").await;
+    assert!(issuers.contains("idp.example") && issuers.contains("old.example"), "{issuers}");
+    assert!(!fixture.run(0, "issuer rule list").await.contains("removed"));
     assert!(fixture.run(0, "consumer grant list shop").await.contains("ann"));
     let roles = fixture.run(0, "role list").await;
     for name in ["ann", "bob"] {
