@@ -80,6 +80,9 @@ fn state_on_real_files_survives_restarts_and_corrupt_snapshot() {
                 result.unwrap();
             }
             assert_eq!(voter.linearizable().await.unwrap().state_root(), voter.local_state().state_root());
+
+            // Otherwise the newest file may be one that is still being written.
+            voter.snapshot().await.unwrap();
             voter.shutdown().await;
         });
 
