@@ -1,16 +1,24 @@
 //! Compares this node's wall clock with those of a quorum of the voters, for `/readyz`.
 //!
 //! A wrong clock affects neither the log ([`consensus::Clocks`]) nor token validation and certificate issuance
-//! ([`Core::now`]). But TLS handshakes and the age of served data depend on the node's own clock, so callers should use
-//! another node until it is corrected. If no quorum agrees, the wrong clock cannot be identified. Then all nodes stay
-//! ready, and a metric and the log report it.
+//! ([`Core::now`], [`LookupClock`]). But TLS handshakes and the age of served data can depend on the node's own clock,
+//! so callers should use another node until it is corrected. If no quorum agrees, the wrong clock cannot be identified.
+//! Then all nodes stay ready, and a metric and the log report it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use consensus::ClockStatus;
+use futures::future::BoxFuture;
 use runtime::{health::Check, jobs::Job};
+use seams::Clock;
 use state::State;
-use types::roughly;
+use types::{UnixMillis, roughly};
 
 use crate::core::Core;
 
@@ -40,13 +48,53 @@ impl Core {
     }
 }
 
+/// The node's clock without its lead over the quorum, so that no token expires early in a lookup. A slow clock needs no
+/// correction: lookups never use a time before the last tick.
+pub(super) struct LookupClock {
+    own: Arc<dyn Clock>,
+    ahead_ms: AtomicU64,
+}
+
+impl LookupClock {
+    pub(super) fn new(own: Arc<dyn Clock>) -> Self {
+        Self { own, ahead_ms: AtomicU64::new(0) }
+    }
+
+    fn correct(&self, status: ClockStatus) {
+        let ahead_ms = match status {
+            ClockStatus::Differs { ahead_ms } => u64::try_from(ahead_ms).unwrap_or(0),
+            ClockStatus::Agrees | ClockStatus::Split | ClockStatus::Unknown => 0,
+        };
+        self.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    }
+}
+
+impl Clock for LookupClock {
+    fn wall(&self) -> UnixMillis {
+        UnixMillis::new(self.own.wall().get().saturating_sub(self.ahead_ms.load(Ordering::Relaxed)))
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.own.monotonic()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.own.sleep(duration)
+    }
+}
+
 /// Shows in `/readyz` whether this node's clock or cluster time is wrong.
 pub(crate) fn watch(core: Arc<Core>, check: Check) {
     let mut skewed_checks = 0;
     check.ready();
 
     core.jobs.clone().watch(Job::new("check_clock", POLL_INTERVAL), move || {
-        match core.consensus.clocks().status {
+        let status = core.consensus.clocks().status;
+        if let Some(lookups) = &core.lookups {
+            lookups.clock.correct(status);
+        }
+
+        match status {
             ClockStatus::Differs { ahead_ms } => {
                 skewed_checks += 1;
                 if skewed_checks >= SKEWED_CHECKS_MIN {

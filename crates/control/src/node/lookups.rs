@@ -35,10 +35,12 @@ use state::State;
 use types::{NodeId, UnixMillis};
 
 pub(crate) use self::listeners::{bind, open};
+use super::clock::LookupClock;
 
 pub(crate) struct Lookups {
     node: NodeId,
     serving: Arc<Serving>,
+    pub(super) clock: Arc<LookupClock>,
     /// False until the state may be served.
     open: Mutex<bool>,
     /// Lookups over TLS are served at this address.
@@ -49,8 +51,9 @@ pub(crate) struct Lookups {
 impl Lookups {
     /// Nothing is served until [`Lookups::open`] is called.
     pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, keys: Arc<KeyRing>) -> Self {
-        let serving = Arc::new(Serving::new(clock, keys));
-        Self { node, serving, open: Mutex::new(false), address: OnceLock::new(), access_log: OnceLock::new() }
+        let clock = Arc::new(LookupClock::new(clock));
+        let serving = Arc::new(Serving::new(clock.clone(), keys));
+        Self { node, serving, clock, open: Mutex::new(false), address: OnceLock::new(), access_log: OnceLock::new() }
     }
 
     pub(crate) fn serving(&self) -> &Arc<Serving> {

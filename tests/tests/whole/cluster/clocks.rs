@@ -1,12 +1,12 @@
-//! Clusters whose wall clocks all jump together.
+//! Clusters whose wall clocks jump.
 
 use std::fs;
 
 use tests::{
-    process::{Fleet, until},
+    process::{Fleet, FleetOptions, WallClock, until},
     support::{
         clocks::{DAY, start},
-        fleet::{until_diagnosed, until_healthy, until_served_fresh},
+        fleet::{text, until_diagnosed, until_healthy, until_served_fresh},
         stalls::until_denied,
     },
 };
@@ -85,4 +85,23 @@ async fn expired_edge_denies_lookups_after_its_clock_steps_back() {
         until_denied(&fleet, "edge-1", "DB", ErrorKind::TooStale).await;
         fleet.stop("edge-1").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn control_node_with_a_fast_clock_accepts_unexpired_tokens_in_lookups() {
+    let control = "[lookups]\nunix = { path = \"{socket}\" }\n".to_owned();
+    let mut fleet = Fleet::start_with(3, 0, FleetOptions { control, ..FleetOptions::default() }).await;
+    fleet.operator().create_bound("DB", b"one").await;
+    let token = text(&fleet.dir().join("token"));
+    fleet.cli.ok(&["consumer", "token", "create", "worker/web", "--expires-in", "30m", "--out", &token]).await;
+
+    let clock = WallClock::new(fleet.dir(), "control-3");
+    fleet.set_environment(&clock.environment().each_ref().map(|(name, value)| (*name, value.as_str())));
+    fleet.stop("control-3").await;
+    fleet.start_node("control-3").await;
+    clock.set_ahead(3600);
+    until_diagnosed(&fleet, &[("clock_wrong", "control-3")]).await;
+
+    let socket = text(&fleet.socket("control-3"));
+    until_ok(&fleet, b"", &["get", "worker/web", "DB", "--edge", &socket, "--token-file", &token]).await;
 }
