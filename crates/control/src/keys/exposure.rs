@@ -9,7 +9,7 @@
 //! Recoverable deleted secrets are listed last, because recovering them restores these values. The node could also
 //! decrypt values that have since been destroyed, but no record of those remains.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use state::{
     Key, State, TypedKey,
@@ -118,32 +118,56 @@ fn list_exposed_versions(
     let mut versions = Vec::new();
     for entry in &record.versions {
         let Some(value) = sealed(entry.value_id)? else { continue };
-        let origin = state.origin(value.secret, entry, &value.domain)?;
-        if origin
-            .domains
-            .iter()
-            .any(|(domain, since)| held.get(domain).is_some_and(|until| until.is_none_or(|until| *since <= until)))
-        {
+        if could_decrypt(held, &state.origin(value.secret, entry, &value.domain)?.domains) {
             versions.push(entry.version.get());
         }
     }
     Ok(versions)
 }
 
-/// Counts the secrets, up to `limit`, that still use a value that a revoked node could decrypt. If several revoked
-/// nodes could decrypt a value, it is counted for the one revoked last. Nodes that left voluntarily are ignored.
+/// `sealed` has the time since which a plaintext has been sealed for each domain.
+fn could_decrypt(held: &HeldDomains, sealed: &[(KeyDomain, UnixMillis)]) -> bool {
+    sealed.iter().any(|(domain, since)| held.get(domain).is_some_and(|until| until.is_none_or(|until| *since <= until)))
+}
+
+/// For each node of [`find_last_revoked`], counts the secrets that still use a value that it could decrypt. It stops
+/// after `limit` exposed secrets.
 pub(crate) fn count_exposed(
     state: &State,
     runners: &Runners,
     limit: usize,
 ) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
-    // Keep only the most recently revoked node of each domain, because it could decrypt everything that earlier ones
-    // could.
-    let mut last_holders = BTreeMap::new();
+    let revoked = find_last_revoked(state)?;
+    let mut counts = BTreeMap::new();
+    if revoked.is_empty() {
+        return Ok(counts);
+    }
+
+    let find_holders = |secret: SecretId, record: &SecretRecord| {
+        let mut holders = BTreeSet::new();
+        for version in list_in_use(state, runners, secret, record)? {
+            let Some(entry) = record.version(version) else { continue };
+            let Some(value) = state.value(secret, entry.value_id)? else { continue };
+            let sealed = state.origin(secret, entry, &value.domain)?.domains;
+            holders.extend(revoked.iter().filter(|(_, held)| could_decrypt(held, &sealed)).map(|(node, _)| *node));
+        }
+        Ok(Some(holders).filter(|holders| !holders.is_empty()))
+    };
+    for exposed in state::read_all_pages(|after| state.all_secrets(after, PAGE_MAX, find_holders)).take(limit) {
+        let (_, _, holders) = exposed?;
+        for node in holders {
+            *counts.entry(node).or_default() += 1;
+        }
+    }
+    Ok(counts)
+}
+
+/// Finds the most recently revoked node of each domain, with all domains that it held. Together, these nodes could
+/// decrypt everything that earlier ones could. Nodes that left voluntarily are ignored.
+fn find_last_revoked(state: &State) -> Result<BTreeMap<NodeId, HeldDomains>, state::RecordError> {
+    let mut last_of_domain = BTreeMap::new();
     for domain in state.domains() {
-        last_holders.extend(
-            state.last_revoked(&domain)?.map(|last| (domain, RevokedHolder { until: last.until, node: last.node })),
-        );
+        last_of_domain.extend(state.last_revoked(&domain)?.map(|last| (domain, (last.until, last.node))));
     }
     for node in state.each_node() {
         let (node, record) = node?;
@@ -151,54 +175,10 @@ pub(crate) fn count_exposed(
         if state.former_node(node)?.is_some() {
             continue;
         }
-
-        let holder = RevokedHolder { until: revoked, node };
         for domain in state.domains_of_node(node)? {
-            let last = last_holders.entry(domain).or_insert(holder);
-            *last = holder.max(*last);
+            let last = last_of_domain.entry(domain).or_insert((revoked, node));
+            *last = (revoked, node).max(*last);
         }
     }
-
-    let mut counts = BTreeMap::new();
-    if last_holders.is_empty() {
-        return Ok(counts);
-    }
-
-    let find_holder =
-        |secret: SecretId, record: &SecretRecord| find_last_holder(state, runners, &last_holders, secret, record);
-    for exposed in state::read_all_pages(|after| state.all_secrets(after, PAGE_MAX, find_holder)).take(limit) {
-        let (_, _, node) = exposed?;
-        *counts.entry(node).or_default() += 1;
-    }
-    Ok(counts)
-}
-
-/// A revoked node that held a domain's keys. Ordered by the time at which it lost them.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct RevokedHolder {
-    until: UnixMillis,
-    node: NodeId,
-}
-
-/// Finds the most recently revoked node that could decrypt one of the secret's values in use.
-fn find_last_holder(
-    state: &State,
-    runners: &Runners,
-    last_holders: &BTreeMap<KeyDomain, RevokedHolder>,
-    secret: SecretId,
-    record: &SecretRecord,
-) -> Result<Option<NodeId>, state::RecordError> {
-    let mut last: Option<&RevokedHolder> = None;
-    for version in list_in_use(state, runners, secret, record)? {
-        let Some(entry) = record.version(version) else { continue };
-        let Some(value) = state.value(secret, entry.value_id)? else { continue };
-
-        let origin = state.origin(secret, entry, &value.domain)?;
-        let holders = origin
-            .domains
-            .iter()
-            .filter_map(|(domain, since)| last_holders.get(domain).filter(|holder| *since <= holder.until));
-        last = last.max(holders.max());
-    }
-    Ok(last.map(|holder| holder.node))
+    last_of_domain.into_values().map(|(_, node)| Ok((node, state.domains_held_until(node)?))).collect()
 }

@@ -11,7 +11,7 @@ use tests::{
     process::{Fleet, STORE},
     support::{
         domains::{read, run, until_read},
-        fleet::text,
+        fleet::{find_observation, text, until_diagnosed},
     },
 };
 use types::{Hash, KekEpoch, NodeId};
@@ -165,6 +165,35 @@ async fn edge_cannot_decrypt_values_outside_its_domains() {
     assert!(!of_global.iter().any(|value| value.starts_with("eu ")));
     assert_eq!(of_eu, with_moved(&["eu 1", "eu 2", "eu 3", "eu after the move"]));
     assert_eq!(of_revoked, BTreeSet::from(["eu 1".to_owned()]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_counts_exposed_secrets_in_all_domains_of_a_node() {
+    let mut fleet = Fleet::start(1, 1).await;
+    run(&fleet, "key domain create eu").await;
+    fleet.add_edge_for_domains("edge-both", "global,eu").await;
+    run(&fleet, "store create vault --domain eu").await;
+    for secret in ["vault/EU", &format!("{STORE}/A"), &format!("{STORE}/B")] {
+        write(&fleet, "create", secret, "value").await;
+    }
+
+    // The second edge is the last to have held `global`, but that does not reduce what the first could decrypt.
+    let mut ids = Vec::new();
+    for edge in ["edge-both", "edge-1"] {
+        ids.push(Thief::rob(&fleet, edge).await.node.to_string());
+        run(&fleet, &format!("node revoke {edge} --yes")).await;
+    }
+    let report = until_diagnosed(&fleet, &[("secrets_exposed", &ids[0]), ("secrets_exposed", &ids[1])]).await;
+
+    let mut counts = Vec::new();
+    for id in &ids {
+        let listed = run(&fleet, &format!("--format json node exposure {id}")).await.json();
+        let count = listed.as_array().unwrap().iter().filter(|row| row["current"] == true).count();
+        let seen = find_observation(&report, "secrets_exposed", id).unwrap();
+        assert!(seen.ends_with(&format!(" of {count} of the secrets")), "{seen}\n{listed}");
+        counts.push(count);
+    }
+    assert_eq!(counts[0], counts[1] + 1);
 }
 
 async fn check_foreign_lookups_are_rejected(fleet: &Fleet) {

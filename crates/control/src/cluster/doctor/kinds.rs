@@ -194,7 +194,7 @@ pub(super) const KINDS: &[Kind] = &[
         "This token was created at bootstrap, has full access, and is often still stored on the first control node."),
     warning(FindingKind::SecretsExposed,
         "These values have not been rotated since the revocation. Anyone with that node's disk and keys may have read \
-         them."),
+         them. Only the last revoked node of each key domain is named, because its list covers the earlier ones."),
     warning(FindingKind::StorageLow,
         "Secrets or their old versions have grown. At a limit, new secrets are rejected."),
     warning(FindingKind::WorkerSecretOutdated,

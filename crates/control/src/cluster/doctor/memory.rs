@@ -53,8 +53,7 @@ pub(super) struct Progress {
 pub(super) struct Scan {
     pub(super) is_first_token_valid: bool,
     pub(super) expiring: ExpiringTokens,
-    /// The number of secrets that each revoked node could decrypt. If several could decrypt a secret, it is counted
-    /// only for the most recently revoked node.
+    /// The number of secrets that the most recently revoked node of each key domain could decrypt.
     pub(super) exposed: BTreeMap<NodeId, usize>,
     /// The findings about Workers and rollouts.
     pub(super) cases: Vec<(wire::v1::FindingKind, String)>,
