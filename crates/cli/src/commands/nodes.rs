@@ -442,14 +442,17 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     Ok(())
 }
 
-/// Warns about nodes that have lost their upstream. Errors are ignored, because the removal has already succeeded.
+/// Warns about nodes that have lost their upstream. An error is only a warning, because the removal has succeeded.
 async fn warn_of_followers(session: &Session, client: &client::Client, removed: &NodeRow) {
     let nodes = fetch_all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
         Ok((reply.nodes, reply.next_page))
     });
+    let Ok(nodes) = nodes.await else {
+        return session.out.warn("cannot tell whether other nodes replicated from it: see `cinnabar status --tree`");
+    };
 
-    let count = nodes.await.unwrap_or_default().iter().filter(|node| node.upstream_id == removed.node_id).count();
+    let count = nodes.iter().filter(|node| node.upstream_id == removed.node_id).count();
     if count > 0 {
         session.out.warn(&format!(
             "nodes that replicated from {}: {count}. They are disconnected unless they have another upstream: see \
@@ -465,8 +468,14 @@ async fn warn_of_neighbours(session: &Session, client: &client::Client, revoked:
         let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former: false }).await?;
         Ok((reply.nodes, reply.next_page))
     });
+    let Ok(nodes) = nodes.await else {
+        return session.out.warn(
+            "cannot list the other nodes. If the machine is lost or compromised, find its nodes with `cinnabar node \
+             list`, and revoke them too",
+        );
+    };
 
-    for node in nodes.await.unwrap_or_default() {
+    for node in nodes {
         if node.revoked_ms == 0 && node.name != revoked.node && name_host(&node.name) == name_host(&revoked.node) {
             session.out.warn(&format!(
                 "{} seems to run on the same machine, and is still trusted. If the machine is lost or compromised, \
