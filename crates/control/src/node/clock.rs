@@ -63,7 +63,9 @@ impl LookupClock {
     fn correct(&self, status: ClockStatus) {
         let ahead_ms = match status {
             ClockStatus::Differs { ahead_ms } => u64::try_from(ahead_ms).unwrap_or(0),
-            ClockStatus::Agrees | ClockStatus::Split | ClockStatus::Unknown => 0,
+            ClockStatus::Agrees => 0,
+            // One peer may be down. Keeping the lead is safe, because the last tick still bounds the time.
+            ClockStatus::Split | ClockStatus::Unknown => return,
         };
         self.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }

@@ -6,7 +6,7 @@ use tests::{
     process::{Fleet, FleetOptions, WallClock, until},
     support::{
         clocks::{DAY, start},
-        fleet::{text, until_diagnosed, until_healthy, until_served_fresh},
+        fleet::{text, until_diagnosed, until_healthy, until_not_ready, until_served_fresh},
         stalls::until_denied,
     },
 };
@@ -103,5 +103,16 @@ async fn control_node_with_a_fast_clock_accepts_unexpired_tokens_in_lookups() {
     until_diagnosed(&fleet, &[("clock_wrong", "control-3")]).await;
 
     let socket = text(&fleet.socket("control-3"));
-    until_ok(&fleet, b"", &["get", "worker/web", "DB", "--edge", &socket, "--token-file", &token]).await;
+    let get = ["get", "worker/web", "DB", "--edge", &socket, "--token-file", &token];
+    until_ok(&fleet, b"", &get).await;
+
+    // With one peer left, the node cannot tell whose clock is wrong, and becomes ready again.
+    until_not_ready(&mut fleet, "control-3", "ahead of the clocks").await;
+    fleet.stop("control-2").await;
+    until("control-3 to be ready", async || match fleet.server("control-3").health("/readyz") {
+        Ok((200, _)) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    until_ok(&fleet, b"", &get).await;
 }
