@@ -1,6 +1,6 @@
 //! Fuzzes the `state` decoders: commands, change sets, records, keys, audit entries, statements and whole states.
 
-use std::sync::OnceLock;
+use std::{collections::BTreeSet, sync::OnceLock};
 
 use bytes::Bytes;
 use state::{
@@ -44,6 +44,7 @@ pub(super) fn history() -> &'static History {
             states: Vec::new(),
         };
 
+        let mut seen = BTreeSet::new();
         for log in [
             &include_bytes!("../../../crates/state/tests/fixtures/level-1.log")[..],
             &include_bytes!("../../../crates/state/tests/fixtures/level-2.log")[..],
@@ -55,14 +56,14 @@ pub(super) fn history() -> &'static History {
             &include_bytes!("../../../crates/state/tests/fixtures/level-10-rotator.log")[..],
             &include_bytes!("../../../crates/state/tests/fixtures/level-11-cluster.log")[..],
         ] {
-            history.replay(log);
+            history.replay(log, &mut seen);
         }
         history
     })
 }
 
 impl History {
-    fn replay(&mut self, mut log: &[u8]) {
+    fn replay(&mut self, mut log: &[u8], seen: &mut BTreeSet<(Key, Bytes)>) {
         let mut state = State::empty();
         let mut index = 0;
         while let Some((length, rest)) = log.split_first_chunk() {
@@ -74,7 +75,7 @@ impl History {
             self.commands.push(bytes.to_vec());
             self.change_sets.extend(applied.change_set.map(|set| set.encoded().to_vec()));
             self.audit.extend(applied.audit.map(|entry| entry.encode().to_vec()));
-            self.records.extend(state.records().filter(|record| !self.records.contains(record)).collect::<Vec<_>>());
+            self.records.extend(state.records().filter(|record| seen.insert(record.clone())));
             if index % 12 == 0 {
                 self.states.push(state.clone());
             }
