@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
 use cli_core::{Failure, SnapshotRestore, failed};
 use seal::RecoveryKey;
-use state::{AuditEntry, AuditOutcome, State, record::AuditHeadRecord};
-use types::{ClusterId, Hash, NodeId, UnixMillis, to_hex};
+use state::{AuditEntry, AuditOutcome, CommandKind, State, record::AuditHeadRecord};
+use types::{ClusterId, Generation, Hash, NodeId, UnixMillis, to_hex};
 
 use super::directory::AuditChain;
 use crate::audit::{Checked, Checker, check_file, parse_signer};
@@ -27,6 +27,8 @@ pub(super) struct LaterHistory {
     pub(super) gaps: Vec<RangeInclusive<u64>>,
     /// The time of the newest entry, or `None` if no entry is newer than the backup.
     pub(super) until: Option<UnixMillis>,
+    /// For each later restore, by its generation: its backup has nothing that was created after this time.
+    pub(super) restored: BTreeMap<Generation, UnixMillis>,
 }
 
 impl LaterHistory {
@@ -40,13 +42,22 @@ impl LaterHistory {
     ) -> anyhow::Result<()> {
         let head = state.audit_head()?;
         let mut hashes = self.done.keys().copied().collect();
+        let mut earlier = Vec::new();
         for entries in chain.read(recovery) {
             for entry in entries? {
-                if let AuditOutcome::Done { position } = entry.outcome
-                    && (entry.sequence > head.sequence || position > state.position())
-                {
-                    self.add_entry(entry, &mut hashes);
+                let AuditOutcome::Done { position } = entry.outcome else { continue };
+                if entry.sequence <= head.sequence && position <= state.position() {
+                    earlier.push((entry.index, entry.time));
+                    continue;
                 }
+
+                // Such an entry has the log index of the restored backup.
+                if entry.action == CommandKind::BeginGeneration
+                    && let Some((_, time)) = earlier.iter().rfind(|(index, _)| *index <= entry.index)
+                {
+                    self.restored.insert(position.generation, *time);
+                }
+                self.add_entry(entry, &mut hashes);
             }
         }
         Ok(())

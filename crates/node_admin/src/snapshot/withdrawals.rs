@@ -25,8 +25,11 @@ use state::{
 };
 use types::{ConsumerRef, LogIndex, NodeId, Position, TokenId, UnixMillis};
 
+use self::other_histories::find_creation;
 use super::{later::LaterHistory, review, review::Names, undeleted_apps};
 
+/// The peer in the audit entries of a restore's own commands.
+const OFFLINE: &str = "offline";
 const OBJECTS_MOVED: &str = "objects may have moved between access files after the backup: repeat `cinnabar apply \
      --take-from` before their former file prunes them";
 const CA_ROTATED: &str =
@@ -48,7 +51,7 @@ pub(super) struct Withdrawals {
     /// The commands that withdraw access, such as token revocations, in order. Node revocations are kept in `nodes`
     /// instead.
     commands: Vec<CommandBody>,
-    pub(super) scopes: scopes::ScopeLimits,
+    scopes: scopes::RemovedScopes,
     /// The changes that the operator has to repeat or check, one sentence each.
     pub(super) to_check: BTreeSet<String>,
     /// Like `to_check`, for individual secrets. There may be many, so they are listed last.
@@ -168,8 +171,14 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Adds the withdrawals of access that the audit log records after the backup.
-    pub(super) fn add_history(&mut self, state: &State, later: &LaterHistory) -> Result<()> {
+    /// Adds the withdrawals of access that the audit log records after the backup, and those that `later_backup` shows.
+    /// Only an entry that is newer than that backup can cancel one of its withdrawals.
+    pub(super) fn add_history(
+        &mut self,
+        state: &State,
+        later: &LaterHistory,
+        mut later_backup: Option<&State>,
+    ) -> Result<()> {
         for gap in &later.gaps {
             self.to_check.insert(format!(
                 "audit entries {} to {} are missing from the exports: any revocations among them are not reapplied",
@@ -184,13 +193,27 @@ impl Withdrawals {
         }
 
         for entry in later.done.values() {
+            let AuditOutcome::Done { position } = entry.outcome else { continue };
+            if let Some(backup) = later_backup.take_if(|backup| backup.position() < position) {
+                self.add_later_backup(state, backup)?;
+            }
+
             self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
+            // An earlier restore that went further back withdrew only what its own backup had.
+            let known_until = later.restored.get(&position.generation).filter(|_| entry.origin.peer == OFFLINE);
             match entry.action.properties().restore {
                 Restore::Ignore => {}
+                Restore::Replay(change)
+                    if known_until.is_some() && find_creation(state, entry, change)?.as_ref() > known_until => {}
                 Restore::Replay(change) => self.add_withdrawal(state, entry, change)?,
                 Restore::Report(change) => self.note_for_operator(state, entry, change)?,
             }
+            self.scopes.add_entry(state, entry, self.is_forked)?;
             self.add_rollout_stops(state, entry)?;
+        }
+
+        if let Some(backup) = later_backup {
+            self.add_later_backup(state, backup)?;
         }
         self.note_deleted_apps(state)
     }
@@ -297,6 +320,22 @@ impl Withdrawals {
             {
                 self.to_check
                     .insert(format!("{store} is restored, but its app was deleted after the backup and stays deleted"));
+            }
+        }
+        Ok(())
+    }
+
+    fn note_denials(&mut self, state: &State) -> Result<()> {
+        for body in &self.commands {
+            let CommandBody::ChangeApp { consumer, edits } = body else { continue };
+            let Some(app) = state.stored_app(consumer)? else { continue };
+            for edit in edits {
+                if let AppEdit::Deny(variable) = edit
+                    && app.allowed.contains(variable)
+                {
+                    let name = Names(state).consumer(consumer)?;
+                    self.to_check.insert(format!("{name} was denied {variable} after the backup, and still is"));
+                }
             }
         }
         Ok(())
@@ -502,7 +541,8 @@ impl Withdrawals {
         now: UnixMillis,
     ) -> Result<Vec<AuditEntry>> {
         self.add_key_replacements(state)?;
-        self.commands.extend(self.scopes.make_commands(state)?);
+        self.add_scope_edits(state)?;
+        self.note_denials(state)?;
 
         // The nodes to revoke have no envelope of an active key epoch, so revoking them needs no new epoch.
         let nodes =
@@ -530,7 +570,7 @@ impl Withdrawals {
                 Err(rejection) => bail!("cannot reapply {}: {rejection}", body.kind()),
             }
 
-            let origin = Origin { peer: "offline".to_owned(), request: String::new() };
+            let origin = Origin { peer: OFFLINE.to_owned(), request: String::new() };
             let command = Command {
                 level: state.feature_level()?,
                 principal,

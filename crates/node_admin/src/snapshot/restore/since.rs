@@ -38,17 +38,17 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
     if let Some(directory) = &opened.directory {
         later.add_chain(state, &directory.audit, recovery).map_err(failed)?;
     }
-    withdrawals.add_history(state, &later).map_err(failed)?;
+    let last = match &opened.directory {
+        Some(directory) if directory.last_of_generation == directory.chosen => None,
+        Some(directory) if directory.last_of_generation == directory.newest => Some(newest),
+        Some(directory) => Some(open(&directory.last_of_generation)?),
+        None => None,
+    };
+    withdrawals.add_history(state, &later, last.as_ref()).map_err(failed)?;
     withdrawals.drop_covered_notes(&followed).map_err(failed)?;
 
     if let Some(directory) = &opened.directory {
-        let last = if directory.last_of_generation == directory.newest {
-            newest
-        } else {
-            open(&directory.last_of_generation)?
-        };
-        add_directory(&mut withdrawals, state, &last, directory).map_err(failed)?;
-        withdrawals.scopes.add_history(state, &later).map_err(failed)?;
+        add_directory(&mut withdrawals, state, last.as_ref().unwrap_or(state), directory).map_err(failed)?;
     }
     if let Some(replica) = &opened.lost {
         withdrawals.add_lost_history(state, replica).map_err(failed)?;
@@ -79,9 +79,6 @@ fn add_directory(
     last: &State,
     directory: &Selection,
 ) -> anyhow::Result<()> {
-    if directory.last_of_generation != directory.chosen {
-        withdrawals.add_later_backup(state, last)?;
-    }
     withdrawals.add_revoked(state, &directory.revoked)?;
 
     let first = directory.audit.first_sequence();

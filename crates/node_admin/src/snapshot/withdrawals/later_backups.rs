@@ -8,7 +8,7 @@ use crate::snapshot::directory::Revoked;
 
 impl Withdrawals {
     /// `later` must descend from `state` within one generation, so that whatever it lacks was withdrawn.
-    pub(in crate::snapshot) fn add_later_backup(&mut self, state: &State, later: &State) -> Result<()> {
+    pub(super) fn add_later_backup(&mut self, state: &State, later: &State) -> Result<()> {
         self.add_later_records(state, later)?;
 
         for key in review::list_keys(state, Keyspace::OperatorToken) {

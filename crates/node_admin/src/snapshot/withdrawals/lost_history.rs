@@ -87,8 +87,7 @@ impl Withdrawals {
                 key => comparison.compare_record(key)?,
             }
         }
-        comparison.find_lost_records(Keyspace::ConsumerToken)?;
-        self.note_deleted_apps(state)
+        comparison.find_lost_records(Keyspace::ConsumerToken)
     }
 
     /// Registers the edges and relays that only a later backup has.
@@ -167,11 +166,9 @@ impl<'a> Comparison<'a> {
     }
 
     fn compare_store(&mut self, store: StoreId) -> Result<()> {
-        let Some(own) = self.state.store(store)?.and(self.replica.store(store)?) else { return Ok(()) };
-        let allowed = self.replica.scopes_of_store(store)?;
-        if !self.state.scopes_of_store(store)?.without(allowed).is_empty() {
-            self.found.scopes.limit((store, None), allowed);
-            self.found.to_check.insert(format!("store {} keeps only the scopes that the edges allow", own.name));
+        if self.state.store(store)?.is_some() && self.replica.store(store)?.is_some() {
+            let removed = self.state.scopes_of_store(store)?.without(self.replica.scopes_of_store(store)?);
+            self.found.scopes.remove((store, None), removed);
         }
         Ok(())
     }
@@ -207,10 +204,10 @@ impl<'a> Comparison<'a> {
             own.scopes == SecretScopes::OfStore && later.as_ref().is_some_and(|later| later.scopes == own.scopes);
         let has_left_store = later.is_some() && own.scopes == SecretScopes::OfStore && !follows_store;
         if has_left_store {
-            self.found.scopes.with_own_scopes.insert(secret);
+            self.found.scopes.stop_inheriting(secret);
         }
         if has_left_store || (!withdrawn.is_empty() && !follows_store) {
-            self.found.scopes.limit((store, Some(secret)), allowed);
+            self.found.scopes.remove((store, Some(secret)), withdrawn);
         }
 
         if let Some(later) = &later
@@ -229,7 +226,6 @@ impl<'a> Comparison<'a> {
             {
                 "had other versions on the edges: write its value again, and destroy any that leaked"
             }
-            Some(_) if !withdrawn.is_empty() && !follows_store => "keeps only the scopes that the edges allow",
             Some(_) => return Ok(()),
         };
         self.found.secrets_to_check.insert(format!("{name} {change}"));

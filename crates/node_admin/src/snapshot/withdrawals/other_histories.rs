@@ -29,6 +29,9 @@ impl Withdrawals {
             if change == Replay::AppEdit {
                 let mut denial = Vec::from_iter(entry.target.consumer.clone().and_then(|app| deny_again(app, entry)));
                 later.for_each(|grant| drop_denials(&mut denial, grant));
+                if !self.is_forked {
+                    drop_denials(&mut self.commands, entry);
+                }
                 self.commands.extend(denial);
             } else if !later.any(|grant| is_granted_again(entry, change, grant)) {
                 self.add_withdrawal(state, entry, change)?;
@@ -38,7 +41,7 @@ impl Withdrawals {
         }
         own.append(&mut self.commands);
         self.commands = own;
-        self.scopes.add_other_histories(state, revoked)
+        self.scopes.add_other_histories(state, revoked, self.is_forked)
     }
 
     /// An issuer that was set up again stays, but the rules that its deletion removed do not.
@@ -57,7 +60,7 @@ impl Withdrawals {
 }
 
 /// When the object that an entry withdraws was created in `state`, if its record has that time.
-fn find_creation(state: &State, entry: &AuditEntry, change: Replay) -> Result<Option<UnixMillis>> {
+pub(super) fn find_creation(state: &State, entry: &AuditEntry, change: Replay) -> Result<Option<UnixMillis>> {
     let detail = entry.detail.clone().unwrap_or_default();
     if let Some(AuditIdentity { issuer, rule: Some(name), .. }) = detail.identity {
         return Ok(state.rule(&RuleRef { issuer, name })?.map(|rule| rule.created));

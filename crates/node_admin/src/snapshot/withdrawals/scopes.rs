@@ -1,13 +1,14 @@
-//! Keeps removed scopes removed. Each source of later changes sets limits, and a store or secret keeps only the scopes
-//! that all of them allow.
+//! Keeps removed scopes removed. A store or secret loses each scope that a later change removed, unless the same
+//! history then added it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use state::{AuditChange, AuditEntry, AuditField, AuditValue, CommandBody, GrantScope, State};
-use types::{Scope, ScopeSet, SecretId, SecretScopes, StoreId, UnixMillis};
+use types::{Scope, ScopeSet, SecretId, SecretScopes, StoreId};
 
-use crate::snapshot::{directory::Revoked, later::LaterHistory};
+use super::{Names, Withdrawals};
+use crate::snapshot::directory::Revoked;
 
 /// A store, or a secret in it.
 type Target = (StoreId, Option<SecretId>);
@@ -15,71 +16,107 @@ type Target = (StoreId, Option<SecretId>);
 const INHERITED: &str = "(inherited)";
 
 #[derive(Default)]
-pub(in crate::snapshot) struct ScopeLimits {
-    limits: BTreeMap<Target, ScopeSet>,
-    /// The secrets that have their own scopes later in the restored history. They keep what only their store has lost.
-    pub(super) with_own_scopes: BTreeSet<SecretId>,
+pub(super) struct RemovedScopes {
+    removed: BTreeMap<Target, ScopeSet>,
+    /// Whether a secret inherits its scopes after its last edit. One that does not keeps what only its store has lost.
+    inherits: BTreeMap<SecretId, bool>,
 }
 
-/// The last edit of a target.
+/// The texts of an audit entry, such as `workers,containers (inherited)` or `none`.
 struct Edit<'a> {
-    scopes: &'a str,
-    time: UnixMillis,
+    target: Target,
+    before: &'a str,
+    after: &'a str,
 }
 
-impl ScopeLimits {
-    pub(super) fn limit(&mut self, target: Target, allowed: ScopeSet) {
-        self.limits.entry(target).and_modify(|limit| *limit = intersect(*limit, allowed)).or_insert(allowed);
+impl RemovedScopes {
+    pub(super) fn remove(&mut self, target: Target, scopes: ScopeSet) {
+        self.removed.insert(target, self.removed_from(target).with(scopes));
     }
 
-    /// Unlike a later backup, the audit log also knows the scopes of deleted secrets.
-    pub(in crate::snapshot) fn add_history(&mut self, state: &State, later: &LaterHistory) -> Result<()> {
-        let edits = find_last_edits(state, later.done.values())?;
-        let own = edits.iter().filter(|(_, edit)| !edit.scopes.ends_with(INHERITED));
-        self.with_own_scopes.extend(own.filter_map(|((_, secret), _)| *secret));
-        self.add_edits(&edits);
+    pub(super) fn stop_inheriting(&mut self, secret: SecretId) {
+        self.inherits.insert(secret, false);
+    }
+
+    fn removed_from(&self, target: Target) -> ScopeSet {
+        self.removed.get(&target).copied().unwrap_or_default()
+    }
+
+    /// Follows the next entry of a history. After a fork, its additions may belong to another one, and do not count.
+    pub(super) fn add_entry(&mut self, state: &State, entry: &AuditEntry, is_forked: bool) -> Result<()> {
+        for Edit { target, before, after } in list_edits(state, entry)? {
+            let (store, secret) = target;
+            let mut changed = vec![target];
+            if let Some(secret) = secret {
+                if before.ends_with(INHERITED) {
+                    self.remove(target, self.removed_from((store, None)));
+                }
+                self.inherits.insert(secret, after.ends_with(INHERITED));
+            } else {
+                let of_store =
+                    self.removed.range(target..).map(|(other, _)| *other).take_while(|other| other.0 == store);
+                changed
+                    .extend(of_store.filter(|other| other.1.is_some_and(|id| self.inherits.get(&id) == Some(&true))));
+            }
+
+            let (before, after) = (parse_scopes(before), parse_scopes(after));
+            for target in changed {
+                let earlier = self.removed_from(target);
+                let earlier = if is_forked { earlier } else { earlier.without(after) };
+                self.removed.insert(target, earlier.with(before.without(after)));
+            }
+        }
         Ok(())
     }
 
     /// Leaves out the targets that the restored history has edited since.
-    pub(super) fn add_other_histories(&mut self, state: &State, revoked: &Revoked) -> Result<()> {
-        let own = find_last_edits(state, revoked.grants.iter())?;
-        let mut edits = find_last_edits(state, revoked.entries.values())?;
-        edits.retain(|target, edit| own.get(target).is_none_or(|own| own.time <= edit.time));
-        self.add_edits(&edits);
+    pub(super) fn add_other_histories(&mut self, state: &State, revoked: &Revoked, is_forked: bool) -> Result<()> {
+        let mut other = Self::default();
+        let mut edited = BTreeMap::new();
+        for entry in revoked.entries.values() {
+            other.add_entry(state, entry, is_forked)?;
+            edited.extend(list_edits(state, entry)?.iter().map(|edit| (edit.target, entry.time)));
+        }
+
+        let mut edited_since = BTreeSet::new();
+        for entry in &revoked.grants {
+            let targets = list_edits(state, entry)?.into_iter().map(|edit| edit.target);
+            edited_since.extend(targets.filter(|target| edited.get(target).is_some_and(|time| *time < entry.time)));
+        }
+        for (target, scopes) in other.removed.into_iter().filter(|(target, _)| !edited_since.contains(target)) {
+            self.remove(target, scopes);
+        }
         Ok(())
     }
+}
 
-    fn add_edits(&mut self, edits: &BTreeMap<Target, Edit<'_>>) {
-        for (&(store, secret), edit) in edits {
-            let of_store = if edit.scopes.ends_with(INHERITED) { edits.get(&(store, None)) } else { None };
-            self.limit((store, secret), parse_scopes(of_store.unwrap_or(edit).scopes));
-        }
-    }
-
-    pub(super) fn make_commands(&self, state: &State) -> Result<Vec<CommandBody>> {
-        let mut commands = Vec::new();
-        for (&(store, secret), &allowed) in &self.limits {
+impl Withdrawals {
+    pub(super) fn add_scope_edits(&mut self, state: &State) -> Result<()> {
+        for (&(store, secret), &removed) in &self.scopes.removed {
             let Some(account) = state.store(store)?.map(|record| record.account) else { continue };
             let saved = state.scopes_of_store(store)?;
-            let narrowed = self.limits.get(&(store, None)).map_or(saved, |limit| intersect(saved, *limit));
+            let narrowed = saved.without(self.scopes.removed_from((store, None)));
 
-            let Some(secret) = secret else {
-                if narrowed != saved {
-                    commands.push(CommandBody::EditStore { account, store, scopes: narrowed });
+            let (command, to_check) = if let Some(secret) = secret {
+                let Some(record) = state.secret(store, secret)? else { continue };
+                let inherited = if self.scopes.inherits.get(&secret) == Some(&false) { saved } else { narrowed };
+                let wanted = record.scopes.within(inherited).without(removed);
+                if wanted == record.scopes.within(narrowed) {
+                    continue;
                 }
+                let scopes = Some(SecretScopes::Own(wanted));
+                (CommandBody::EditSecret { account, store, secret, scopes, comment: None }, &mut self.secrets_to_check)
+            } else if narrowed != saved {
+                (CommandBody::EditStore { account, store, scopes: narrowed }, &mut self.to_check)
+            } else {
                 continue;
             };
-            let Some(record) = state.secret(store, secret)? else { continue };
 
-            let inherited = if self.with_own_scopes.contains(&secret) { saved } else { narrowed };
-            let wanted = intersect(record.scopes.within(inherited), allowed);
-            if wanted != record.scopes.within(narrowed) {
-                let scopes = Some(SecretScopes::Own(wanted));
-                commands.push(CommandBody::EditSecret { account, store, secret, scopes, comment: None });
-            }
+            self.commands.push(command);
+            let name = Names(state).secret_or_store(store, secret)?;
+            to_check.extend(name.map(|name| format!("{name} keeps only the scopes that were not removed since")));
         }
-        Ok(commands)
+        Ok(())
     }
 }
 
@@ -91,35 +128,26 @@ fn is_scope_edit(change: &AuditChange) -> bool {
     change.before.is_some() && (change.is_of(AuditField::STORE_SCOPES) || change.is_of(AuditField::SCOPES))
 }
 
-fn find_last_edits<'a>(
-    state: &State,
-    entries: impl Iterator<Item = &'a AuditEntry>,
-) -> Result<BTreeMap<Target, Edit<'a>>> {
-    let mut edits = BTreeMap::new();
-    for entry in entries {
-        for change in entry.changes().iter().filter(|change| is_scope_edit(change)) {
-            let (GrantScope::Store(_, store), Some(AuditValue::Text(scopes))) = (change.scope, &change.after) else {
-                continue;
-            };
+fn list_edits<'a>(state: &State, entry: &'a AuditEntry) -> Result<Vec<Edit<'a>>> {
+    let mut edits = Vec::new();
+    for change in entry.changes().iter().filter(|change| is_scope_edit(change)) {
+        let (GrantScope::Store(_, store), Some(AuditValue::Text(before)), Some(AuditValue::Text(after))) =
+            (change.scope, &change.before, &change.after)
+        else {
+            continue;
+        };
 
-            let edit = Edit { scopes, time: entry.time };
-            if change.is_of(AuditField::STORE_SCOPES) {
-                edits.insert((store, None), edit);
-            } else if let Some(name) = change.object.split_once('/').and_then(|(_, name)| name.parse().ok())
-                && let Some(secret) = state.secret_id(store, &name)?.filter(|id| entry.target.secrets.contains(id))
-            {
-                edits.insert((store, Some(secret)), edit);
-            }
+        if change.is_of(AuditField::STORE_SCOPES) {
+            edits.push(Edit { target: (store, None), before, after });
+        } else if let Some(name) = change.object.split_once('/').and_then(|(_, name)| name.parse().ok())
+            && let Some(secret) = state.secret_id(store, &name)?.filter(|id| entry.target.secrets.contains(id))
+        {
+            edits.push(Edit { target: (store, Some(secret)), before, after });
         }
     }
     Ok(edits)
 }
 
-/// Parses an audit entry's text, such as `workers,containers (inherited)` or `none`.
 fn parse_scopes(text: &str) -> ScopeSet {
     text.split([',', ' ']).filter_map(|name| name.parse::<Scope>().ok()).collect()
-}
-
-const fn intersect(one: ScopeSet, other: ScopeSet) -> ScopeSet {
-    one.without(one.without(other))
 }

@@ -260,6 +260,68 @@ async fn restore_withdraws_exactly_the_scopes_and_names_that_were_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restores_to_two_times_keep_access_that_was_replaced_or_granted_again() {
+    let mut fixture = Fixture::with_cluster().await;
+    let grants = [
+        "store edit shared --scope workers,containers --yes",
+        "consumer bind shop --store shared",
+        "app allow shop --variable PATH",
+    ];
+    let setup = [
+        "store create shared",
+        "store create moved",
+        "secret create moved/A",
+        "secret create moved/B --scope workers",
+        "app create shop",
+        "consumer bind shop DB=moved/A",
+    ];
+    let withdrawals = [
+        "consumer bind shop DB=moved/B --replace",
+        "store edit moved --scope containers --yes",
+        "store edit shared --scope workers --yes",
+        "consumer unbind shop --store shared",
+        "app deny shop --variable PATH",
+    ];
+    for line in setup.iter().chain(&grants) {
+        fixture.run(0, line).await;
+    }
+    fixture.until_runs(0, "backup save ~/one/backups/first.cbsnap", "").await;
+    let first = format!("--at {}", format_now());
+    for line in withdrawals {
+        fixture.run(0, line).await;
+    }
+    fixture.save_by_revoking().await;
+    let second = format!("--at {}", format_now());
+
+    // Only the audit files have the grants, because the backup that follows them is left out.
+    fixture.copy("one/backups", "backups");
+    for line in grants {
+        fixture.run(0, line).await;
+    }
+    fixture.save_by_revoking().await;
+    fixture.stop("one");
+    fixture.copy("one/backups/audit/.", "backups/audit");
+    fs::remove_dir_all(fixture.at("one/backups")).unwrap();
+
+    let preview = fixture.preview_restore(0, &format!("~/backups {first}")).await;
+    assert!(preview.contains("store moved in default keeps only the scopes"), "{preview}");
+    fixture.follow_restore_guide(&first).await;
+    fixture.assert_scopes("store show moved", &[]).await;
+    fixture.assert_scopes("store show shared", &["containers", "workers"]).await;
+    let bindings = fixture.run(0, "consumer bindings").await;
+    assert!(bindings.contains("shared") && !bindings.contains("DB"), "{bindings}");
+    assert!(fixture.run(0, "app show shop").await.contains("PATH"));
+
+    // The first restore's own withdrawals concern what the later backup has replaced.
+    fixture.save_by_revoking().await;
+    fixture.stop("one");
+    fixture.copy("one/backups", "backups/restored");
+    fixture.follow_restore_guide(&second).await;
+    fixture.assert_scopes("store show moved", &["containers"]).await;
+    assert!(fixture.run(0, "consumer bindings").await.contains("DB"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_withdraws_a_rolled_token_only_if_its_backup_lacks_the_roll() {
     let mut fixture = Fixture::with_cluster().await;
     fixture.run(0, "app create shop --from ~/.env").await;
@@ -413,7 +475,9 @@ async fn second_restore_keeps_what_was_granted_again_after_the_first() {
     fixture.run(0, "app create shop --from ~/.env").await;
     fixture.run(0, "role grant ann reporter@default").await;
     fixture.run(0, "app allow shop --variable LD_PRELOAD").await;
+    fixture.run(0, "app allow shop --variable NODE_OPTIONS").await;
     fixture.run(0, "store create shared").await;
+    fixture.run(0, "secret create shared/WIDENED").await;
     fixture.run(0, "consumer bind shop --store shared").await;
     fixture.run(0, "issuer create old --url https://old.example --keys ~/keys").await;
     fixture.run(0, "issuer rule create old/removed --claim sub=x --consumer shop").await;
@@ -440,7 +504,12 @@ async fn second_restore_keeps_what_was_granted_again_after_the_first() {
         "consumer grant revoke shop ann",
         "app deny shop --variable PATH --variable LD_PRELOAD",
     ];
-    for line in grants.iter().chain(&withdrawals) {
+    let harmless = [
+        "secret edit shared/WIDENED --add-scope ai_gateway",
+        "app deny shop --variable NODE_OPTIONS",
+        "app allow shop --variable NODE_OPTIONS",
+    ];
+    for line in harmless.iter().chain(&grants).chain(&withdrawals) {
         fixture.run(0, line).await;
     }
     fixture.save_by_revoking().await;
@@ -458,6 +527,8 @@ async fn second_restore_keeps_what_was_granted_again_after_the_first() {
 
     fixture.assert_scopes("secret show shop/DB", &[]).await;
     fixture.assert_scopes("store show shared", &["containers", "workers"]).await;
+    fixture.assert_scopes("secret show shared/WIDENED", &["containers", "workers"]).await;
+    assert!(fixture.run(0, "app show shop").await.contains("NODE_OPTIONS"));
     assert!(fixture.run(0, "consumer bindings").await.contains("shared"));
     let issuers = fixture.run(0, "issuer list").await;
     assert!(issuers.contains("idp.example") && issuers.contains("old.example"), "{issuers}");
