@@ -172,6 +172,25 @@ impl Fixture {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn green_run_keeps_apps_working_and_other_files_unchanged() {
+    apply_random_files(16).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_green_runs_keep_apps_working_through_every_kind_of_stop() {
+    assert_has(
+        &apply_random_files(80).await,
+        &[
+            "gets a conflict",
+            "remove it from `needs`",
+            "does not list that consumer",
+            "it has a token",
+            "these files list",
+        ],
+    );
+}
+
+/// Two teams take turns. Returns the errors of the runs that stopped.
+async fn apply_random_files(rounds: usize) -> String {
     let fixture = Fixture::start().await;
     for team in TEAMS {
         let tables = format!("[members.{team}-ops]\n[stores.{team}-x]\n[stores.{team}-y]");
@@ -187,7 +206,7 @@ async fn green_run_keeps_apps_working_and_other_files_unchanged() {
     let mut stops = String::new();
     let mut green_runs = 0;
 
-    for round in 0..80 {
+    for round in 0..rounds {
         let [team, other] = [TEAMS[round % 2], TEAMS[1 - round % 2]];
         let wanted = any_file(team).new_tree(&mut runner).unwrap().current();
         let exports = [fixture.export_team(team).await, fixture.export_team(other).await];
@@ -222,15 +241,6 @@ async fn green_run_keeps_apps_working_and_other_files_unchanged() {
         before = after;
     }
 
-    assert!(green_runs >= 15, "only {green_runs} runs passed:\n{stops}");
-    assert_has(
-        &stops,
-        &[
-            "gets a conflict",
-            "remove it from `needs`",
-            "does not list that consumer",
-            "it has a token",
-            "these files list",
-        ],
-    );
+    assert!(green_runs >= rounds * 3 / 16, "only {green_runs} runs passed:\n{stops}");
+    stops
 }

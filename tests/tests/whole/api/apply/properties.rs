@@ -114,8 +114,17 @@ async fn run_steps(fixture: &Fixture, file: &str, limit: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_run_changes_nothing() {
+    check_second_runs(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_second_run_of_many_files_changes_nothing() {
+    check_second_runs(15).await;
+}
+
+async fn check_second_runs(files: usize) {
     let fixture = start_with_secrets().await;
-    for file in generate_files(15) {
+    for file in generate_files(files) {
         fixture.apply(0, "", &file).await;
         assert_eq!(fixture.apply(0, "--format json", &file).await.json()["steps"], serde_json::json!([]), "{file}");
 
@@ -130,10 +139,19 @@ async fn second_run_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_changes_nothing_and_recreates_the_account() {
+    check_exports(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_export_recreates_the_account_after_many_files() {
+    check_exports(15).await;
+}
+
+async fn check_exports(files: usize) {
     let fixture = start_with_secrets().await;
     let bare = file("[stores.db]");
 
-    for file in generate_files(15) {
+    for file in generate_files(files) {
         // Without pruning, the account becomes a mixture that no single file describes.
         fixture.apply(0, "", &file).await;
         let exported = fixture.export().await;
@@ -147,8 +165,17 @@ async fn export_changes_nothing_and_recreates_the_account() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_that_stops_at_any_step_converges_and_has_added_before_removing() {
+    check_stopped_runs(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_stopped_runs_of_several_files_converge() {
+    check_stopped_runs(3).await;
+}
+
+async fn check_stopped_runs(files: usize) {
     let fixture = start_with_secrets().await;
-    for [start, goal] in generate_files(3).array_windows() {
+    for [start, goal] in generate_files(files).array_windows() {
         run_steps(&fixture, start, usize::MAX).await;
         let steps = Vec::from_iter(fixture.plan(goal).await.steps.iter().map(access_file::Step::describe));
         assert!(steps.len() > 5 && steps.is_sorted_by_key(|step| step.starts_with("remove")), "{steps:#?}");
