@@ -42,6 +42,7 @@ mod sampler;
 pub mod subprocess;
 mod tasks;
 pub mod telemetry;
+#[cfg(target_os = "linux")]
 pub mod test_pki;
 #[cfg(target_os = "linux")]
 pub mod tls;
