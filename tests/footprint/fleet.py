@@ -151,7 +151,7 @@ class Fleet(Cluster):
         return results
 
     def join(self, binary: str, name: str, role: str = "edge", relay: Node | None = None) -> Node:
-        """The older build gets a limit that fits the replica, and this one a cache of 32 MiB."""
+        """The node's cache is far smaller than the large replicas."""
         self.run("node", "token", "create", role, "--out", f"{name}.token")
         through = ["--relay", relay.settings["relay"]["listen"]] if relay else []
         advertised = ["--advertise", "127.0.0.1"] if role == "edge" else []
@@ -159,7 +159,7 @@ class Fleet(Cluster):
 
         config = self.folder / name / f"{role}.toml"
         text = re.sub(r"\[limits]\n.*\n", "", config.read_text())
-        text += f'[limits]\nindex_bytes_max = "{"4GiB" if binary == self.binary else "32MiB"}"\n'
+        text += '[limits]\nindex_bytes_max = "32MiB"\n'
         if role == "edge":
             text += f'[[peer]]\nuid = {os.getuid()}\naccount = "{self.account}"\nconsumers = ["*"]\n'
         config.write_text(text)

@@ -23,6 +23,8 @@ SERVICES = 10
 SERVICE_SECRETS = 35
 # The time that memory gets to settle before it is read.
 SETTLE_SECONDS = 15
+# An edge folds its changes into the table after 30 seconds.
+FOLD_SECONDS = 35
 
 
 @dataclass
@@ -121,6 +123,8 @@ def measure_heap_of_reads(binary: str) -> float:
     with start_cluster(binary) as cluster:
         cluster.create_store("many", count, 256)
         headers = {"authorization": f"Bearer {cluster.create_reader('many')}"}
+        # The fold's memory must not count towards the reads.
+        time.sleep(FOLD_SECONDS)
         wait_until_idle(cluster.edge.pid)
         cluster.restart_edge()
         time.sleep(SETTLE_SECONDS)

@@ -16,19 +16,17 @@ from statistics import median
 
 from cluster import read_cpu_seconds, read_heap_mib, stop, wait_until
 from fleet import APP_SECRETS, VALUE_BYTES, Fleet, Node, Request, start_fleet
-from measure import SETTLE_SECONDS, Row, alternate, format_row
+from measure import FOLD_SECONDS, SETTLE_SECONDS, Row, alternate, format_row
 
 APPS = 10_000
 LOOKUPS = 100_000
 WRITES = 100_000
-# An edge folds its changes into the table after 30 seconds.
-FOLD_SECONDS = 35
 
 
 @dataclass
 class Plan:
-    old: str
-    new: str
+    # The build to compare with, if there is one, and then this build. The first also runs the control node.
+    builds: list[str]
     kept: Path
 
 
@@ -92,7 +90,7 @@ def subtract(after: list[float], before: list[float]) -> list[float]:
 
 
 def start_edges(plan: Plan, fleet: Fleet) -> list[Node]:
-    edges = [fleet.join(plan.old, "old"), fleet.join(plan.new, "new")]
+    edges = [fleet.join(build, f"edge-{number}") for number, build in enumerate(plan.builds)]
     for edge in edges:
         edge.launch()
     for edge in edges:
@@ -106,7 +104,7 @@ def wait_for_lookup(edge: Node) -> None:
 
 
 def measure_small(plan: Plan) -> Iterator[Row]:
-    with start_fleet(plan.old, 10, plan.kept) as fleet:
+    with start_fleet(plan.builds[0], 10, plan.kept) as fleet:
         edges = start_edges(plan, fleet)
         for edge in edges:
             time_lookups(edge, [name_secret(number) for number in range(1000)])
@@ -136,11 +134,11 @@ def measure_heap_after_lookups(edge: Node, apps: int) -> float:
 
 def measure_lookups(plan: Plan, _fleet: Fleet, edges: list[Node]) -> Iterator[Row]:
     repeated = [partial(time_lookups, edge, [name_secret(1)] * 20_000) for edge in edges]
-    new = edges[1]
+    new = edges[-1]
     unnamed = partial(time_lookups, new, [encode_request("/v1/secrets/ONLY")] * 20_000)
     times = alternate([*repeated, unnamed])
-    yield Row("repeated lookup", "us", times[:2])
-    yield Row("lookup that names no consumer (baseline: one that does)", "us", times[1:])
+    yield Row("repeated lookup", "us", times[:-1])
+    yield Row("lookup that names no consumer (baseline: one that does)", "us", times[-2:])
 
     def compare_uncached(measure: Callable[[Node, Sequence[bytes]], float]) -> list[float]:
         def time_repeated() -> float:
@@ -156,11 +154,11 @@ def measure_lookups(plan: Plan, _fleet: Fleet, edges: list[Node]) -> Iterator[Ro
 
     heaps = [measure_heap_after_lookups(edge, APPS) for edge in edges]
     yield Row("heap after 100,000 random lookups", "MiB", heaps)
-    with start_fleet(plan.old, APPS // 10, plan.kept) as smaller:
-        edge = smaller.join(plan.new, "new")
+    with start_fleet(plan.builds[0], APPS // 10, plan.kept) as smaller:
+        edge = smaller.join(plan.builds[-1], "edge")
         edge.start()
         edge.settle()
-        yield Row("the same (baseline: 100,000 secrets)", "MiB", [measure_heap_after_lookups(edge, APPS // 10), heaps[1]])
+        yield Row("the same (baseline: 100,000 secrets)", "MiB", [measure_heap_after_lookups(edge, APPS // 10), heaps[-1]])
 
 
 def time_restart(edge: Node) -> float:
@@ -219,18 +217,19 @@ def time_revocation(fleet: Fleet, edges: list[Node]) -> list[float]:
 
 
 def measure_reseal(plan: Plan, fleet: Fleet, edges: list[Node]) -> Iterator[Row]:
-    """The new edge is replaced by one behind a relay."""
-    stop(edges[1].process)
-    relay = fleet.join(plan.new, "relay", "relay")
+    """This build's edge is replaced by one behind a relay."""
+    stop(edges[-1].process)
+    relay = fleet.join(plan.builds[-1], "relay", "relay")
     relay.start()
-    edges = [edges[0], fleet.join(plan.new, "behind", relay=relay)]
-    edges[1].start()
+    behind = fleet.join(plan.builds[-1], "behind", relay=relay)
+    behind.start()
+    edges = [*edges[:-1], behind]
 
     delays = []
     reseal = fleet.start("key", "reseal")
     while reseal.poll() is None:
         delays.append(time_revocation(fleet, edges))
-        time_lookups(edges[1], choose_lookups(APPS, 200))
+        time_lookups(behind, choose_lookups(APPS, 200))
         time.sleep(2)
     assert reseal.returncode == 0
 
@@ -238,8 +237,8 @@ def measure_reseal(plan: Plan, fleet: Fleet, edges: list[Node]) -> Iterator[Row]
         yield Row(f"reseal: from a revocation to its denial, {name}", "ms", [choose(own) for own in zip(*delays, strict=True)])
     yield Row("peak memory of a sync through a relay, lookups and a reseal", "MiB", [edge.read_peak_mib() for edge in edges])
     yield Row("the same, for the relay", "MiB", [relay.read_peak_mib()])
-    yield Row("from a restart right after it to the first lookup", "ms", [time_restart(edges[1])])
-    yield Row("peak memory of that restart", "MiB", [edges[1].read_peak_mib()])
+    yield Row("from a restart right after it to the first lookup", "ms", [time_restart(behind)])
+    yield Row("peak memory of that restart", "MiB", [behind.read_peak_mib()])
 
 
 LARGE_SECTIONS: dict[str, Callable[[Plan, Fleet, list[Node]], Iterator[Row]]] = {
@@ -255,7 +254,7 @@ def measure_all(plan: Plan, names: list[str]) -> Iterator[Row]:
     if "small" in names:
         yield from measure_small(plan)
     if sections := [section for name, section in LARGE_SECTIONS.items() if name in names]:
-        with start_fleet(plan.old, APPS, plan.kept) as fleet:
+        with start_fleet(plan.builds[0], APPS, plan.kept) as fleet:
             edges = start_edges(plan, fleet)
             for section in sections:
                 yield from section(plan, fleet, edges)
@@ -264,8 +263,8 @@ def measure_all(plan: Plan, names: list[str]) -> Iterator[Row]:
 def main() -> None:
     known = ["small", *LARGE_SECTIONS]
     parser = argparse.ArgumentParser(prog="bench-scale")
-    parser.add_argument("old")
-    parser.add_argument("new")
+    parser.add_argument("binary")
+    parser.add_argument("--beside")
     parser.add_argument("--only", default=",".join(known))
     parser.add_argument("--keep", type=Path, default=Path())
     arguments = parser.parse_args()
@@ -273,10 +272,11 @@ def main() -> None:
     if not set(names) <= set(known):
         parser.error(f"--only takes some of {','.join(known)}")
 
-    print(f"{os.cpu_count()} cores. Unless a row says otherwise, it is for a million secrets, and the baseline is the older build.")
+    print(f"{os.cpu_count()} cores. Unless a row says otherwise, it is for a million secrets, and the baseline is from --beside.")
     print("Times are the edge's CPU time, except for those from one event to another.\n")
     print("| work | baseline | this build | ratio |\n|---|---|---|---|")
-    for row in measure_all(Plan(arguments.old, arguments.new, arguments.keep.resolve()), names):
+    builds = [build for build in (arguments.beside, arguments.binary) if build]
+    for row in measure_all(Plan(builds, arguments.keep.resolve()), names):
         print(format_row(row), flush=True)
 
 
