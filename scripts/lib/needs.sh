@@ -121,7 +121,7 @@ build_cinnabar() {
     need_rust
     if [[ ! -x "$(cinnabar_binary)" ]]; then
         case "${CINNABAR_PROFILE:-dev}" in
-            dev) echo "== building Cinnabar for the first time. On two cores, this takes about 8 minutes." >&2 ;;
+            dev) echo "== building Cinnabar for the first time. On two cores, this takes about 7 minutes." >&2 ;;
             *) echo "== building Cinnabar with all optimisations. On two cores, this takes about half an hour." >&2 ;;
         esac
     fi
