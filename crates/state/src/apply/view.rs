@@ -76,6 +76,7 @@ pub(crate) struct View<'a> {
     /// The highest feature level among the optional fields that were written.
     pub(crate) level_of_fields: Option<FeatureLevel>,
     overlay: BTreeMap<Key, Pending<'a>>,
+    is_preview: bool,
     /// Decoded once for all the rules that follow a handler, and dropped when a secret is written.
     written_secrets: OnceCell<Vec<WrittenSecretRecord>>,
 }
@@ -92,8 +93,15 @@ impl<'a> View<'a> {
             author: None,
             level_of_fields: None,
             overlay: BTreeMap::new(),
+            is_preview: false,
             written_secrets: OnceCell::new(),
         }
+    }
+
+    /// Returns a view that is never committed, and may do the work of many commands. To stay small, it forgets the
+    /// deletion of a record that the state lacks. A command must not, because its writes count towards its limits.
+    pub(crate) fn for_preview(state: &'a State) -> Self {
+        Self { is_preview: true, ..Self::new(state, state.applied, state.time) }
     }
 
     pub(crate) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, Halt> {
@@ -129,7 +137,11 @@ impl<'a> View<'a> {
         if key.keyspace() == Some(Keyspace::Secret) {
             self.written_secrets.take();
         }
-        self.overlay.insert(key, Pending { after, before: OnceCell::new() });
+        if self.is_preview && after.is_none() && self.state.stored(&key).is_none() {
+            self.overlay.remove(&key);
+        } else {
+            self.overlay.insert(key, Pending { after, before: OnceCell::new() });
+        }
     }
 
     fn compare<'v>(&'v self, (key, write): (&'v Key, &'v Pending<'a>)) -> WrittenRecord<'v> {
@@ -415,5 +427,24 @@ impl View<'_> {
             self.put(key::TokenRolled { token }, &{ self.time });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_preview_forgets_a_record_that_it_has_written_and_deleted() {
+        let state = State::empty();
+        let key = key::TokenRolled { token: TokenId::from_bytes(Default::default()) };
+
+        for (mut view, writes) in [(View::for_preview(&state), 0), (View::new(&state, state.applied, state.time), 1)] {
+            view.put(key.clone(), &state.time);
+            assert!(view.has(key.clone()));
+            view.delete(key.clone());
+            assert!(!view.has(key.clone()));
+            assert_eq!(view.count_writes(), writes);
+        }
     }
 }

@@ -274,7 +274,7 @@ impl State {
         store: StoreId,
         secrets: Option<&[SecretId]>,
     ) -> Result<DeletionPreview, Halt> {
-        let mut view = View::new(self, self.applied, self.time);
+        let mut view = View::for_preview(self);
         let mut trash = Trash::new(&view, account)?;
         if secrets.is_none() && !self.supports(Feature::StoreUndelete)? {
             trash.limits = None;
@@ -286,6 +286,7 @@ impl State {
             if let Some(record) = view.live_secret(store, secret)? {
                 count += 1;
                 trash.keep_secret(&mut view, SecretRef { account, store, secret }, &record, Reminder::default())?;
+                view.other_effects.clear();
             }
         }
 
