@@ -33,18 +33,16 @@ async fn verify_backup(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> 
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
 
-/// Waits until the leader has saved a scheduled backup newer than `before`, and returns its name.
-async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, before: &str) -> String {
-    let leader = fleet.leader().await;
+/// Waits until one of `voters` has saved a scheduled backup. Returns the names of the backup and of that voter.
+async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, voters: &[String]) -> (String, String) {
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
-    let leader_id =
-        nodes.as_array().unwrap().iter().find(|node| node["node"] == leader.as_str()).unwrap()["node_id"].clone();
 
-    until(&format!("{leader} to save by schedule"), async || {
-        for name in list_backups(dir).into_iter().rev().take_while(|name| name.as_str() > before) {
+    until(&format!("one of {voters:?} to save by schedule"), async || {
+        for name in list_backups(dir).into_iter().rev() {
             let Some(report) = verify_backup(fleet, &dir.join(&name)).await else { continue };
-            if report["saved_by"] == leader_id {
-                return Ok(name);
+            let saver = nodes.as_array().unwrap().iter().find(|node| node["node_id"] == report["saved_by"]).unwrap();
+            if let Some(voter) = voters.iter().find(|voter| saver["node"] == voter.as_str()) {
+                return Ok((name, voter.clone()));
             }
         }
         Err(format!("{:?}", list_backups(dir)))
@@ -63,16 +61,16 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     let saved_at = operator.create_bound("CHANGED", b"before").await;
     operator.until_live(saved_at).await;
 
-    // Scheduled backups run on the current leader, which also deletes the oldest ones.
-    let first = until_scheduled_backup(&fleet, &dir, "").await;
-    let follower = other_controls(&fleet, &fleet.leader().await).remove(0);
-    fleet.cli.ok(&["cluster", "transfer", &follower]).await;
-    until_scheduled_backup(&fleet, &dir, &first).await;
+    // The voters share the directory, so any one of them saves. If it stops, the others save, and delete its backups.
+    let (first, saver) = until_scheduled_backup(&fleet, &dir, &fleet.names(Role::Control)).await;
+    fleet.stop(&saver).await;
+    until_scheduled_backup(&fleet, &dir, &other_controls(&fleet, &saver)).await;
     until("the oldest backups to be deleted", async || {
         let left = list_backups(&dir);
         if left.len() <= BACKUPS_KEPT && !left.contains(&first) { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
+    fleet.start_node(&saver).await;
 
     // A manual backup from a follower must contain every write that was acknowledged before it.
     let follower = other_controls(&fleet, &fleet.leader().await).remove(0);
