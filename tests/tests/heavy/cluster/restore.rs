@@ -33,8 +33,8 @@ async fn verify_backup(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> 
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
 
-/// Waits until one of `voters` has saved a scheduled backup. Returns the names of the backup and of that voter.
-async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, voters: &[String]) -> (String, String) {
+/// Waits until one of `voters` has saved a scheduled backup. Returns that voter.
+async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, voters: &[String]) -> String {
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
 
     until(&format!("one of {voters:?} to save by schedule"), async || {
@@ -42,7 +42,7 @@ async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, voters: &[String]) ->
             let Some(report) = verify_backup(fleet, &dir.join(&name)).await else { continue };
             let saver = nodes.as_array().unwrap().iter().find(|node| node["node_id"] == report["saved_by"]).unwrap();
             if let Some(voter) = voters.iter().find(|voter| saver["node"] == voter.as_str()) {
-                return Ok((name, voter.clone()));
+                return Ok(voter.clone());
             }
         }
         Err(format!("{:?}", list_backups(dir)))
@@ -62,12 +62,13 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     operator.until_live(saved_at).await;
 
     // The voters share the directory, so any one of them saves. If it stops, the others save, and delete its backups.
-    let (first, saver) = until_scheduled_backup(&fleet, &dir, &fleet.names(Role::Control)).await;
+    let saver = until_scheduled_backup(&fleet, &dir, &fleet.names(Role::Control)).await;
     fleet.stop(&saver).await;
+    let newest = list_backups(&dir).pop().unwrap();
     until_scheduled_backup(&fleet, &dir, &other_controls(&fleet, &saver)).await;
     until("the oldest backups to be deleted", async || {
         let left = list_backups(&dir);
-        if left.len() <= BACKUPS_KEPT && !left.contains(&first) { Ok(()) } else { Err(format!("{left:?}")) }
+        if left.len() <= BACKUPS_KEPT && !left.contains(&newest) { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
     fleet.start_node(&saver).await;
