@@ -99,10 +99,13 @@ part_simulation() {
     run_heavy "${filters[simulation]}" && count "$(target_folder)/debug/simulate" --seeds 20 --from "$CINNABAR_DRILL_SEED"
 }
 
-# Each directory is named for its commit.
-find_last_release() {
-    find tests/released -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | xargs git rev-list --topo-order --max-count 1 ||
-        report_missing_history
+# Lists the releases after 0.2.0. Each directory is named for its commit.
+list_later_releases() {
+    local directory commit
+    for directory in tests/released/*/; do
+        commit=$(basename "$directory")
+        git merge-base --is-ancestor "$commit" "${release_0_2:?}" || echo "$commit"
+    done
 }
 
 report_missing_history() {
@@ -120,12 +123,15 @@ install_release() {
 
 # The migration to apps can only be tested from 0.2.0, the last release without them.
 part_upgrade() {
-    local commit before_apps binary=${CINNABAR_RELEASE_BINARY:-}
-    if [[ -z $binary ]]; then
-        commit=$(find_last_release) && binary=$(install_release "$commit") || return 1
+    local commit binary without_apps="${filters[upgrade]} - test(::apps::)"
+    binary=$(install_release "${release_0_2:?}") && upgrade_from "$binary" "${filters[upgrade]}" || return 1
+    if [[ -n ${CINNABAR_RELEASE_BINARY:-} ]]; then
+        upgrade_from "$CINNABAR_RELEASE_BINARY" "$without_apps"
+        return
     fi
-    before_apps=$(install_release "${release_0_2:?}") || return 1
-    upgrade_from "$before_apps" "${filters[upgrade]}" && upgrade_from "$binary" "${filters[upgrade]} - test(::apps::)"
+    for commit in $(list_later_releases); do
+        binary=$(install_release "$commit") && upgrade_from "$binary" "$without_apps" || return 1
+    done
 }
 
 # upgrade_from BINARY FILTER

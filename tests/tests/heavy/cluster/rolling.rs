@@ -1,5 +1,4 @@
-//! A rolling upgrade under load, from the binary of the last release to this build. At the end the feature level is
-//! raised.
+//! A rolling upgrade under load, from the binary of a release to this build. At the end the feature level is raised.
 
 mod apps;
 
@@ -22,12 +21,20 @@ use super::manual::Drill;
 
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
 const LEVEL_OF_0_2: u32 = 9;
+const LEVEL_OF_0_3: u32 = 10;
 
 /// Returns the feature level at which the release runs. It is below the newest, even if the release knows that.
 fn choose_older_level() -> u32 {
     let version = std::process::Command::new(find_release()).arg("--version").output().unwrap().stdout;
-    if version.starts_with(b"cinnabar 0.2.") { LEVEL_OF_0_2 } else { NEWEST - 1 }
+    if version.starts_with(b"cinnabar 0.2.") {
+        LEVEL_OF_0_2
+    } else if version.starts_with(b"cinnabar 0.3.") {
+        LEVEL_OF_0_3
+    } else {
+        NEWEST - 1
+    }
 }
+
 /// Writes between two steps.
 const WRITES: usize = 20;
 
