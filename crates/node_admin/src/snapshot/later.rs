@@ -80,6 +80,20 @@ impl LaterHistory {
     }
 }
 
+/// Groups the entries of successful commands. Sequence numbers alone would interleave an export with the history that
+/// followed a restore.
+pub(super) fn split_by_generation<'a>(
+    entries: impl Iterator<Item = &'a AuditEntry>,
+) -> BTreeMap<Generation, Vec<&'a AuditEntry>> {
+    let mut generations = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries {
+        if let AuditOutcome::Done { position } = entry.outcome {
+            generations.entry(position.generation).or_default().push(entry);
+        }
+    }
+    generations
+}
+
 pub(super) fn read_exports(
     state: &State,
     cluster: ClusterId,

@@ -26,7 +26,12 @@ use state::{
 use types::{ConsumerRef, LogIndex, NodeId, Position, TokenId, UnixMillis};
 
 use self::other_histories::find_creation;
-use super::{later::LaterHistory, review, review::Names, undeleted_apps};
+use super::{
+    later::{LaterHistory, split_by_generation},
+    review,
+    review::Names,
+    undeleted_apps,
+};
 
 /// The peer in the audit entries of a restore's own commands.
 const OFFLINE: &str = "offline";
@@ -172,12 +177,14 @@ impl Withdrawals {
     }
 
     /// Adds the withdrawals of access that the audit log records after the backup, and those that `later_backup` shows.
-    /// Only an entry that is newer than that backup can cancel one of its withdrawals.
+    /// Only an entry that is newer than that backup can cancel one of its withdrawals. `newest` is the newest known
+    /// state.
     pub(super) fn add_history(
         &mut self,
         state: &State,
         later: &LaterHistory,
         mut later_backup: Option<&State>,
+        newest: &State,
     ) -> Result<()> {
         for gap in &later.gaps {
             self.to_check.insert(format!(
@@ -192,30 +199,42 @@ impl Withdrawals {
             ));
         }
 
-        for entry in later.done.values() {
-            let AuditOutcome::Done { position } = entry.outcome else { continue };
-            if let Some(backup) = later_backup.take_if(|backup| backup.position() < position) {
-                self.add_later_backup(state, backup)?;
+        for (generation, entries) in split_by_generation(later.done.values()) {
+            if generation > state.generation() {
+                later_backup.take().map_or(Ok(()), |backup| self.add_later_backup(state, backup))?;
+                let newest = Some(newest).filter(|newest| newest.generation() == generation);
+                self.scopes.begin_generation(state, &entries, newest)?;
             }
 
-            self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
-            // An earlier restore that went further back withdrew only what its own backup had.
-            let known_until = later.restored.get(&position.generation).filter(|_| entry.origin.peer == OFFLINE);
-            match entry.action.properties().restore {
-                Restore::Ignore => {}
-                Restore::Replay(change)
-                    if known_until.is_some() && find_creation(state, entry, change)?.as_ref() > known_until => {}
-                Restore::Replay(change) => self.add_withdrawal(state, entry, change)?,
-                Restore::Report(change) => self.note_for_operator(state, entry, change)?,
+            for entry in entries {
+                let AuditOutcome::Done { position } = entry.outcome else { continue };
+                if let Some(backup) = later_backup.take_if(|backup| backup.position() < position) {
+                    self.add_later_backup(state, backup)?;
+                }
+
+                self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
+                self.add_entry(state, entry, later.restored.get(&generation).copied())?;
             }
-            self.scopes.add_entry(state, entry, self.is_forked)?;
-            self.add_rollout_stops(state, entry)?;
         }
 
         if let Some(backup) = later_backup {
             self.add_later_backup(state, backup)?;
         }
         self.note_deleted_apps(state)
+    }
+
+    /// If a restore began the entry's generation, its backup had nothing that was created after `restored`.
+    fn add_entry(&mut self, state: &State, entry: &AuditEntry, restored: Option<UnixMillis>) -> Result<()> {
+        // An earlier restore that went further back withdrew only what its own backup had.
+        let known_until = restored.filter(|_| entry.origin.peer == OFFLINE);
+        match entry.action.properties().restore {
+            Restore::Ignore => {}
+            Restore::Replay(change) if known_until.is_some() && find_creation(state, entry, change)? > known_until => {}
+            Restore::Replay(change) => self.add_withdrawal(state, entry, change)?,
+            Restore::Report(change) => self.note_for_operator(state, entry, change)?,
+        }
+        self.scopes.add_entry(state, entry, self.is_forked)?;
+        self.add_rollout_stops(state, entry)
     }
 
     fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry, change: Replay) -> Result<()> {
@@ -308,6 +327,10 @@ impl Withdrawals {
         self.to_check.insert(format!("{name} was undeleted after the backup: check it with `cinnabar app show`"));
 
         self.cancel(Some(&CommandBody::DeleteConsumer { consumer: consumer.clone() }));
+        // A backup from the time between the two has none of the app's bindings.
+        for (name, _) in state.list_binding_targets(consumer)? {
+            self.cancel(Some(&CommandBody::Unbind { consumer: consumer.clone(), name }));
+        }
         self.commands.extend(undeleted_apps::list_withdrawals(state, consumer, undo)?);
         Ok(())
     }

@@ -12,6 +12,10 @@ use crate::snapshot::{
     choose_origin, directory::Selection, explain_rejection, later::read_exports, open_backup, withdrawals::Withdrawals,
 };
 
+/// A restore records only the withdrawals that applied to its own backup, and does not keep the export.
+const EXPORT_NEEDED: &str = "this goes back before an earlier restore: if that had --audit, add the same export, or \
+     access that only the export withdraws may be back";
+
 pub(super) struct Since {
     /// The newest known state of the cluster that the edges follow. It may be the restored one.
     pub(super) followed: State,
@@ -44,11 +48,14 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
         Some(directory) => Some(open(&directory.last_of_generation)?),
         None => None,
     };
-    withdrawals.add_history(state, &later, last.as_ref()).map_err(failed)?;
+    withdrawals.add_history(state, &later, last.as_ref(), &followed).map_err(failed)?;
     withdrawals.drop_covered_notes(&followed).map_err(failed)?;
 
     if let Some(directory) = &opened.directory {
         add_directory(&mut withdrawals, state, last.as_ref().unwrap_or(state), directory).map_err(failed)?;
+        if directory.last_of_generation != directory.newest && arguments.audit.is_empty() {
+            withdrawals.to_check.insert(EXPORT_NEEDED.to_owned());
+        }
     }
     if let Some(replica) = &opened.lost {
         withdrawals.add_lost_history(state, replica).map_err(failed)?;

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use state::{AuditChange, AuditEntry, AuditField, AuditValue, CommandBody, GrantScope, State};
+use state::{AuditChange, AuditEntry, AuditField, AuditValue, CommandBody, GrantScope, Keyspace, State, TypedKey};
 use types::{Scope, ScopeSet, SecretId, SecretScopes, StoreId};
 
 use super::{Names, Withdrawals};
-use crate::snapshot::directory::Revoked;
+use crate::snapshot::{directory::Revoked, later::split_by_generation, review::list_keys};
 
 /// A store, or a secret in it.
 type Target = (StoreId, Option<SecretId>);
@@ -42,13 +42,49 @@ impl RemovedScopes {
         self.removed.get(&target).copied().unwrap_or_default()
     }
 
+    /// Follows an earlier restore. Its backup decided which secrets inherit, and no audit entry records that. So this
+    /// takes it from each secret's first edit in `entries`, or else from `later`, a state of the same generation.
+    pub(super) fn begin_generation(
+        &mut self,
+        state: &State,
+        entries: &[&AuditEntry],
+        later: Option<&State>,
+    ) -> Result<()> {
+        let mut found = BTreeMap::new();
+        if let Some(later) = later {
+            for key in list_keys(state, Keyspace::Secret) {
+                let TypedKey::Secret { store, secret } = key else { continue };
+                found.extend(is_inheriting(later, store, secret)?.map(|inherits| ((store, secret), inherits)));
+            }
+        }
+        for entry in entries.iter().rev() {
+            for Edit { target: (store, secret), before, .. } in list_edits(state, entry)? {
+                found.extend(secret.map(|secret| ((store, secret), before.ends_with(INHERITED))));
+            }
+        }
+
+        // A secret stays exempt from its store's edits only if it was so before.
+        let earlier = std::mem::take(&mut self.inherits);
+        for ((store, secret), inherits) in found {
+            if inherits && (earlier.contains_key(&secret) || is_inheriting(state, store, secret)? == Some(false)) {
+                self.inherits.insert(secret, true);
+                self.removed.entry((store, Some(secret))).or_default();
+            } else if earlier.get(&secret) == Some(&false) {
+                self.stop_inheriting(secret);
+            }
+        }
+        Ok(())
+    }
+
     /// Follows the next entry of a history. After a fork, its additions may belong to another one, and do not count.
     pub(super) fn add_entry(&mut self, state: &State, entry: &AuditEntry, is_forked: bool) -> Result<()> {
         for Edit { target, before, after } in list_edits(state, entry)? {
             let (store, secret) = target;
             let mut changed = vec![target];
             if let Some(secret) = secret {
-                if before.ends_with(INHERITED) {
+                let followed_store =
+                    !self.inherits.contains_key(&secret) && is_inheriting(state, store, secret)? == Some(true);
+                if followed_store || before.ends_with(INHERITED) {
                     self.remove(target, self.removed_from((store, None)));
                 }
                 self.inherits.insert(secret, after.ends_with(INHERITED));
@@ -73,9 +109,12 @@ impl RemovedScopes {
     pub(super) fn add_other_histories(&mut self, state: &State, revoked: &Revoked, is_forked: bool) -> Result<()> {
         let mut other = Self::default();
         let mut edited = BTreeMap::new();
-        for entry in revoked.entries.values() {
-            other.add_entry(state, entry, is_forked)?;
-            edited.extend(list_edits(state, entry)?.iter().map(|edit| (edit.target, entry.time)));
+        for entries in split_by_generation(revoked.entries.values()).values() {
+            other.begin_generation(state, entries, None)?;
+            for entry in entries {
+                other.add_entry(state, entry, is_forked)?;
+                edited.extend(list_edits(state, entry)?.iter().map(|edit| (edit.target, entry.time)));
+            }
         }
 
         let mut edited_since = BTreeSet::new();
@@ -118,6 +157,10 @@ impl Withdrawals {
         }
         Ok(())
     }
+}
+
+fn is_inheriting(state: &State, store: StoreId, secret: SecretId) -> Result<Option<bool>> {
+    Ok(state.secret(store, secret)?.map(|record| record.scopes == SecretScopes::OfStore))
 }
 
 pub(in crate::snapshot) fn edits_scopes(entry: &AuditEntry) -> bool {

@@ -23,6 +23,12 @@ impl Fixture {
         .await;
     }
 
+    async fn run_all(&self, lines: &[&str]) {
+        for line in lines {
+            self.run(0, line).await;
+        }
+    }
+
     /// Creates a token of `shop` in `~/NAME`, and returns its id.
     async fn create_token(&self, name: &str) -> String {
         let created = self.try_run(&format!("--format json consumer token create shop --out ~/{name}")).await.json();
@@ -319,6 +325,105 @@ async fn restores_to_two_times_keep_access_that_was_replaced_or_granted_again() 
     fixture.follow_restore_guide(&second).await;
     fixture.assert_scopes("store show moved", &["containers"]).await;
     assert!(fixture.run(0, "consumer bindings").await.contains("DB"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_follows_which_secrets_inherited_after_the_first() {
+    let mut fixture = Fixture::with_cluster().await;
+    let setup = [
+        "store create closed",
+        "secret create closed/PINNED_LATER",
+        "secret create closed/PINNED_BETWEEN",
+        "secret create closed/ALWAYS_PINNED --scope workers",
+        "store create widened",
+        "secret create widened/OWN --scope workers",
+        "store create narrowed",
+        "store edit narrowed --scope workers,containers --yes",
+        "secret create narrowed/EDITED --scope workers",
+    ];
+    let between = [
+        "secret edit closed/PINNED_BETWEEN --scope workers",
+        "secret edit widened/OWN --add-scope containers",
+        "secret edit narrowed/EDITED --scope store",
+    ];
+    let later = [
+        "secret edit closed/PINNED_LATER --add-scope containers",
+        "secret edit widened/OWN --scope store",
+        "store edit narrowed --scope workers --yes",
+    ];
+    let after_restore = [
+        "store edit closed --scope none --yes",
+        "store edit widened --scope workers,containers --yes",
+        "secret edit narrowed/EDITED --add-scope ai_gateway",
+    ];
+
+    let mut times = Vec::new();
+    for (number, lines) in [&setup[..], &between].into_iter().enumerate() {
+        fixture.run_all(lines).await;
+        fixture.until_runs(0, &format!("backup save ~/one/backups/{number}.cbsnap"), "").await;
+        times.push(format!("--at {}", format_now()));
+    }
+    for (number, (lines, time)) in [later, after_restore].iter().zip(&times).enumerate() {
+        fixture.run_all(lines).await;
+        fixture.save_by_revoking().await;
+        fixture.stop("one");
+        fixture.copy("one/backups", ["backups", "backups/restored"][number]);
+        fixture.follow_restore_guide(time).await;
+    }
+
+    fixture.assert_scopes("secret show closed/PINNED_LATER", &[]).await;
+    fixture.assert_scopes("secret show closed/PINNED_BETWEEN", &[]).await;
+    fixture.assert_scopes("secret show closed/ALWAYS_PINNED", &["workers"]).await;
+    fixture.assert_scopes("secret show widened/OWN", &["workers"]).await;
+    fixture.assert_scopes("secret show narrowed/EDITED", &["workers"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_asks_for_the_export_of_the_first() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run_all(&["app create shop", "store create shared", "secret create shared/A"]).await;
+    fs::create_dir(fixture.at("backups")).unwrap();
+    fixture.run(0, "backup save ~/backups/first.cbsnap").await;
+    let first = format!("--at {}", format_now());
+    fixture.run_all(&["consumer bind shop DB=shared/A", "backup save ~/backups/second.cbsnap"]).await;
+    let second = format!("--at {}", format_now());
+    fixture.run_all(&["consumer unbind shop DB", "audit export ~/later.jsonl"]).await;
+    fixture.stop("one");
+    fs::remove_dir_all(fixture.at("one/backups")).unwrap();
+
+    let question = "if that had --audit, add the same export";
+    assert!(!fixture.preview_restore(0, &format!("~/backups {first}")).await.contains(question));
+    fixture.follow_restore_guide(&format!("{first} --audit ~/later.jsonl")).await;
+    fixture.save_by_revoking().await;
+    fixture.stop("one");
+    fixture.copy("one/backups", "backups/restored");
+
+    assert!(fixture.preview_restore(0, &format!("~/backups {second}")).await.contains(question));
+    let preview = fixture.preview_restore(0, &format!("~/backups {second} --audit ~/later.jsonl")).await;
+    assert!(is_withdrawn(&preview, "DB") && !preview.contains(question), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_an_app_that_was_undeleted_after_the_last_backup() {
+    let mut fixture = Fixture::with_cluster().await;
+    let setup = ["app create shop --from ~/.env", "store create shared", "consumer bind shop --store shared"];
+    fixture.run_all(&setup).await;
+    fs::create_dir(fixture.at("backups")).unwrap();
+    fixture.run(0, "backup save ~/backups/first.cbsnap").await;
+    let first = format!("--at {}", format_now());
+
+    let later = [
+        "consumer unbind shop --store shared",
+        "app delete shop --yes",
+        "backup save ~/backups/deleted.cbsnap",
+        "app delete shop --undo",
+        "audit export ~/later.jsonl",
+    ];
+    fixture.run_all(&later).await;
+    fixture.follow_restore_guide(&format!("{first} --audit ~/later.jsonl")).await;
+
+    assert!(fixture.run(0, "app show shop").await.contains("shop/DB"));
+    assert!(!fixture.run(0, "consumer bindings").await.contains("shared"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
