@@ -22,7 +22,7 @@ pub(super) struct LaterHistory {
     /// The entries of successful commands, by sequence number and hash.
     pub(super) done: BTreeMap<(u64, Hash), AuditEntry>,
     /// The first sequence number at which two exports differ.
-    pub(super) fork: Option<u64>,
+    fork: Option<u64>,
     /// Entries that are missing from every export, although later ones are present.
     pub(super) gaps: Vec<RangeInclusive<u64>>,
     /// The time of the newest entry, or `None` if no entry is newer than the backup.
@@ -61,6 +61,18 @@ impl LaterHistory {
             }
         }
         Ok(())
+    }
+
+    /// Returns the first sequence number at which the histories differ. They need not share a number: a restore has
+    /// lost all entries that come after its own first one.
+    pub(super) fn find_fork(&self) -> Option<u64> {
+        let mut forks = Vec::from_iter(self.fork);
+        let mut last = None;
+        for entries in split_by_generation(self.done.values()).values() {
+            forks.extend(entries.first().map(|first| first.sequence).filter(|first| Some(*first) <= last));
+            last = last.max(entries.last().map(|last| last.sequence));
+        }
+        forks.into_iter().min()
     }
 
     /// Adds one audit entry to the history. `hashes` holds the first hash seen for each sequence number, to detect

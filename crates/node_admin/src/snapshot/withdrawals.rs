@@ -193,7 +193,8 @@ impl Withdrawals {
                 gap.end()
             ));
         }
-        if let Some(fork) = later.fork {
+        let fork = later.find_fork();
+        if let Some(fork) = fork {
             self.to_check.insert(format!(
                 "the exports diverge at audit entry {fork}: revocations from every history are reapplied"
             ));
@@ -212,7 +213,7 @@ impl Withdrawals {
                     self.add_later_backup(state, backup)?;
                 }
 
-                self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
+                self.is_forked = fork.is_some_and(|fork| entry.sequence >= fork);
                 self.add_entry(state, entry, later.restored.get(&generation).copied())?;
             }
         }
@@ -327,9 +328,12 @@ impl Withdrawals {
         self.to_check.insert(format!("{name} was undeleted after the backup: check it with `cinnabar app show`"));
 
         self.cancel(Some(&CommandBody::DeleteConsumer { consumer: consumer.clone() }));
-        // A backup from the time between the two has none of the app's bindings.
-        for (name, _) in state.list_binding_targets(consumer)? {
-            self.cancel(Some(&CommandBody::Unbind { consumer: consumer.clone(), name }));
+        // A backup from the time between the two has none of the app's bindings. But an undeletion after a restore may
+        // list bindings that this restore had brought back.
+        if matches!(undo.outcome, AuditOutcome::Done { position } if position.generation == state.generation()) {
+            for (name, _) in state.list_binding_targets(consumer)? {
+                self.cancel(Some(&CommandBody::Unbind { consumer: consumer.clone(), name }));
+            }
         }
         self.commands.extend(undeleted_apps::list_withdrawals(state, consumer, undo)?);
         Ok(())

@@ -18,8 +18,28 @@ const INHERITED: &str = "(inherited)";
 #[derive(Default)]
 pub(super) struct RemovedScopes {
     removed: BTreeMap<Target, ScopeSet>,
-    /// Whether a secret inherits its scopes after its last edit. One that does not keeps what only its store has lost.
-    inherits: BTreeMap<SecretId, bool>,
+    /// Where a secret takes its scopes from. Any other secret counts as it is in the restored state.
+    sources: BTreeMap<SecretId, Source>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Store,
+    /// The secret keeps what only its store has lost.
+    Own,
+    /// The secret loses what its store loses, and regains nothing with it.
+    Unknown,
+}
+
+impl Source {
+    fn parse(scopes: &str) -> Self {
+        if scopes.ends_with(INHERITED) { Self::Store } else { Self::Own }
+    }
+
+    fn find(state: &State, store: StoreId, secret: SecretId) -> Result<Option<Self>> {
+        let record = state.secret(store, secret)?;
+        Ok(record.map(|record| if record.scopes == SecretScopes::OfStore { Self::Store } else { Self::Own }))
+    }
 }
 
 /// The texts of an audit entry, such as `workers,containers (inherited)` or `none`.
@@ -35,7 +55,7 @@ impl RemovedScopes {
     }
 
     pub(super) fn stop_inheriting(&mut self, secret: SecretId) {
-        self.inherits.insert(secret, false);
+        self.sources.insert(secret, Source::Own);
     }
 
     fn removed_from(&self, target: Target) -> ScopeSet {
@@ -54,23 +74,28 @@ impl RemovedScopes {
         if let Some(later) = later {
             for key in list_keys(state, Keyspace::Secret) {
                 let TypedKey::Secret { store, secret } = key else { continue };
-                found.extend(is_inheriting(later, store, secret)?.map(|inherits| ((store, secret), inherits)));
+                found.extend(Source::find(later, store, secret)?.map(|source| ((store, secret), source)));
             }
         }
         for entry in entries.iter().rev() {
             for Edit { target: (store, secret), before, .. } in list_edits(state, entry)? {
-                found.extend(secret.map(|secret| ((store, secret), before.ends_with(INHERITED))));
+                found.extend(secret.map(|secret| ((store, secret), Source::parse(before))));
             }
         }
 
-        // A secret stays exempt from its store's edits only if it was so before.
-        let earlier = std::mem::take(&mut self.inherits);
-        for ((store, secret), inherits) in found {
-            if inherits && (earlier.contains_key(&secret) || is_inheriting(state, store, secret)? == Some(false)) {
-                self.inherits.insert(secret, true);
+        let unknown = self.sources.keys().map(|secret| (*secret, Source::Unknown)).collect();
+        let earlier = std::mem::replace(&mut self.sources, unknown);
+        for ((store, secret), source) in found {
+            // A secret stays exempt from its store's edits only if it was so before.
+            let is_followed = match source {
+                Source::Own => earlier.get(&secret) == Some(&Source::Own),
+                _ => earlier.contains_key(&secret) || Source::find(state, store, secret)? == Some(Source::Own),
+            };
+            if is_followed {
+                self.sources.insert(secret, source);
                 self.removed.entry((store, Some(secret))).or_default();
-            } else if earlier.get(&secret) == Some(&false) {
-                self.stop_inheriting(secret);
+            } else {
+                self.sources.remove(&secret);
             }
         }
         Ok(())
@@ -80,25 +105,28 @@ impl RemovedScopes {
     pub(super) fn add_entry(&mut self, state: &State, entry: &AuditEntry, is_forked: bool) -> Result<()> {
         for Edit { target, before, after } in list_edits(state, entry)? {
             let (store, secret) = target;
-            let mut changed = vec![target];
+            // Each target has whether it regains the scopes that the edit adds.
+            let mut changed = vec![(target, !is_forked)];
             if let Some(secret) = secret {
-                let followed_store =
-                    !self.inherits.contains_key(&secret) && is_inheriting(state, store, secret)? == Some(true);
-                if followed_store || before.ends_with(INHERITED) {
+                let earlier = self.sources.insert(secret, Source::parse(after));
+                let earlier = if earlier.is_some() { earlier } else { Source::find(state, store, secret)? };
+                if earlier != Some(Source::Own) || Source::parse(before) == Source::Store {
                     self.remove(target, self.removed_from((store, None)));
                 }
-                self.inherits.insert(secret, after.ends_with(INHERITED));
             } else {
-                let of_store =
-                    self.removed.range(target..).map(|(other, _)| *other).take_while(|other| other.0 == store);
-                changed
-                    .extend(of_store.filter(|other| other.1.is_some_and(|id| self.inherits.get(&id) == Some(&true))));
+                for (&other, _) in self.removed.range(target..).take_while(|(other, _)| other.0 == store) {
+                    match other.1.and_then(|secret| self.sources.get(&secret)) {
+                        Some(Source::Store) => changed.push((other, !is_forked)),
+                        Some(Source::Unknown) => changed.push((other, false)),
+                        Some(Source::Own) | None => {}
+                    }
+                }
             }
 
             let (before, after) = (parse_scopes(before), parse_scopes(after));
-            for target in changed {
+            for (target, regains) in changed {
                 let earlier = self.removed_from(target);
-                let earlier = if is_forked { earlier } else { earlier.without(after) };
+                let earlier = if regains { earlier.without(after) } else { earlier };
                 self.removed.insert(target, earlier.with(before.without(after)));
             }
         }
@@ -138,7 +166,7 @@ impl Withdrawals {
 
             let (command, to_check) = if let Some(secret) = secret {
                 let Some(record) = state.secret(store, secret)? else { continue };
-                let inherited = if self.scopes.inherits.get(&secret) == Some(&false) { saved } else { narrowed };
+                let inherited = if self.scopes.sources.get(&secret) == Some(&Source::Own) { saved } else { narrowed };
                 let wanted = record.scopes.within(inherited).without(removed);
                 if wanted == record.scopes.within(narrowed) {
                     continue;
@@ -157,10 +185,6 @@ impl Withdrawals {
         }
         Ok(())
     }
-}
-
-fn is_inheriting(state: &State, store: StoreId, secret: SecretId) -> Result<Option<bool>> {
-    Ok(state.secret(store, secret)?.map(|record| record.scopes == SecretScopes::OfStore))
 }
 
 pub(in crate::snapshot) fn edits_scopes(entry: &AuditEntry) -> bool {

@@ -340,21 +340,26 @@ async fn second_restore_follows_which_secrets_inherited_after_the_first() {
         "store create narrowed",
         "store edit narrowed --scope workers,containers --yes",
         "secret create narrowed/EDITED --scope workers",
+        "secret create closed/DELETED --scope workers",
+        "secret edit closed/DELETED --scope store",
     ];
     let between = [
         "secret edit closed/PINNED_BETWEEN --scope workers",
         "secret edit widened/OWN --add-scope containers",
         "secret edit narrowed/EDITED --scope store",
+        "secret edit closed/DELETED --scope workers",
     ];
     let later = [
         "secret edit closed/PINNED_LATER --add-scope containers",
         "secret edit widened/OWN --scope store",
         "store edit narrowed --scope workers --yes",
+        "secret edit closed/DELETED --scope store",
     ];
     let after_restore = [
         "store edit closed --scope none --yes",
         "store edit widened --scope workers,containers --yes",
         "secret edit narrowed/EDITED --add-scope ai_gateway",
+        "secret delete closed/DELETED --yes",
     ];
 
     let mut times = Vec::new();
@@ -373,6 +378,7 @@ async fn second_restore_follows_which_secrets_inherited_after_the_first() {
 
     fixture.assert_scopes("secret show closed/PINNED_LATER", &[]).await;
     fixture.assert_scopes("secret show closed/PINNED_BETWEEN", &[]).await;
+    fixture.assert_scopes("secret show closed/DELETED", &[]).await;
     fixture.assert_scopes("secret show closed/ALWAYS_PINNED", &["workers"]).await;
     fixture.assert_scopes("secret show widened/OWN", &["workers"]).await;
     fixture.assert_scopes("secret show narrowed/EDITED", &["workers"]).await;
@@ -388,6 +394,7 @@ async fn second_restore_asks_for_the_export_of_the_first() {
     fixture.run_all(&["consumer bind shop DB=shared/A", "backup save ~/backups/second.cbsnap"]).await;
     let second = format!("--at {}", format_now());
     fixture.run_all(&["consumer unbind shop DB", "audit export ~/later.jsonl"]).await;
+    fixture.until_saved("one/backups").await;
     fixture.stop("one");
     fs::remove_dir_all(fixture.at("one/backups")).unwrap();
 
@@ -424,6 +431,44 @@ async fn restore_keeps_an_app_that_was_undeleted_after_the_last_backup() {
 
     assert!(fixture.run(0, "app show shop").await.contains("shop/DB"));
     assert!(!fixture.run(0, "consumer bindings").await.contains("shared"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_keeps_withdrawals_that_the_first_one_had_undone() {
+    let mut fixture = Fixture::with_cluster().await;
+    let setup = [
+        "app create shop",
+        "store create shared",
+        "store edit shared --scope workers,containers --yes",
+        "secret create shared/A",
+        "consumer bind shop DB=shared/A",
+    ];
+    fixture.run_all(&setup).await;
+    fs::create_dir(fixture.at("backups")).unwrap();
+    fixture.run(0, "backup save ~/backups/first.cbsnap").await;
+    let first = format!("--at {}", format_now());
+
+    // The export shares no sequence number with the history after the restore.
+    fixture.run_all(&["secret set shared/A"; 20]).await;
+    fixture.run_all(&["consumer unbind shop DB", "backup save ~/unbound.cbsnap"]).await;
+    let export = format!("audit export ~/later.jsonl --since {}", format_now());
+    fixture.run_all(&["store edit shared --scope workers --yes", &export]).await;
+    fixture.until_saved("one/backups").await;
+    fixture.stop("one");
+    fs::remove_dir_all(fixture.at("one/backups")).unwrap();
+
+    fixture.follow_restore_guide("").await;
+    fixture.run(0, "store edit shared --scope workers,containers,ai_gateway --yes").await;
+    fixture.run_all(&["app delete shop --yes", "app delete shop --undo"]).await;
+    fixture.save_by_revoking().await;
+    fixture.stop("one");
+    fixture.copy("one/backups", "backups/restored");
+    fixture.copy("unbound.cbsnap", "backups");
+
+    let preview = fixture.preview_restore(0, &format!("~/backups {first}")).await;
+    assert!(is_withdrawn(&preview, "DB"), "{preview}");
+    let preview = fixture.preview_restore(0, &format!("~/backups {first} --audit ~/later.jsonl")).await;
+    assert!(preview.contains("store shared in default keeps only the scopes"), "{preview}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
