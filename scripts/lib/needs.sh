@@ -64,6 +64,10 @@ use_clients() {
     export no_proxy=127.0.0.1,localhost,${no_proxy:-${NO_PROXY:-}}
 }
 
+run_buf() {
+    node "$(target_folder)/clients/node-grpc/node_modules/@bufbuild/buf/bin/buf" "$@"
+}
+
 # Selects every test target, including those with `test = false`, which `cargo test` omits. Do not add `--tests` or
 # `--all-targets`: cargo would then silently ignore `--test`.
 # shellcheck disable=SC2034
