@@ -10,7 +10,10 @@ use std::{
 };
 
 use sha2::{Digest, Sha256};
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
 use wire::v1;
 
 use crate::edge_reader::EdgeReader;
@@ -19,15 +22,21 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 const REPEAT_CANDIDATES_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a report may delay the start or exit of a command.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a last report with a problem. No later instance repeats it, and a rotator must know of it.
+const SEND_PROBLEM_TIMEOUT: Duration = Duration::from_secs(10);
 const PATH_BYTES_MAX: usize = 128;
 
-/// The current usage report, or `None` before the first [`Self::set`].
 #[derive(Default)]
-pub(crate) struct InUse(watch::Sender<Option<v1::ReportUseRequest>>);
+pub(crate) struct InUse {
+    /// The current usage report, or `None` before the first [`Self::set`].
+    report: watch::Sender<Option<v1::ReportUseRequest>>,
+    /// Held until the edge has responded. It may apply concurrent reports in any order, even cancelled ones.
+    sending: Mutex<()>,
+}
 
 impl InUse {
     pub(crate) fn set(&self, report: v1::ReportUseRequest) {
-        self.0.send_if_modified(|current| {
+        self.report.send_if_modified(|current| {
             let previous = current.replace(report);
             previous != *current
         });
@@ -36,7 +45,7 @@ impl InUse {
     /// Reports the service as unable to restart while `attempt` is a failure that waiting for the edge will not fix.
     pub(crate) fn note_restart<T>(&self, attempt: Result<T, cli_core::Failure>) -> Result<T, cli_core::Failure> {
         let is_blocked = attempt.as_ref().is_err_and(|failure| !failure.is_transient());
-        self.0.send_if_modified(|current| match current {
+        self.report.send_if_modified(|current| match current {
             Some(report) => std::mem::replace(&mut report.restart_blocked, is_blocked) != is_blocked,
             None => false,
         });
@@ -47,8 +56,8 @@ impl InUse {
         self.edit(|report| report.set_problem(problem));
     }
 
-    pub(crate) fn problem(&self) -> i32 {
-        self.0.borrow().as_ref().map_or(0, |report| report.problem)
+    fn problem(&self) -> i32 {
+        self.report.borrow().as_ref().map_or(0, |report| report.problem)
     }
 
     pub(crate) fn note_left_out(&self, variables: Option<u32>) {
@@ -65,14 +74,14 @@ impl InUse {
     }
 
     fn edit(&self, change: impl FnOnce(&mut v1::ReportUseRequest)) {
-        let Some(mut report) = self.0.borrow().clone() else { return };
+        let Some(mut report) = self.report.borrow().clone() else { return };
         change(&mut report);
         self.set(report);
     }
 
     /// Marks every value in the report as pending, which means that the service is not yet known to work with it.
     pub(crate) fn mark_all_pending(&self) {
-        self.0.send_modify(|current| {
+        self.report.send_modify(|current| {
             if let Some(report) = current {
                 report.pending_tags.append(&mut report.tags);
             }
@@ -81,7 +90,7 @@ impl InUse {
 
     /// Marks these values as known to work, or as pending.
     pub(crate) fn mark(&self, tags: &[u64], is_working: bool) {
-        self.0.send_if_modified(|current| {
+        self.report.send_if_modified(|current| {
             let Some(v1::ReportUseRequest { tags: working, pending_tags: pending, .. }) = current else { return false };
             let (from, to) = if is_working { (pending, working) } else { (working, pending) };
 
@@ -93,14 +102,14 @@ impl InUse {
 
     /// Sends the usage report whenever it changes, and repeats it periodically as a heartbeat.
     pub(crate) async fn keep_reporting(&self, edge: &EdgeReader, out: cli_core::Output) -> Infallible {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.report.subscribe();
         let mut interval = REPEAT_INTERVAL;
         let mut was_rejected = false;
 
         loop {
             let report = changes.borrow_and_update().clone();
             if let Some(report) = report {
-                let reply = edge.report_use(v1::ReportUseRequest { following: true, ..report }).await;
+                let reply = self.send(edge, v1::ReportUseRequest { following: true, ..report }).await;
 
                 // Warn only about the first of several consecutive rejections.
                 match &reply {
@@ -123,6 +132,23 @@ impl InUse {
 
             let _ = timeout(interval, changes.changed()).await;
         }
+    }
+
+    /// Tells the edge that this instance holds no values any more. Its problem stays, because the next instance may
+    /// have it too. Keep polling [`Self::keep_reporting`] meanwhile, so that its report can finish first.
+    pub(crate) async fn report_exit(&self, edge: &EdgeReader) {
+        let problem = self.problem();
+        let patience = if problem == 0 { SEND_TIMEOUT } else { SEND_PROBLEM_TIMEOUT };
+        let _ = timeout(patience, self.send(edge, v1::ReportUseRequest { problem, ..Default::default() })).await;
+    }
+
+    async fn send(
+        &self,
+        edge: &EdgeReader,
+        report: v1::ReportUseRequest,
+    ) -> Result<v1::ReportUseReply, cli_core::Failure> {
+        let _turn = self.sending.lock().await;
+        Box::pin(edge.report_use(report)).await
     }
 }
 

@@ -94,16 +94,16 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
     };
 
     let in_use = InUse::default();
-    let outcome = tokio::select! {
-        biased;
-        outcome = Box::pin(run_and_restart(session, arguments, supervisor, &edge, &in_use, launch)) => outcome,
-        never = Box::pin(in_use.keep_reporting(&edge, session.out)) => match never {},
+    let run = async {
+        let outcome = run_and_restart(session, arguments, supervisor, &edge, &in_use, launch).await;
+        in_use.report_exit(&edge).await;
+        outcome
     };
-
-    // Send a report without values, so that the edge knows that this instance no longer holds any. Its problem stays,
-    // because the next instance may have it too.
-    in_use::report_once(&edge, v1::ReportUseRequest { problem: in_use.problem(), ..Default::default() }).await;
-    outcome
+    tokio::select! {
+        biased;
+        outcome = Box::pin(run) => outcome,
+        never = Box::pin(in_use.keep_reporting(&edge, session.out)) => match never {},
+    }
 }
 
 async fn run_and_restart(

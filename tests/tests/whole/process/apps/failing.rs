@@ -1,6 +1,6 @@
 //! A reader that is broken or outdated shows in `doctor` and `app show`, without any rollout.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use serde_json::Value;
 use tests::{
@@ -110,6 +110,27 @@ async fn service_that_crashes_on_a_rotated_value_keeps_the_old_one_across_its_re
     cluster.ok("secret rollback shop/DB 1 --wait").await;
     let _program = cluster.start_program("shop", SUPERVISED, script);
     until_working(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_on_a_new_value_is_reported_to_an_edge_that_stalls() {
+    let mut cluster = AppCluster::start().await;
+    cluster.create_app("shop", "DB=one\n", "").await;
+    let crash = cluster.dir.join("crash");
+    let script = format!(r#"echo "start $DB"; until [ -e {crash:?} ]; do sleep 0.05; done; exit 1"#);
+    let mut program = cluster.start_program("shop", SUPERVISED, &script);
+    until_logs(&program, "start one").await;
+    cluster.expect(0, "two", "secret set shop/DB").await;
+    until_logs(&program, "start two").await;
+
+    // The stall is longer than a report without a problem waits.
+    cluster.fleet.freeze(EDGE);
+    fs::write(crash, "").unwrap();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster.fleet.thaw(EDGE);
+
+    program.until_exit().await;
+    until_failing(&cluster, "exits with an error after it starts").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
