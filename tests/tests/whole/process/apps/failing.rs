@@ -2,6 +2,8 @@
 
 use std::{fs, time::Duration};
 
+use runtime::RealClock;
+use seams::Clock;
 use serde_json::Value;
 use tests::{
     process::{Server, until},
@@ -126,7 +128,7 @@ async fn crash_on_a_new_value_is_reported_to_an_edge_that_stalls() {
     // The stall is longer than a report without a problem waits.
     cluster.fleet.freeze(EDGE);
     fs::write(crash, "").unwrap();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    RealClock::new().sleep(Duration::from_secs(2)).await;
     cluster.fleet.thaw(EDGE);
 
     program.until_exit().await;
