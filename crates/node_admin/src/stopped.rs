@@ -10,20 +10,24 @@ mod shadow;
 use std::{
     fs::{File, TryLockError},
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use bytes::Bytes;
 use cli_core::{Failure, FromData, Global, Output, failed, misused};
 use consensus::{AuditLog, AuditOptions, LogCorruption, Salvaged};
 use feed::SigningKey;
 use keeper::{KeeperError, KeyName, KeyStore};
 use runtime::config::{self, ControlConfig};
-use state::{State, record::SignerSetRecord};
+use state::{AuditEntry, State, record::SignerSetRecord};
 use types::{ClusterId, NodeId, NodeName};
 
 use crate::{blocking::block_on, key_files::read_recovery_key};
 use shadow::ShadowDisk;
+
+const READ_BATCH_BYTES: usize = 1 << 20;
 
 pub(crate) struct StoppedNode {
     pub(crate) cluster: ClusterId,
@@ -80,6 +84,34 @@ pub(crate) fn replay_log(dir: &Path, accepts_prefix: bool) -> Result<Salvaged, F
     }
 }
 
+pub(crate) fn open_audit_log(dir: &Path) -> Result<AuditLog, Failure> {
+    AuditLog::open(Arc::new(ShadowDisk::default()), AuditOptions::new(dir.join("audit"))).map_err(failed)
+}
+
+/// Calls `visit` with each entry in a range of sequence numbers, and with its stored bytes.
+pub(crate) fn visit_audit_entries(
+    salvaged: &Salvaged,
+    log: &AuditLog,
+    numbers: Range<u64>,
+    mut visit: impl FnMut(&AuditEntry, &Bytes) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (held_from, stored_end) = log.bounds();
+    let mut next = numbers.start.max(held_from);
+    loop {
+        let entries = log.read(next..stored_end.min(numbers.end), READ_BATCH_BYTES).map_err(failed)?;
+        let Some((last, _)) = entries.last() else { break };
+        next = last + 1;
+        for (_, stored) in &entries {
+            visit(&AuditEntry::decode(stored).map_err(failed)?, stored)?;
+        }
+    }
+
+    // A node stores an entry up to a second after applying its command, so the newest exist only in the Raft log.
+    let mut unstored =
+        salvaged.audit.iter().filter(|entry| entry.sequence >= stored_end && numbers.contains(&entry.sequence));
+    unstored.try_for_each(|entry| visit(entry, &entry.encode()))
+}
+
 fn describe_end(state: &State) -> String {
     format!("position {}, {}", state.position(), runtime::date(state.last_time().get()))
 }
@@ -127,7 +159,7 @@ impl StoppedNode {
     }
 
     pub(crate) fn open_audit_log(&self) -> Result<AuditLog, Failure> {
-        AuditLog::open(Arc::new(ShadowDisk::default()), AuditOptions::new(self.dir.join("audit"))).map_err(failed)
+        open_audit_log(&self.dir)
     }
 
     /// Warns the operator that writes after the end of this node's log are missing.

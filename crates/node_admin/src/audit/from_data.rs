@@ -1,21 +1,15 @@
 //! Runs `audit export --from-data`, which writes the audit log of a stopped node. The file is signed, and can be
 //! verified like any other.
-//!
-//! A node stores an audit entry up to a second after applying its command, so the newest entries are rebuilt from the
-//! Raft log.
 
 use std::{ops::Range, path::Path};
 
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditLine, AuditSignerLine};
-use bytes::Bytes;
 use cli_core::{AuditExport, Destination, Failure, Global, Output, failed};
 use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
 use state::AuditEntry;
 use types::{Hash, to_hex};
 
-use crate::stopped::StoppedNode;
-
-const READ_BATCH_BYTES: usize = 1 << 20;
+use crate::stopped::{StoppedNode, visit_audit_entries};
 
 pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Result<(), Failure> {
     let out = Output::new(global);
@@ -51,7 +45,7 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
     let mut entries = 0;
     let mut first = None;
     let mut last = (0, Hash::ZERO);
-    visit_entries(&stopped, &log, run.clone(), |entry, stored| {
+    visit_audit_entries(&stopped.salvaged, &log, run.clone(), |entry, stored| {
         entries += 1;
         first.get_or_insert((entry.sequence, entry.previous));
         last = (entry.sequence, AuditEntry::hash_of(stored));
@@ -95,7 +89,7 @@ fn find_last_run(
 ) -> Result<Range<u64>, Failure> {
     let mut run = 0..0;
     let mut held = 0..0;
-    visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
+    visit_audit_entries(&stopped.salvaged, log, 1..u64::MAX, |entry, _| {
         // A range is broken only by a missing sequence number. If cluster time was reset, the range may therefore
         // include entries whose time is outside `times`.
         let held_from = if entry.sequence == held.end || log.is_lost(held.end) { held.start } else { entry.sequence };
@@ -121,30 +115,6 @@ fn find_last_run(
     })?;
 
     Ok(run)
-}
-
-/// Calls `visit` with each entry in a range of sequence numbers, and with its stored bytes.
-fn visit_entries(
-    stopped: &StoppedNode,
-    log: &AuditLog,
-    numbers: Range<u64>,
-    mut visit: impl FnMut(&AuditEntry, &Bytes) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let (held_from, stored_end) = log.bounds();
-    let mut next = numbers.start.max(held_from);
-    loop {
-        let entries = log.read(next..stored_end.min(numbers.end), READ_BATCH_BYTES).map_err(failed)?;
-        let Some((last, _)) = entries.last() else { break };
-        next = last + 1;
-        for (_, stored) in &entries {
-            visit(&AuditEntry::decode(stored).map_err(failed)?, stored)?;
-        }
-    }
-
-    // The newest entries exist only in the Raft log.
-    let mut unstored =
-        stopped.salvaged.audit.iter().filter(|entry| entry.sequence >= stored_end && numbers.contains(&entry.sequence));
-    unstored.try_for_each(|entry| visit(entry, &entry.encode()))
 }
 
 fn export_cut(stopped: &StoppedNode, cut: AuditCut) -> AuditCutLine {
