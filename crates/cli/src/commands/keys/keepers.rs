@@ -169,7 +169,7 @@ impl KeepersReport {
 
     pub(super) fn list_replacements(&self) -> Vec<String> {
         let steps = [
-            ("node_keys", "is pending. It starts when the node is running and the feature level is 9"),
+            ("node_keys", "is pending. It starts when the node is running and the feature level is at least 9"),
             ("keks", "is waiting for the KEK rotation"),
             (
                 "ca",
