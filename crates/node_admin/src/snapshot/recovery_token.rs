@@ -6,11 +6,14 @@ use std::{path::Path, time::Duration};
 use anyhow::Result;
 use seal::OperatorToken;
 use seams::Entropy;
-use state::{Grant, GrantScope, Role, State, Write, limits::PAGE_MAX, record::OperatorTokenRecord};
+use state::{Grant, GrantScope, Operator, Role, State, Write, record::OperatorTokenRecord};
 use types::{TokenId, UnixMillis};
+
+use super::review::list_operators;
 
 /// The lifetime of the operator token that a restore creates.
 const LIFETIME: Duration = Duration::from_secs(86_400);
+const GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
 
 /// A new token with the role Super Administrator for the whole cluster.
 pub(super) struct RecoveryToken {
@@ -30,7 +33,7 @@ impl RecoveryToken {
         let record = OperatorTokenRecord {
             token_id: id,
             name: "recovery".parse()?,
-            grants: vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }],
+            grants: vec![GRANT],
             created: now,
             expires: Some(expires),
         };
@@ -57,17 +60,12 @@ pub(super) fn list_administrators(
     restored: &State,
     now: UnixMillis,
 ) -> Result<Vec<(String, Option<UnixMillis>)>> {
-    let is_super_administrator =
-        |grant: &Grant| grant.role == Role::SuperAdministrator && grant.scope == GrantScope::Cluster;
-    let is_valid_administrator = |operator: &state::Operator| {
-        operator.token.expires.is_none_or(|expires| expires > now)
-            && operator.token.grants.iter().any(is_super_administrator)
-    };
-    let survives_restore = |operator: &state::Operator| {
-        is_valid_administrator(operator) && matches!(restored.operator_by_id(operator.token.token_id), Ok(Some(_)))
-    };
-
-    let operators = state::read_all_pages(|after| saved.operators(after, PAGE_MAX, survives_restore));
-    let name_and_expiry = |operator: state::Operator| (operator.token.name.to_string(), operator.token.expires);
-    operators.map(|operator| Ok(name_and_expiry(operator?))).collect()
+    let mut found = Vec::new();
+    for Operator { token, rights, .. } in list_operators(restored)? {
+        let is_valid = token.expires.is_none_or(|expires| expires > now);
+        if is_valid && rights.grants().contains(&GRANT) && saved.operator_by_id(token.token_id)?.is_some() {
+            found.push((token.name.to_string(), token.expires));
+        }
+    }
+    Ok(found)
 }
