@@ -4,6 +4,7 @@
 mod directory;
 mod from_data;
 mod later;
+mod own_log;
 mod recovery_token;
 mod restore;
 mod review;

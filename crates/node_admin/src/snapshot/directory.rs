@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use backup::{BackupError, BackupReader, Header, Origin};
 use seal::RecoveryKey;
-use state::{AuditEntry, AuditOutcome, CommandKind, Keyspace, State, TypedKey, record::AuditHeadRecord};
+use state::{AuditEntry, Keyspace, State, TypedKey, record::AuditHeadRecord};
 use types::{Hash, NodeId, TokenId, UnixMillis};
 
 pub(super) use self::audit_chain::AuditChain;
@@ -29,7 +29,7 @@ use self::{
     ancestry::{find_conflict, find_restore_time, is_rehearsal, is_revoked},
     audit_chain::AuditFiles,
 };
-use super::withdrawals::scopes::edits_scopes;
+use super::own_log::may_grant_again;
 
 /// Deep enough for the directories of several voters side by side.
 const DEPTH_MAX: usize = 3;
@@ -147,17 +147,11 @@ pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
 }
 
 fn collect_grants(selection: &Selection, recovery: &RecoveryKey) -> Result<Vec<AuditEntry>> {
-    use CommandKind::{Bind, ChangeApp, GrantRole, PutIssuer};
-
     let mut grants = Vec::new();
     let Some(since) = selection.revoked.entries.values().map(|entry| entry.time).min() else { return Ok(grants) };
 
     for entries in selection.audit.read(recovery) {
-        grants.extend(entries?.into_iter().filter(|entry| {
-            entry.time > since
-                && matches!(entry.outcome, AuditOutcome::Done { .. })
-                && (matches!(entry.action, Bind | ChangeApp | GrantRole | PutIssuer) || edits_scopes(entry))
-        }));
+        grants.extend(entries?.into_iter().filter(|entry| entry.time > since && may_grant_again(entry)));
     }
     Ok(grants)
 }

@@ -1,19 +1,19 @@
 //! Reads from exports of the audit log what happened after a backup was saved.
 //!
-//! An export is accepted only if it passes verification, is signed by one of the backup's control nodes, and is
-//! consistent with the backup's last audit entry. Otherwise an attacker could omit or forge a revocation.
+//! An export is accepted only if it passes verification and is signed by one of the backup's control nodes. Otherwise
+//! an attacker could omit or forge a revocation.
 //!
 //! Two exports may record different events after the backup, for example if the same backup was restored once before.
-//! The events of both exports are then used.
+//! The events of both exports are then used. So are those of an export that leaves the restored history before its end.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
 use cli_core::{Failure, SnapshotRestore, failed};
 use seal::RecoveryKey;
-use state::{AuditEntry, AuditOutcome, CommandKind, State, record::AuditHeadRecord};
+use state::{AuditEntry, AuditOutcome, CommandKind, State};
 use types::{ClusterId, Generation, Hash, NodeId, UnixMillis, to_hex};
 
-use super::directory::AuditChain;
+use super::{directory::AuditChain, own_log::OwnLog};
 use crate::audit::{Checked, Checker, check_file, parse_signer};
 
 /// The history after a backup, as far as the exports cover it.
@@ -29,6 +29,10 @@ pub(super) struct LaterHistory {
     pub(super) until: Option<UnixMillis>,
     /// For each later restore, by its generation: its backup has nothing that was created after this time.
     pub(super) restored: BTreeMap<Generation, UnixMillis>,
+    /// Like `done`, for the entries that neither lead up to the backup nor continue it.
+    pub(super) diverged: BTreeMap<(u64, Hash), AuditEntry>,
+    /// The first such entry, and whether the restored history is known to have all before it.
+    pub(super) divergence: Option<(u64, bool)>,
 }
 
 impl LaterHistory {
@@ -60,6 +64,9 @@ impl LaterHistory {
                 self.add_entry(entry, &mut hashes);
             }
         }
+
+        // An export may only repeat the history that followed an earlier restore.
+        self.diverged.retain(|key, _| !self.done.contains_key(key));
         Ok(())
     }
 
@@ -90,6 +97,16 @@ impl LaterHistory {
             self.done.insert((sequence, hash), entry);
         }
     }
+
+    fn add_diverged_entry(&mut self, entry: AuditEntry, own: &OwnLog) {
+        self.until = self.until.max(Some(entry.time));
+        if self.divergence.is_none_or(|(first, _)| entry.sequence < first) {
+            self.divergence = Some((entry.sequence, own.has_predecessor(&entry) == Some(true)));
+        }
+        if matches!(entry.outcome, AuditOutcome::Done { .. }) {
+            self.diverged.insert((entry.sequence, AuditEntry::hash_of(&entry.encode())), entry);
+        }
+    }
 }
 
 /// Groups the entries of successful commands. Sequence numbers alone would interleave an export with the history that
@@ -109,6 +126,7 @@ pub(super) fn split_by_generation<'a>(
 pub(super) fn read_exports(
     state: &State,
     cluster: ClusterId,
+    own: &OwnLog,
     arguments: &SnapshotRestore,
 ) -> Result<LaterHistory, Failure> {
     let head = state.audit_head().map_err(failed)?;
@@ -122,14 +140,16 @@ pub(super) fn read_exports(
     let mut covered = Vec::new();
     let mut hashes = BTreeMap::new();
     for path in &arguments.audit {
-        let mut is_forked = false;
+        let mut has_diverged = false;
         let checked = check_file(path, Checker::new(None, trusted.clone()), |entry| {
-            is_forked |= contradicts(&head, &entry);
-            if entry.sequence > head.sequence {
+            has_diverged = has_diverged || own.contradicts(&entry);
+            if has_diverged {
+                later.add_diverged_entry(entry, own);
+            } else if entry.sequence > head.sequence {
                 later.add_entry(entry, &mut hashes);
             }
         })?;
-        require_valid_export(path, &checked, cluster, &trusted, is_forked)?;
+        require_valid_export(path, &checked, cluster, &trusted)?;
         covered.extend(checked.last.map(|last| (checked.first, last.sequence)));
     }
 
@@ -145,16 +165,11 @@ pub(super) fn read_exports(
     Ok(later)
 }
 
-fn contradicts(head: &AuditHeadRecord, entry: &AuditEntry) -> bool {
-    entry.sequence == head.sequence + 1 && entry.previous != head.hash
-}
-
 fn require_valid_export(
     path: &Path,
     checked: &Checked,
     cluster: ClusterId,
     trusted: &[(NodeId, [u8; 32])],
-    is_forked: bool,
 ) -> Result<(), Failure> {
     let shown = path.display();
     let begin = &checked.begin;
@@ -178,8 +193,6 @@ fn require_valid_export(
         )
     } else if !checked.faults.is_empty() {
         format!("was altered after it was written:\n  {}", checked.faults.join("\n  "))
-    } else if is_forked {
-        "does not continue from this backup: it belongs to a diverged history of the cluster".to_owned()
     } else {
         return Ok(());
     };

@@ -2,6 +2,7 @@
 
 mod backups;
 mod recovery;
+mod rollbacks;
 
 use std::{collections::BTreeMap, fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 

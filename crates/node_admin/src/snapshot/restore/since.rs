@@ -38,7 +38,7 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
     let mut withdrawals = Withdrawals::default();
     withdrawals.add_joined_edges(state, &followed).map_err(failed)?;
 
-    let mut later = read_exports(state, opened.cluster, arguments)?;
+    let mut later = read_exports(state, opened.cluster, &opened.log, arguments)?;
     if let Some(directory) = &opened.directory {
         later.add_chain(state, &directory.audit, recovery).map_err(failed)?;
     }
@@ -49,6 +49,7 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
         None => None,
     };
     withdrawals.add_history(state, &later, last.as_ref(), &followed).map_err(failed)?;
+    withdrawals.add_diverged_exports(state, &later, &opened.log).map_err(failed)?;
     withdrawals.drop_covered_notes(&followed).map_err(failed)?;
 
     if let Some(directory) = &opened.directory {

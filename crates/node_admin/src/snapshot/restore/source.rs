@@ -13,9 +13,10 @@ use super::{RecoveryKey, check_recovery_key, choose_origin, explain_rejection, o
 use crate::{
     snapshot::{
         directory::{self, Request, Selection},
+        own_log::OwnLog,
         review::list_keys,
     },
-    stopped::{lock_data_dir, replay_log},
+    stopped::{lock_data_dir, open_audit_log, replay_log, visit_audit_entries},
 };
 
 pub(super) struct Source {
@@ -28,6 +29,8 @@ pub(super) struct Source {
     /// An edge's replica with changes that `state` has lost.
     pub(super) lost: Option<SignedReplica>,
     pub(super) directory: Option<Selection>,
+    /// Filled only if there are exports to compare it with.
+    pub(super) log: OwnLog,
 }
 
 impl Source {
@@ -46,7 +49,7 @@ impl Source {
                 out.say("decrypting and verifying the backup");
                 Self::read_backup(file, arguments, recovery)?
             }
-            (None, Some(dir)) => Self::read_data(dir)?,
+            (None, Some(dir)) => Self::read_data(dir, arguments)?,
             (None, None) => return Err(Failure::usage("name a backup directory or file, or use --from-data")),
         };
         check_recovery_key(&source.state, recovery).map_err(failed)?;
@@ -60,7 +63,12 @@ impl Source {
         let request = Request { dir, recovery, origin, at, history: arguments.history.as_deref() };
         let selection = directory::select(&request).map_err(failed)?;
 
-        let source = Self::read_backup(&selection.chosen, arguments, recovery)?;
+        let mut source = Self::read_backup(&selection.chosen, arguments, recovery)?;
+        if !arguments.audit.is_empty() {
+            for entries in selection.audit.read(recovery) {
+                entries.map_err(failed)?.iter().for_each(|entry| source.log.add(entry));
+            }
+        }
         Ok(Self { directory: Some(selection), ..source })
     }
 
@@ -76,6 +84,7 @@ impl Source {
 
         Ok(Self {
             cluster: opened.checked.header.cluster,
+            log: OwnLog::new(opened.state.audit_head().map_err(failed)?),
             state: opened.state,
             created: opened.checked.header.created,
             secrets: opened.contents.secrets,
@@ -85,9 +94,22 @@ impl Source {
         })
     }
 
-    fn read_data(dir: &Path) -> Result<Self, Failure> {
+    fn read_data(dir: &Path, arguments: &SnapshotRestore) -> Result<Self, Failure> {
         let _lock = lock_data_dir(dir)?;
-        let state = replay_log(dir, false)?.state;
+        let salvaged = replay_log(dir, false)?;
+
+        let mut log = OwnLog::new(salvaged.state.audit_head().map_err(failed)?);
+        if !arguments.audit.is_empty() {
+            // An unreadable log must not prevent the recovery. If an export diverges, `to check` says what is unknown.
+            let _ = open_audit_log(dir).and_then(|stored| {
+                visit_audit_entries(&salvaged, &stored, 1..u64::MAX, |entry, _| {
+                    log.add(entry);
+                    Ok(())
+                })
+            });
+        }
+
+        let state = salvaged.state;
         let empty =
             || Failure::failed(format!("{} has no state: the node was never added to its cluster", dir.display()));
         let cluster = state.settings().map_err(failed)?.ok_or_else(empty)?.cluster;
@@ -99,6 +121,7 @@ impl Source {
             unproven_signers: None,
             lost: read_lost_replica(dir, cluster, &state)?,
             directory: None,
+            log,
             state,
         })
     }

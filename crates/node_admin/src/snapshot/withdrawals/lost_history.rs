@@ -14,7 +14,7 @@ use state::{
 };
 use types::{ConsumerRef, IssuerName, KeyDomain, NodeId, SecretId, SecretScopes, StoreId, UnixMillis};
 
-use super::{AppEdit, Names, NodePublicKeys, Principal, RolloutAction, Withdrawals};
+use super::{AppEdit, Names, NodePublicKeys, RolloutAction, Withdrawals};
 
 pub(in crate::snapshot) struct JoinedEdge {
     pub(in crate::snapshot) node: NewNode,
@@ -145,22 +145,10 @@ impl<'a> Comparison<'a> {
             }
             Some(later) if later.revoked.is_some() => self.found.add_revoked_node(self.state, node)?,
             Some(NodeRecord { public_key, envelope_key, .. }) if public_key != own.public_key => {
-                self.keep_newer_keys(node, own.public_key, NodePublicKeys { public_key, envelope_key })?;
+                self.found.keep_newer_keys(self.state, node, NodePublicKeys { public_key, envelope_key })?;
             }
             None if own.created <= self.known_until => self.found.add_revoked_node(self.state, node)?,
             Some(_) | None => {}
-        }
-        Ok(())
-    }
-
-    /// Either history may have the newer keys. The state rejects keys that it has already replaced.
-    fn keep_newer_keys(&mut self, node: NodeId, replaces: Vec<u8>, keys: NodePublicKeys) -> Result<()> {
-        let Some((control, _)) = self.state.control_nodes()?.pop() else { return Ok(()) };
-        let NodePublicKeys { public_key, envelope_key } = keys.clone();
-        let body = CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set: None };
-
-        if self.state.dry_run_body(Principal::Node { node: control }, &body, self.state.last_time())?.is_ok() {
-            self.found.keys.insert(node, keys);
         }
         Ok(())
     }

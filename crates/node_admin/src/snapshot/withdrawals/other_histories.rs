@@ -3,16 +3,70 @@
 
 use anyhow::Result;
 use state::{
-    AuditEntry, AuditIdentity, CommandBody, CommandKind, RuleRef, State,
+    AuditEntry, AuditIdentity, AuditOutcome, CommandBody, CommandKind, NodePublicKeys, Principal, RuleRef, State,
     limits::PAGE_MAX,
     properties::{Replay, Restore},
 };
-use types::UnixMillis;
+use types::{NodeId, UnixMillis};
 
 use super::{Withdrawals, deny_again, drop_denials};
-use crate::snapshot::directory::Revoked;
+use crate::snapshot::{directory::Revoked, later::LaterHistory, own_log::OwnLog};
 
 impl Withdrawals {
+    pub(in crate::snapshot) fn add_diverged_exports(
+        &mut self,
+        state: &State,
+        later: &LaterHistory,
+        own: &OwnLog,
+    ) -> Result<()> {
+        let since = later.diverged.values().map(|entry| entry.time).min();
+        let Some((since, (first, is_exact))) = since.zip(later.divergence) else { return Ok(()) };
+        self.to_check.insert(if is_exact {
+            format!("an export leaves the restored history at audit entry {first}: its revocations are reapplied")
+        } else {
+            format!(
+                "an export leaves the restored history before audit entry {first}: any revocations between the two are \
+                 not reapplied"
+            )
+        });
+
+        let grants = own.grants.iter().filter(|grant| grant.time > since).cloned().collect();
+        let mut revoked = Revoked { grants, ..Revoked::default() };
+        let mut commands = std::mem::take(&mut self.commands);
+        for (key, entry) in &later.diverged {
+            if is_about_another_node(state, entry)? {
+                continue;
+            }
+
+            let keys = entry.detail.as_ref().and_then(|detail| detail.node_keys.as_deref());
+            if let Some((node, keys)) = entry.target.node.zip(keys) {
+                self.keep_newer_keys(state, node, keys.clone())?;
+            } else if let Restore::Report(change) = entry.action.properties().restore {
+                self.note_for_operator(state, entry, change)?;
+            }
+            self.add_rollout_stops(state, entry)?;
+            revoked.entries.insert(*key, entry.clone());
+        }
+        commands.append(&mut self.commands);
+        self.commands = commands;
+
+        self.add_other_histories(state, &revoked)?;
+        self.note_deleted_apps(state)
+    }
+
+    /// Either history may have the newer keys. The state rejects keys that it has already replaced.
+    pub(super) fn keep_newer_keys(&mut self, state: &State, node: NodeId, keys: NodePublicKeys) -> Result<()> {
+        let Some(((control, _), own)) = state.control_nodes()?.pop().zip(state.node(node)?) else { return Ok(()) };
+        let NodePublicKeys { public_key, envelope_key } = keys.clone();
+        let body =
+            CommandBody::ReplaceNodeKeys { node, replaces: own.public_key, public_key, envelope_key, signer_set: None };
+
+        if state.dry_run_body(Principal::Node { node: control }, &body, state.last_time())?.is_ok() {
+            self.keys.insert(node, keys);
+        }
+        Ok(())
+    }
+
     /// A grant on another history cancels none of this history's withdrawals.
     pub(super) fn add_other_histories(&mut self, state: &State, revoked: &Revoked) -> Result<()> {
         let mut own = std::mem::take(&mut self.commands);
@@ -57,6 +111,12 @@ impl Withdrawals {
         }
         Ok(())
     }
+}
+
+/// After a rollback, both histories of one generation may have given the same id to a node.
+fn is_about_another_node(state: &State, entry: &AuditEntry) -> Result<bool> {
+    let (Some(node), AuditOutcome::Done { position }) = (entry.target.node, &entry.outcome) else { return Ok(false) };
+    Ok(position.generation == state.generation() && state.node(node)?.is_some_and(|node| node.created > entry.time))
 }
 
 /// When the object that an entry withdraws was created in `state`, if its record has that time.

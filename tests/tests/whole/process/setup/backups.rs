@@ -7,7 +7,7 @@ use tests::process::until;
 
 use super::Fixture;
 
-const KEY: &str = "--recovery-key-file ~/one/recovery.key";
+pub(super) const KEY: &str = "--recovery-key-file ~/one/recovery.key";
 
 pub(super) fn format_now() -> String {
     runtime::date_in_millis(RealClock::wall_millis())
@@ -23,20 +23,20 @@ impl Fixture {
         .await;
     }
 
-    async fn run_all(&self, lines: &[&str]) {
+    pub(super) async fn run_all(&self, lines: &[&str]) {
         for line in lines {
             self.run(0, line).await;
         }
     }
 
     /// Creates a token of `shop` in `~/NAME`, and returns its id.
-    async fn create_token(&self, name: &str) -> String {
+    pub(super) async fn create_token(&self, name: &str) -> String {
         let created = self.try_run(&format!("--format json consumer token create shop --out ~/{name}")).await.json();
         created["token_id"].as_str().unwrap().to_owned()
     }
 
     /// Rolls an operator token as Cloudflare's API does.
-    async fn roll_keeping_id(&self, token_id: &str) {
+    pub(super) async fn roll_keeping_id(&self, token_id: &str) {
         let contexts: toml::Table = self.read("contexts.toml").parse().unwrap();
         let context = &contexts["contexts"][contexts["current"].as_str().unwrap()];
         let tls = client::Tls { ca_pem: context["ca"].as_str().unwrap().to_owned(), ..Default::default() };
@@ -71,13 +71,13 @@ impl Fixture {
     }
 
     /// Causes an extra backup with a revocation, and waits for it.
-    async fn save_by_revoking(&self) {
+    pub(super) async fn save_by_revoking(&self) {
         self.run(0, "token create spare --grant reporter").await;
         self.run(0, "token revoke spare").await;
         self.until_saved("one/backups").await;
     }
 
-    fn copy(&self, from: &str, to: &str) {
+    pub(super) fn copy(&self, from: &str, to: &str) {
         assert!(Command::new("cp").arg("-a").args([self.at(from), self.at(to)]).status().unwrap().success());
     }
 
@@ -122,12 +122,12 @@ impl Fixture {
         assert_eq!(shown["scopes"], serde_json::json!(scopes), "{show}");
     }
 
-    async fn preview_restore(&self, code: i32, arguments: &str) -> String {
+    pub(super) async fn preview_restore(&self, code: i32, arguments: &str) -> String {
         self.run(code, &format!("backup restore {arguments} --config ~/one/control.toml {KEY} --dry-run")).await
     }
 }
 
-fn is_withdrawn(preview: &str, name: &str) -> bool {
+pub(super) fn is_withdrawn(preview: &str, name: &str) -> bool {
     preview.lines().any(|line| line.starts_with("withdrawn") && line.contains(name))
 }
 
