@@ -6,7 +6,11 @@
 //! Two exports may record different events after the backup, for example if the same backup was restored once before.
 //! The events of both exports are then used. So are those of an export that leaves the restored history before its end.
 
-use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
+use std::{
+    collections::{BTreeMap, HashSet},
+    ops::RangeInclusive,
+    path::Path,
+};
 
 use cli_core::{Failure, SnapshotRestore, failed};
 use seal::RecoveryKey;
@@ -35,7 +39,36 @@ pub(super) struct LaterHistory {
     pub(super) divergence: Option<(u64, bool)>,
 }
 
+/// The entries of one export that the restored state lacks.
+#[derive(Default)]
+struct Tail {
+    entries: Vec<AuditEntry>,
+    has_diverged: bool,
+}
+
 impl LaterHistory {
+    /// Once an export has diverged, a later one continues the restored history only if it links to it.
+    fn from_tails(mut tails: Vec<Tail>, own: &OwnLog) -> Self {
+        tails.sort_by_key(|tail| tail.entries.first().map(|first| first.sequence));
+
+        let mut later = Self::default();
+        let mut hashes = BTreeMap::new();
+        let mut continuing = HashSet::new();
+        for Tail { entries, has_diverged } in tails {
+            let is_linked = entries
+                .first()
+                .is_some_and(|first| own.has_predecessor(first) == Some(true) || continuing.contains(&first.previous));
+
+            if has_diverged || (later.divergence.is_some() && !is_linked) {
+                entries.into_iter().for_each(|entry| later.add_diverged_entry(entry, own));
+            } else {
+                continuing.extend(entries.iter().map(|entry| AuditEntry::hash_of(&entry.encode())));
+                entries.into_iter().for_each(|entry| later.add_entry(entry, &mut hashes));
+            }
+        }
+        later
+    }
+
     /// Adds the entries of a backup directory that `state` lacks. After an earlier restore from a single file, their
     /// sequence numbers can be lower than the state's.
     pub(super) fn add_chain(
@@ -136,22 +169,21 @@ pub(super) fn read_exports(
         trusted.push(parse_signer("--audit-signer", signer)?);
     }
 
-    let mut later = LaterHistory::default();
+    let mut tails = Vec::new();
     let mut covered = Vec::new();
-    let mut hashes = BTreeMap::new();
     for path in &arguments.audit {
-        let mut has_diverged = false;
+        let mut tail = Tail::default();
         let checked = check_file(path, Checker::new(None, trusted.clone()), |entry| {
-            has_diverged = has_diverged || own.contradicts(&entry);
-            if has_diverged {
-                later.add_diverged_entry(entry, own);
-            } else if entry.sequence > head.sequence {
-                later.add_entry(entry, &mut hashes);
+            tail.has_diverged = tail.has_diverged || own.contradicts(&entry);
+            if tail.has_diverged || entry.sequence > head.sequence {
+                tail.entries.push(entry);
             }
         })?;
         require_valid_export(path, &checked, cluster, &trusted)?;
         covered.extend(checked.last.map(|last| (checked.first, last.sequence)));
+        tails.push(tail);
     }
+    let mut later = LaterHistory::from_tails(tails, own);
 
     // Find the ranges that no export covers.
     covered.sort_unstable();

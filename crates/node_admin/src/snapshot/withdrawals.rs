@@ -46,6 +46,8 @@ pub(super) struct Withdrawals {
     pub(super) nodes: BTreeSet<NodeId>,
     /// The nodes that were revoked, as opposed to those that left or were removed.
     revoked: BTreeSet<NodeId>,
+    /// The nodes to withdraw that the state lacks, in case an edge's replica registers them again.
+    unknown_nodes: BTreeSet<NodeId>,
     /// The current public keys of each node that rotated its keys after the backup.
     pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
     /// The edges and relays whose join the control plane has lost. They must follow it to receive revocations.
@@ -120,6 +122,8 @@ impl Withdrawals {
             state.node(node)?.is_some_and(|record| record.role != NodeRole::Control && record.revoked.is_none());
         if is_saved || self.has_joined(node) {
             self.nodes.insert(node);
+        } else {
+            self.unknown_nodes.insert(node);
         }
         Ok(())
     }

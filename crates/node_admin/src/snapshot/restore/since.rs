@@ -77,7 +77,7 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
     }
 
     let known_until = later.until.max(opened.directory.as_ref().map(|directory| directory.known_until));
-    Ok(Since { followed, withdrawals, known_until: known_until.unwrap_or(state.last_time()) })
+    Ok(Since { followed, withdrawals, known_until: known_until.unwrap_or_default().max(state.last_time()) })
 }
 
 /// `last` is the last backup of the restored generation.

@@ -315,7 +315,9 @@ impl<'a> Comparison<'a> {
         if self.found.joined.iter().any(|edge| edge.node.id == id) {
             return Ok(());
         }
-        if self.purpose == Purpose::Repair {
+        if self.found.unknown_nodes.contains(&id) {
+            self.found.nodes.insert(id);
+        } else if self.purpose == Purpose::Repair {
             self.found.to_check.insert(format!("{name} joined in the lost changes, and is registered again"));
         }
         let key = TypedKey::NodeDomains { node: id }.encode();

@@ -25,8 +25,8 @@ impl Withdrawals {
             format!("an export leaves the restored history at audit entry {first}: its revocations are reapplied")
         } else {
             format!(
-                "an export leaves the restored history before audit entry {first}: any revocations between the two are \
-                 not reapplied"
+                "an export leaves the restored history before audit entry {first}: earlier revocations are not \
+                 reapplied, and later ones may remove roles, names, scopes and issuers that were granted again"
             )
         });
 
@@ -45,6 +45,7 @@ impl Withdrawals {
                 self.note_for_operator(state, entry, change)?;
             }
             self.add_rollout_stops(state, entry)?;
+            self.spare_newer(state, entry.time)?;
             revoked.entries.insert(*key, entry.clone());
         }
         commands.append(&mut self.commands);
@@ -87,6 +88,10 @@ impl Withdrawals {
                     drop_denials(&mut self.commands, entry);
                 }
                 self.commands.extend(denial);
+            } else if change == Replay::AppUndeletion {
+                self.add_withdrawal(state, entry, change)?;
+                self.spare_newer(state, entry.time)?;
+                later.for_each(|grant| drop_denials(&mut self.commands, grant));
             } else if !later.any(|grant| is_granted_again(entry, change, grant)) {
                 self.add_withdrawal(state, entry, change)?;
             } else if change == Replay::IssuerDeletion {
@@ -96,6 +101,31 @@ impl Withdrawals {
         own.append(&mut self.commands);
         self.commands = own;
         self.scopes.add_other_histories(state, revoked, self.is_forked)
+    }
+
+    /// Drops the queued commands whose object the restored history created after `time`.
+    fn spare_newer(&mut self, state: &State, time: UnixMillis) -> Result<()> {
+        for body in std::mem::take(&mut self.commands) {
+            let created = match &body {
+                CommandBody::RevokeConsumerToken { consumer, token } => {
+                    state.consumer_tokens(consumer)?.iter().find(|own| own.token_id == *token).map(|own| own.created)
+                }
+                CommandBody::RevokeReadGrant { consumer, member } => {
+                    state.read_grant(consumer, member)?.map(|grant| grant.created)
+                }
+                CommandBody::Unbind { consumer, name } => state.binding(consumer, name)?.map(|binding| binding.created),
+                CommandBody::DeleteRule { rule } => state.rule(rule)?.map(|rule| rule.created),
+                // A rollout's id is a position, which both histories may have used.
+                CommandBody::SteerRollout { account, rollout, .. } => {
+                    state.rollout(*account, *rollout)?.map(|rollout| rollout.began)
+                }
+                _ => None,
+            };
+            if created <= Some(time) {
+                self.commands.push(body);
+            }
+        }
+        Ok(())
     }
 
     /// An issuer that was set up again stays, but the rules that its deletion removed do not.

@@ -133,7 +133,7 @@ impl RemovedScopes {
         Ok(())
     }
 
-    /// Leaves out the targets that the restored history has edited since.
+    /// Leaves out the targets that the restored history has given a scope since.
     pub(super) fn add_other_histories(&mut self, state: &State, revoked: &Revoked, is_forked: bool) -> Result<()> {
         let mut other = Self::default();
         let mut edited = BTreeMap::new();
@@ -147,7 +147,8 @@ impl RemovedScopes {
 
         let mut edited_since = BTreeSet::new();
         for entry in &revoked.grants {
-            let targets = list_edits(state, entry)?.into_iter().map(|edit| edit.target);
+            let adds_scope = |edit: &Edit<'_>| !parse_scopes(edit.after).without(parse_scopes(edit.before)).is_empty();
+            let targets = list_edits(state, entry)?.into_iter().filter(adds_scope).map(|edit| edit.target);
             edited_since.extend(targets.filter(|target| edited.get(target).is_some_and(|time| *time < entry.time)));
         }
         for (target, scopes) in other.removed.into_iter().filter(|(target, _)| !edited_since.contains(target)) {

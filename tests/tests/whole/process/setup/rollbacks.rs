@@ -4,7 +4,7 @@ use std::fs;
 
 use super::{
     Fixture,
-    backups::{KEY, is_withdrawn},
+    backups::{KEY, format_now, is_withdrawn},
 };
 
 const RECOVERY: &str = "--from-data ~/one/control --audit ~/lost.jsonl";
@@ -26,12 +26,19 @@ impl Fixture {
 
     /// Runs `lost`, exports the audit log to `~/lost.jsonl`, and rolls the node back to the time before.
     async fn lose(&mut self, lost: &[&str]) {
+        self.save_image().await;
+        self.run_all(lost).await;
+        self.run(0, "audit export ~/lost.jsonl").await;
+        self.roll_back().await;
+    }
+
+    async fn save_image(&mut self) {
         self.stop("one");
         self.copy("one/control", "image");
         self.start_serving().await;
-        self.run_all(lost).await;
-        self.run(0, "audit export ~/lost.jsonl").await;
+    }
 
+    async fn roll_back(&mut self) {
         self.stop("one");
         fs::remove_dir_all(self.at("one/control")).unwrap();
         let _ = fs::remove_dir_all(self.at("one/backups"));
@@ -91,6 +98,94 @@ async fn export_of_the_lost_time_spares_what_was_granted_after_the_rollback() {
     let preview = fixture.preview_restore(0, RECOVERY).await;
     assert!(is_withdrawn(&preview, "admin in"), "{preview}");
     assert!(!is_withdrawn(&preview, "reporter in") && !is_withdrawn(&preview, "DB"), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_time_may_span_several_exports() {
+    let mut fixture = Fixture::with_lone_control_node().await;
+    fixture.run_all(&["app create shop", "store create shared", "role grant ann admin@default"]).await;
+    fixture.save_image().await;
+    fixture.run(0, "app delete shop --yes").await;
+    fixture.create_stores(0..4).await;
+    fixture.run(0, "audit export ~/first.jsonl").await;
+    let since = format_now();
+    fixture.run_all(&["app delete shop --undo --yes", "role revoke ann admin@default"]).await;
+    fixture.run(0, &format!("audit export ~/second.jsonl --since {since}")).await;
+    fixture.roll_back().await;
+    fixture.create_stores(0..1).await;
+    fixture.stop("one");
+
+    let exports = "--from-data ~/one/control --audit ~/second.jsonl --audit ~/first.jsonl";
+    let preview = fixture.preview_restore(0, exports).await;
+    assert!(is_withdrawn(&preview, "ann") && !is_withdrawn(&preview, "shop"), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_undeletion_and_scope_edit_change_only_what_they_had() {
+    let mut fixture = Fixture::with_lone_control_node().await;
+    fixture.run_all(&["app create shop", "store create shared", "role grant ann reporter@default"]).await;
+    fixture.run(0, "secret create shared/A --scope workers,containers").await;
+    let older = fixture.create_token("older").await;
+    let edit = "secret edit shared/A --remove-scope";
+    fixture.lose(&["app delete shop --yes", "app delete shop --undo --yes", &format!("{edit} containers")]).await;
+
+    fixture.create_token("newer").await;
+    fixture.run_all(&["consumer bind shop DB=shared/A", "consumer grant create shop ann"]).await;
+    fixture.run_all(&["app allow shop --variable PATH", &format!("{edit} workers")]).await;
+    fixture.stop("one");
+
+    let preview = fixture.preview_restore(0, RECOVERY).await;
+    let withdrawn: Vec<_> = preview.lines().filter(|line| line.starts_with("withdrawn")).collect();
+    assert!(withdrawn.len() == 1 && withdrawn[0].contains(&older), "{preview}");
+    assert!(preview.contains("shared/A in default keeps only the scopes") && !preview.contains("PATH"), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_abort_spares_another_rollout_with_the_same_id() {
+    let mut fixture = Fixture::with_cluster().await;
+    fs::write(fixture.at("three.env"), "A=one\nB=one\nC=one\n").unwrap();
+    fixture.run_all(&["app create shop --from ~/three.env", "node label one-edge canary=true"]).await;
+    let begin = |name| format!("secret set shop/{name} --stages canary=true --soak 1h");
+    fixture.run(0, &begin("C")).await;
+    fixture.stop("one");
+    fs::remove_file(fixture.at("one/edge.toml")).unwrap();
+
+    fixture.lose(&[&begin("A"), "rollout abort shop/A --reason bad", "rollout abort shop/C --reason bad"]).await;
+    fixture.run(0, &begin("B")).await;
+    fixture.stop("one");
+
+    let preview = fixture.preview_restore(0, RECOVERY).await;
+    assert!(
+        preview.contains("B in default is in a rollout") && !preview.contains("C in default is in a rollout"),
+        "{preview}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edge_that_only_the_export_revokes_is_not_trusted_again() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fixture.save_image().await;
+    fixture.join("two", "edge", "").await;
+    fixture.run(0, "secret set shop/DB --wait").await;
+    fixture.stop("two");
+
+    // The edge that will hold the lost history misses the revocation.
+    fixture.stop("one");
+    fs::rename(fixture.at("one/edge.toml"), fixture.at("edge.toml")).unwrap();
+    fixture.start_serving().await;
+    fixture.run_all(&["node revoke two --yes", "audit export ~/lost.jsonl"]).await;
+    fixture.roll_back().await;
+    fixture.run(0, "store create later").await;
+    fs::rename(fixture.at("edge.toml"), fixture.at("one/edge.toml")).unwrap();
+    fixture.start("one");
+    fixture.until_readiness_contains("one", "an edge's copy is saved").await;
+    fixture.stop("one");
+
+    let is_trusted =
+        |preview: String| preview.lines().any(|line| line.starts_with("trusted") && line.contains(" two "));
+    assert!(is_trusted(fixture.preview_restore(0, "--from-data ~/one/control").await));
+    assert!(!is_trusted(fixture.preview_restore(0, RECOVERY).await));
 }
 
 #[tokio::test(flavor = "multi_thread")]
