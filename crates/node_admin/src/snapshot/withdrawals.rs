@@ -239,7 +239,7 @@ impl Withdrawals {
             Restore::Report(change) => self.note_for_operator(state, entry, change)?,
         }
         self.scopes.add_entry(state, entry, self.is_forked)?;
-        self.add_rollout_stops(state, entry)
+        self.add_rollout_stops(state, entry, None)
     }
 
     fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry, change: Replay) -> Result<()> {
@@ -283,7 +283,11 @@ impl Withdrawals {
                 consumer.zip(detail.member).map(|(consumer, member)| CommandBody::RevokeReadGrant { consumer, member })
             }
             Replay::ConsumerDeletion => consumer.map(|consumer| CommandBody::DeleteConsumer { consumer }),
-            Replay::AppUndeletion => return self.keep_app(state, entry),
+            Replay::AppUndeletion => {
+                let lost = self.keep_app(state, entry)?;
+                self.commands.extend(lost);
+                None
+            }
             Replay::ConsumerTokenRevocation => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
             }
@@ -325,9 +329,9 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Replaces an app's deletion, which `undo` has undone, with the withdrawal of what did not come back.
-    fn keep_app(&mut self, state: &State, undo: &AuditEntry) -> Result<()> {
-        let Some(consumer) = &undo.target.consumer else { return Ok(()) };
+    /// Cancels an app's deletion, which `undo` has undone. Returns the withdrawals of what did not come back.
+    fn keep_app(&mut self, state: &State, undo: &AuditEntry) -> Result<Vec<CommandBody>> {
+        let Some(consumer) = &undo.target.consumer else { return Ok(Vec::new()) };
         let name = Names(state).consumer(consumer)?;
         self.to_check.insert(format!("{name} was undeleted after the backup: check it with `cinnabar app show`"));
 
@@ -339,8 +343,7 @@ impl Withdrawals {
                 self.cancel(Some(&CommandBody::Unbind { consumer: consumer.clone(), name }));
             }
         }
-        self.commands.extend(undeleted_apps::list_withdrawals(state, consumer, undo)?);
-        Ok(())
+        undeleted_apps::list_withdrawals(state, consumer, undo)
     }
 
     fn note_deleted_apps(&mut self, state: &State) -> Result<()> {
@@ -373,8 +376,9 @@ impl Withdrawals {
     }
 
     /// Stops the backup's rollouts that were later rolled back or paused. Otherwise they would continue and promote
-    /// their values.
-    fn add_rollout_stops(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
+    /// their values. A rollout's id is a position, which two histories may both have used. So this spares those that
+    /// began after `known_until`.
+    fn add_rollout_stops(&mut self, state: &State, entry: &AuditEntry, known_until: Option<UnixMillis>) -> Result<()> {
         let Some(account) = entry.target.account else { return Ok(()) };
         for event in entry.detail.iter().flat_map(|detail| &detail.rollouts) {
             let (rollout, action, is_stopped) = match event {
@@ -387,6 +391,10 @@ impl Withdrawals {
             };
 
             let Some(record) = state.rollout(account, rollout)? else { continue };
+            if known_until.is_some_and(|until| record.began > until) {
+                continue;
+            }
+
             let note = "repeated by a restore".to_owned();
             let stop = CommandBody::SteerRollout { account, store: record.store, rollout, action, note };
             if is_stopped {

@@ -44,8 +44,7 @@ impl Withdrawals {
             } else if let Restore::Report(change) = entry.action.properties().restore {
                 self.note_for_operator(state, entry, change)?;
             }
-            self.add_rollout_stops(state, entry)?;
-            self.spare_newer(state, entry.time)?;
+            self.add_rollout_stops(state, entry, Some(entry.time))?;
             revoked.entries.insert(*key, entry.clone());
         }
         commands.append(&mut self.commands);
@@ -89,9 +88,8 @@ impl Withdrawals {
                 }
                 self.commands.extend(denial);
             } else if change == Replay::AppUndeletion {
-                self.add_withdrawal(state, entry, change)?;
-                self.spare_newer(state, entry.time)?;
-                later.for_each(|grant| drop_denials(&mut self.commands, grant));
+                let lost = self.keep_app(state, entry)?;
+                self.commands.extend(spare_newer(state, lost, entry.time, later)?);
             } else if !later.any(|grant| is_granted_again(entry, change, grant)) {
                 self.add_withdrawal(state, entry, change)?;
             } else if change == Replay::IssuerDeletion {
@@ -101,31 +99,6 @@ impl Withdrawals {
         own.append(&mut self.commands);
         self.commands = own;
         self.scopes.add_other_histories(state, revoked, self.is_forked)
-    }
-
-    /// Drops the queued commands whose object the restored history created after `time`.
-    fn spare_newer(&mut self, state: &State, time: UnixMillis) -> Result<()> {
-        for body in std::mem::take(&mut self.commands) {
-            let created = match &body {
-                CommandBody::RevokeConsumerToken { consumer, token } => {
-                    state.consumer_tokens(consumer)?.iter().find(|own| own.token_id == *token).map(|own| own.created)
-                }
-                CommandBody::RevokeReadGrant { consumer, member } => {
-                    state.read_grant(consumer, member)?.map(|grant| grant.created)
-                }
-                CommandBody::Unbind { consumer, name } => state.binding(consumer, name)?.map(|binding| binding.created),
-                CommandBody::DeleteRule { rule } => state.rule(rule)?.map(|rule| rule.created),
-                // A rollout's id is a position, which both histories may have used.
-                CommandBody::SteerRollout { account, rollout, .. } => {
-                    state.rollout(*account, *rollout)?.map(|rollout| rollout.began)
-                }
-                _ => None,
-            };
-            if created <= Some(time) {
-                self.commands.push(body);
-            }
-        }
-        Ok(())
     }
 
     /// An issuer that was set up again stays, but the rules that its deletion removed do not.
@@ -141,6 +114,43 @@ impl Withdrawals {
         }
         Ok(())
     }
+}
+
+/// Leaves out the withdrawals of what the restored history has created after `time`, or granted again in `later`.
+fn spare_newer<'a>(
+    state: &State,
+    withdrawals: Vec<CommandBody>,
+    time: UnixMillis,
+    later: impl Iterator<Item = &'a AuditEntry>,
+) -> Result<Vec<CommandBody>> {
+    let mut kept = Vec::new();
+    for body in withdrawals {
+        let created = match &body {
+            CommandBody::RevokeConsumerToken { consumer, token } => {
+                state.consumer_tokens(consumer)?.iter().find(|own| own.token_id == *token).map(|own| own.created)
+            }
+            CommandBody::RevokeReadGrant { consumer, member } => {
+                state.read_grant(consumer, member)?.map(|grant| grant.created)
+            }
+            CommandBody::Unbind { consumer, name } => state.binding(consumer, name)?.map(|binding| binding.created),
+            CommandBody::DeleteRule { rule } => state.rule(rule)?.map(|rule| rule.created),
+            _ => None,
+        };
+        if created <= Some(time) {
+            kept.push(body);
+        }
+    }
+
+    for grant in later {
+        drop_denials(&mut kept, grant);
+        if grant.action == CommandKind::Bind
+            && let Some((consumer, name)) = grant.target.consumer.clone().zip(grant.target.binding.clone())
+        {
+            let unbind = CommandBody::Unbind { consumer, name };
+            kept.retain(|body| *body != unbind);
+        }
+    }
+    Ok(kept)
 }
 
 /// After a rollback, both histories of one generation may have given the same id to a node.

@@ -141,6 +141,26 @@ async fn lost_undeletion_and_scope_edit_change_only_what_they_had() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn undeletion_on_one_lost_history_cancels_no_withdrawal_of_another() {
+    let mut fixture = Fixture::with_lone_control_node().await;
+    fixture.run_all(&["app create shop", "app create blog"]).await;
+    fixture.save_image().await;
+    fixture.create_stores(0..6).await;
+    fixture.run_all(&["app delete blog --yes", "app delete blog --undo --yes", "audit export ~/first.jsonl"]).await;
+    fixture.roll_back().await;
+    fs::remove_dir_all(fixture.at("image")).unwrap();
+
+    // This revocation is newer than the undeletion, but has a lower sequence number.
+    let token = fixture.create_token("token").await;
+    fixture.lose(&[&format!("consumer token revoke shop {token}")]).await;
+    fixture.create_stores(0..1).await;
+    fixture.stop("one");
+
+    let preview = fixture.preview_restore(0, &format!("{RECOVERY} --audit ~/first.jsonl")).await;
+    assert!(is_withdrawn(&preview, &token), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lost_abort_spares_another_rollout_with_the_same_id() {
     let mut fixture = Fixture::with_cluster().await;
     fs::write(fixture.at("three.env"), "A=one\nB=one\nC=one\n").unwrap();
