@@ -37,6 +37,8 @@ pub(super) struct LaterHistory {
     pub(super) diverged: BTreeMap<(u64, Hash), AuditEntry>,
     /// The first such entry, and whether the restored history is known to have all before it.
     pub(super) divergence: Option<(u64, bool)>,
+    /// The highest last entry among the exports that end before the known part of the restored log.
+    pub(super) uncompared: Option<u64>,
 }
 
 /// The entries of one export that the restored state lacks.
@@ -184,6 +186,7 @@ pub(super) fn read_exports(
         tails.push(tail);
     }
     let mut later = LaterHistory::from_tails(tails, own);
+    later.uncompared = covered.iter().map(|(_, last)| *last).filter(|last| own.is_unknown(*last)).max();
 
     // Find the ranges that no export covers.
     covered.sort_unstable();

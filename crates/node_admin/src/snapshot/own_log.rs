@@ -44,6 +44,11 @@ impl OwnLog {
         self.hashes.get(usize::try_from(sequence.checked_sub(self.first)?).ok()?).copied()
     }
 
+    /// Whether the restored history has an entry of this number, but its hash is unknown.
+    pub(super) fn is_unknown(&self, sequence: u64) -> bool {
+        sequence < self.head.sequence && self.find_hash(sequence).is_none()
+    }
+
     /// Whether the log has the entry before this one, or `None` if that is unknown.
     pub(super) fn has_predecessor(&self, entry: &AuditEntry) -> Option<bool> {
         Some(self.find_hash(entry.sequence.checked_sub(1)?)? == entry.previous)

@@ -49,7 +49,7 @@ impl Source {
                 out.say("decrypting and verifying the backup");
                 Self::read_backup(file, arguments, recovery)?
             }
-            (None, Some(dir)) => Self::read_data(dir, arguments)?,
+            (None, Some(dir)) => Self::read_data(out, dir, arguments)?,
             (None, None) => return Err(Failure::usage("name a backup directory or file, or use --from-data")),
         };
         check_recovery_key(&source.state, recovery).map_err(failed)?;
@@ -94,19 +94,23 @@ impl Source {
         })
     }
 
-    fn read_data(dir: &Path, arguments: &SnapshotRestore) -> Result<Self, Failure> {
+    fn read_data(out: Output, dir: &Path, arguments: &SnapshotRestore) -> Result<Self, Failure> {
         let _lock = lock_data_dir(dir)?;
         let salvaged = replay_log(dir, false)?;
 
         let mut log = OwnLog::new(salvaged.state.audit_head().map_err(failed)?);
         if !arguments.audit.is_empty() {
-            // An unreadable log must not prevent the recovery. If an export diverges, `to check` says what is unknown.
-            let _ = open_audit_log(dir).and_then(|stored| {
+            let read = open_audit_log(dir).and_then(|stored| {
                 visit_audit_entries(&salvaged, &stored, 1..u64::MAX, |entry, _| {
                     log.add(entry);
                     Ok(())
                 })
             });
+            // An unreadable log must not prevent the recovery. The Raft log has the entries since its last snapshot.
+            if let Err(error) = read {
+                out.warn(&format!("cannot read the node's audit log: {error}"));
+                salvaged.audit.iter().for_each(|entry| log.add(entry));
+            }
         }
 
         let state = salvaged.state;

@@ -19,8 +19,14 @@ impl Withdrawals {
         later: &LaterHistory,
         own: &OwnLog,
     ) -> Result<()> {
-        let since = later.diverged.values().map(|entry| entry.time).min();
-        let Some((since, (first, is_exact))) = since.zip(later.divergence) else { return Ok(()) };
+        if let Some(last) = later.uncompared {
+            self.to_check.insert(format!(
+                "an export that ends at audit entry {last} is not used, because the restored log lacks that entry: if \
+                 a rollback lost the time that it records, repeat its revocations"
+            ));
+        }
+
+        let Some((first, is_exact)) = later.divergence else { return Ok(()) };
         self.to_check.insert(if is_exact {
             format!("an export leaves the restored history at audit entry {first}: its revocations are reapplied")
         } else {
@@ -30,6 +36,7 @@ impl Withdrawals {
             )
         });
 
+        let Some(since) = later.diverged.values().map(|entry| entry.time).min() else { return Ok(()) };
         let grants = own.grants.iter().filter(|grant| grant.time > since).cloned().collect();
         let mut revoked = Revoked { grants, ..Revoked::default() };
         let mut commands = std::mem::take(&mut self.commands);

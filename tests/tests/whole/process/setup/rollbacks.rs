@@ -223,6 +223,26 @@ async fn single_backup_says_that_it_cannot_place_the_divergence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shorter_export_is_applied_or_reported_when_the_audit_log_is_missing() {
+    let mut fixture = Fixture::with_lone_control_node().await;
+    fixture.run(0, "role grant bob admin@default").await;
+    fixture.lose(&["role revoke bob --all --yes"]).await;
+    fixture.create_stores(0..10).await;
+    fixture.run_all(&["audit export ~/own.jsonl", "store create last", "backup save ~/own.cbsnap"]).await;
+    fixture.stop("one");
+
+    let preview = fixture.preview_restore(0, "~/own.cbsnap --audit ~/lost.jsonl").await;
+    assert!(!is_withdrawn(&preview, "bob") && preview.contains("repeat its revocations"), "{preview}");
+    let preview = fixture.preview_restore(0, "--from-data ~/one/control --audit ~/own.jsonl").await;
+    assert!(!preview.contains("an export"), "{preview}");
+
+    fs::remove_dir_all(fixture.at("one/control/audit")).unwrap();
+    fs::write(fixture.at("one/control/audit"), "").unwrap();
+    let preview = fixture.preview_restore(0, RECOVERY).await;
+    assert!(is_withdrawn(&preview, "bob") && preview.contains("cannot read the node's audit log"), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_names_the_tokens_of_members_who_are_still_super_administrators() {
     let mut fixture = Fixture::with_lone_control_node().await;
     for member in ["ann", "bob"] {
