@@ -162,7 +162,7 @@ impl History {
             wgl::check(&calls)
                 .map_err(|stuck| Violation(format!("key {key} is not linearizable: nothing explains {stuck:?}")))?;
         }
-        wgl::check(&self.store_calls)
+        store::check(&self.store_calls)
             .map_err(|stuck| Violation(format!("the store is not linearizable: nothing explains {stuck:?}")))
     }
 

@@ -3,7 +3,12 @@
 //! The model does not know what etags look like. A condition names the write whose etag the client sent, so an etag
 //! that repeats shows as a condition that passed for another write.
 
-use super::{NEVER, wgl::Operation};
+use std::collections::{HashMap, HashSet};
+
+use super::{
+    NEVER,
+    wgl::{self, Operation},
+};
 
 pub const NAMES: usize = 3;
 
@@ -75,6 +80,38 @@ fn apply(mut contents: Contents, number: u64, items: [Item; NAMES]) -> Option<Co
     Some(contents)
 }
 
+/// Replaces the numbers that no call mentions. The search then takes all such values for the same.
+const UNSEEN: u64 = u64::MAX;
+
+/// Searches for an order of the calls, after using what the history reveals about its lost writes: one that a list
+/// shows took effect before that list ended.
+pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
+    let mut listed = HashMap::new();
+    let mut expected = HashSet::new();
+    for call in calls {
+        match call.op {
+            Op::List(contents) => contents.into_iter().flatten().for_each(|number| {
+                let ended = listed.entry(number).or_insert(call.ended);
+                *ended = call.ended.min(*ended);
+            }),
+            Op::Write { items, .. } => expected.extend(items.into_iter().filter_map(|item| match item {
+                Item::Put(Condition::WrittenBy(number)) | Item::Delete(Condition::WrittenBy(number)) => Some(number),
+                _ => None,
+            })),
+        }
+    }
+
+    let mut calls = calls.to_vec();
+    for call in &mut calls {
+        let Op::Write { number, outcome: Outcome::Unknown, .. } = &mut call.op else { continue };
+        call.ended = listed.get(number).copied().unwrap_or(NEVER);
+        if call.ended == NEVER && !expected.contains(number) {
+            *number = UNSEEN;
+        }
+    }
+    wgl::check(&calls)
+}
+
 impl Operation for Call {
     type State = Contents;
 
@@ -83,7 +120,11 @@ impl Operation for Call {
     }
 
     fn ended(&self) -> u64 {
-        if matches!(self.op, Op::Write { outcome: Outcome::Unknown, .. }) { NEVER } else { self.ended }
+        self.ended
+    }
+
+    fn is_interchangeable_with(&self, other: &Self) -> bool {
+        [self.ended, other.ended] == [NEVER; 2] && self.op == other.op
     }
 
     fn step(&self, before: Contents) -> Option<Contents> {
@@ -104,6 +145,8 @@ impl Operation for Call {
 
 #[cfg(test)]
 mod tests {
+    use seams::{Entropy, sim::SimEntropy};
+
     use super::*;
 
     const CREATED: Outcome = Outcome::Applied { created: [true; NAMES] };
@@ -115,7 +158,7 @@ mod tests {
 
     fn is_possible_in_turn(ops: &[Op]) -> bool {
         let calls = (0..).zip(ops).map(|(turn, &op)| Call { op, began: 2 * turn, ended: 2 * turn + 1 });
-        crate::linear::wgl::check(&calls.collect::<Vec<_>>()).is_ok()
+        check(&calls.collect::<Vec<_>>()).is_ok()
     }
 
     #[test]
@@ -149,5 +192,51 @@ mod tests {
 
         ops.push(Op::List([Some(40); NAMES]));
         assert!(!is_possible_in_turn(&ops));
+    }
+
+    /// Eight calls overlap at any time. A third of the writes lose their response, and half of those have no effect.
+    fn generate_slow_history(seed: u64) -> Vec<Call> {
+        let entropy = SimEntropy::new(seed);
+        let choose = |count: u64| entropy.number() % count;
+        let mut contents = Contents::default();
+        let mut generate_op = |number| {
+            if choose(3) == 0 {
+                return Op::List(contents);
+            }
+            let items = contents.map(|content| match choose(12) {
+                0..=2 => Item::Put(Condition::None),
+                3 => Item::Put(content.map_or(Condition::Absent, Condition::WrittenBy)),
+                4 | 5 => Item::Delete(Condition::None),
+                _ => Item::Untouched,
+            });
+
+            let after = apply(contents, number, items);
+            let fate = choose(6);
+            let outcome = match after {
+                _ if fate < 2 => Outcome::Unknown,
+                Some(after) => Outcome::Applied {
+                    created: std::array::from_fn(|name| contents[name].is_none() && after[name].is_some()),
+                },
+                None => Outcome::Rejected,
+            };
+            contents = after.filter(|_| fate != 0).unwrap_or(contents);
+            Op::Write { number, items, outcome }
+        };
+
+        let call = |turn| Call { op: generate_op(turn), began: turn - choose(8), ended: turn + choose(8) };
+        (8..400).map(call).collect()
+    }
+
+    #[test]
+    fn search_terminates_with_many_lost_writes_among_concurrent_clients() {
+        for seed in 0..4 {
+            assert_eq!(check(&generate_slow_history(seed)), Ok(()), "{seed}");
+        }
+    }
+
+    #[test]
+    fn lost_write_cannot_be_listed_before_it_began() {
+        let lost = write(1, Item::Put(Condition::None), Outcome::Unknown);
+        assert!(!is_possible_in_turn(&[Op::List([Some(1); NAMES]), lost]));
     }
 }

@@ -6,9 +6,16 @@
 //! A *lost* operation has no response, so it can be applied at any later time. A slow cluster loses dozens, which have
 //! too many subsets to try. So they are tried last, and a point is skipped if it was reached with only some of them.
 
-use std::{collections::HashMap, hash::Hash};
+use std::{
+    collections::{BTreeMap, HashMap},
+    hash::Hash,
+};
 
 use super::NEVER;
+
+/// How many completed calls one lost call costs in a point's rank. At a dead end, the search thus reorders the last few
+/// completed calls before it combines more lost ones.
+const LOST_PENALTY: i64 = 6;
 
 /// An operation with its response, and the rules of the object that it works on.
 pub(super) trait Operation: Copy {
@@ -63,6 +70,11 @@ impl<State> Point<State> {
     fn has_applied(&self, call: usize) -> bool {
         self.completed.contains(call) || self.lost.contains(call)
     }
+
+    /// The point with the highest rank is explored next.
+    fn rank(&self) -> i64 {
+        i64::from(self.completed.count()) - LOST_PENALTY * i64::from(self.lost.count())
+    }
 }
 
 /// For each call, finds the last one that began earlier and could take its place. Trying such calls only in order saves
@@ -85,16 +97,18 @@ pub(super) fn check<Call: Operation>(calls: &[Call]) -> Result<(), Call> {
     let first_lost = calls.partition_point(|call| call.ended() != NEVER);
 
     let none = CallSet(vec![0; calls.len().div_ceil(64)]);
-    let mut pending = vec![Point { completed: none.clone(), lost: none, state: Call::State::default() }];
+    let start = Point { completed: none.clone(), lost: none, state: Call::State::default() };
+    let mut pending = BTreeMap::from([((start.rank(), 0), start)]);
+    let mut found = 0_usize;
     let mut reached: HashMap<_, Vec<CallSet>> = HashMap::new();
     let mut longest = (0, 0);
 
-    while let Some(point) = pending.pop() {
+    while let Some((_, point)) = pending.pop_last() {
         // Lost calls may never have taken effect, so they need not be applied.
         let Some(due) = (0..first_lost).find(|&call| !point.has_applied(call)) else { return Ok(()) };
         longest = longest.max((point.completed.count(), due));
 
-        // The point that is pushed last is explored first.
+        // Among points of equal rank, the one that is found last is explored first.
         for call in (due..calls.len()).rev() {
             let may_be_next = calls[call].began() <= calls[due].ended()
                 && !point.has_applied(call)
@@ -109,7 +123,8 @@ pub(super) fn check<Call: Operation>(calls: &[Call]) -> Result<(), Call> {
             let earlier = reached.entry((next.completed.clone(), state)).or_default();
             if !earlier.iter().any(|lost| lost.is_subset(&next.lost)) {
                 earlier.push(next.lost.clone());
-                pending.push(next);
+                found += 1;
+                pending.insert((next.rank(), found), next);
             }
         }
     }
