@@ -1,8 +1,9 @@
 //! A running `cinnabar dev` cluster.
 
-use std::{fs, path::Path, process::ExitStatus};
+use std::{fs, net::SocketAddr, path::Path, process::ExitStatus};
 
 use runtime::config::{self, ControlConfig};
+use tokio::net::TcpSocket;
 
 use crate::{
     canary::Canary,
@@ -16,6 +17,7 @@ pub const VALUE: &str = "s3cret-of-a-file";
 pub struct Dev {
     canary: Canary,
     server: Option<Server>,
+    held_ports: Vec<TcpSocket>,
     // Must be the last field, so that the directory still exists during the search.
     dir: tempfile::TempDir,
 }
@@ -37,7 +39,7 @@ impl Default for Dev {
 impl Dev {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        Self { canary: Canary::random(), server: None, dir }
+        Self { canary: Canary::random(), server: None, held_ports: Vec::new(), dir }
     }
 
     pub fn path(&self, name: &str) -> String {
@@ -48,14 +50,36 @@ impl Dev {
         Cli::new(self.dir.path(), Path::new(&self.path("contexts.toml")))
     }
 
-    pub async fn once(&self) -> Run {
-        self.retry_on_port_conflict(async || {
+    pub async fn once(&mut self) -> Run {
+        let running = self.retry_on_port_conflict(async || {
             let run = self.cli().pipe(b"", &["dev", "--once", "--data", &self.path("data")]).await;
             let is_port_taken = run.stderr.contains("in use");
             assert!(run.code == 0 || is_port_taken, "{run:?}");
             (!is_port_taken).then_some(run)
-        })
-        .await
+        });
+        let run = running.await;
+        self.hold_ports();
+        run
+    }
+
+    /// Returns the addresses in the nodes' configurations.
+    pub fn list_addresses(&self) -> Vec<SocketAddr> {
+        let files = fs::read_dir(self.path("data")).unwrap().map(|entry| entry.unwrap().path());
+        let configs = files.filter(|path| path.extension().is_some_and(|extension| extension == "toml"));
+        let text: String = configs.map(|path| fs::read_to_string(path).unwrap()).collect();
+        text.split('"').filter_map(|value| value.parse().ok()).collect()
+    }
+
+    /// Binds the stopped nodes' ports without listening. The kernel then gives them to no other test, but lets the
+    /// nodes listen there again.
+    fn hold_ports(&mut self) {
+        for address in self.list_addresses() {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.set_reuseaddr(true).unwrap();
+            if socket.bind(address).is_ok() {
+                self.held_ports.push(socket);
+            }
+        }
     }
 
     /// Retries `start` from scratch if another process took a port after `dev` chose it.
@@ -120,6 +144,8 @@ impl Dev {
 
     /// Sends SIGTERM and returns the exit status.
     pub async fn stop(&mut self) -> ExitStatus {
-        self.server.take().unwrap().stop().await
+        let status = self.server.take().unwrap().stop().await;
+        self.hold_ports();
+        status
     }
 }

@@ -19,12 +19,7 @@ async fn until_printed(dev: &Dev, text: &str) -> String {
 /// Connects to every port in the nodes' configurations. After a node has exited, the kernel gives a port with such a
 /// connection to no other test for a minute, but lets the node listen there again.
 fn reserve_ports(dev: &Dev) -> Vec<TcpStream> {
-    let files = fs::read_dir(dev.path("data")).unwrap().map(|entry| entry.unwrap().path());
-    let configs = files.filter(|path| path.extension().is_some_and(|extension| extension == "toml"));
-    let text: String = configs.map(|path| fs::read_to_string(path).unwrap()).collect();
-
-    let addresses = text.split('"').filter(|value| value.starts_with("127.0.0.1:"));
-    addresses.filter_map(|address| TcpStream::connect(address).ok()).collect()
+    dev.list_addresses().into_iter().filter_map(|address| TcpStream::connect(address).ok()).collect()
 }
 
 #[tokio::test]
