@@ -103,6 +103,13 @@ impl Server {
         self.process.child.id()
     }
 
+    /// Reads a field of the process's status in `/proc`, such as `VmRSS:`.
+    pub fn read_memory_bytes(&self, field: &str) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the process runs");
+        let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("its memory");
+        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
+    }
+
     pub fn name(&self) -> &str {
         &self.name
     }

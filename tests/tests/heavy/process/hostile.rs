@@ -3,7 +3,6 @@
 //! served, server memory must stay bounded, and nothing may panic.
 
 use std::{
-    fs,
     net::SocketAddr,
     sync::{
         Arc,
@@ -35,18 +34,12 @@ const HALF_HELLO: &[u8] = &[0x16, 0x03, 0x01, 0x02, 0x00, 0x01];
 const IDLE_GROWTH_MAX: u64 = 128 << 20;
 
 fn resident_bytes(server: &Server) -> u64 {
-    read_memory_field(server, "VmRSS:")
+    server.read_memory_bytes("VmRSS:")
 }
 
 /// The peak resident memory since the process started.
 fn peak_bytes(server: &Server) -> u64 {
-    read_memory_field(server, "VmHWM:")
-}
-
-fn read_memory_field(server: &Server, field: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the process runs");
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("its memory");
-    line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
+    server.read_memory_bytes("VmHWM:")
 }
 
 /// Number of connections that were closed to make room for others.
