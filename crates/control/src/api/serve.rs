@@ -16,9 +16,8 @@ use tower::util::MapResponseLayer;
 use wire::{
     FEED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     internal::{
-        enrol_server::EnrolServer, feed_server::FeedServer, history_server::HistoryServer, reads_server::ReadsServer,
-        runners_server::RunnersServer, scripts_server::ScriptsServer, succession_server::SuccessionServer,
-        usage_server::UsageServer,
+        enrol_server::EnrolServer, feed_server::FeedServer, reads_server::ReadsServer, runners_server::RunnersServer,
+        scripts_server::ScriptsServer, succession_server::SuccessionServer, usage_server::UsageServer,
     },
 };
 
@@ -26,7 +25,7 @@ use crate::{
     api::{
         admission::{Access, guard_routes},
         reflection, rest,
-        services::{Services, public, serve_in_frames},
+        services::{Services, history, public, serve_in_frames},
     },
     cluster::{peers::RaftService, scripts, watermarks::PeersService},
     core::Core,
@@ -106,7 +105,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readin
         // is available before the node is up, if there is a quorum.
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
         // Evidence of an outdated history may come from a node that this one does not know.
-        .add_service(HistoryServer::new(services()).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX))
+        .add_service(history::build_server(services()))
         .add_service(SuccessionServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
         // The Raft service is available before the node is up, because no quorum can form without it.
         .add_service(raft.into_server())

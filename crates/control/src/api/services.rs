@@ -3,7 +3,8 @@
 
 mod enrol;
 mod feed;
-mod history;
+pub(super) mod history;
+mod message;
 pub(super) mod public;
 mod reads;
 mod runners;

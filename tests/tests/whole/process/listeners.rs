@@ -155,6 +155,17 @@ async fn subscribe(channel: Channel, cluster: &Cluster, node: u64) -> Result<(),
     FeedClient::new(channel).subscribe(iter([up])).await.map(drop).map_err(|status| PublicError::from_status(&status))
 }
 
+#[tokio::test]
+async fn history_rejects_a_caller_without_a_certificate_before_its_message() {
+    let cluster = start_control_node().await;
+    let mut channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), None);
+    for method in ["Compare", "SendReplica", "ReportFormerNodes"] {
+        let path = format!("/cinnabar.internal.v1.History/{method}");
+        let response = raw::send_partial(&mut channel, &path, None, vec![0, 0, 0x7f, 0, 0]).await.unwrap();
+        assert_eq!(response.headers().get("grpc-status").unwrap(), "16", "{method}: {response:?}");
+    }
+}
+
 /// An authenticated client announces a message and never sends it.
 #[tokio::test]
 async fn incomplete_request_times_out_and_frees_its_stream() {
@@ -168,6 +179,7 @@ async fn incomplete_request_times_out_and_frees_its_stream() {
     let mut channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), None);
 
     // Use every stream that one connection may have. If the calls kept their streams, the final call could never begin.
+    let peak_before = cluster.control().read_memory_bytes("VmHWM:");
     let mut calls = JoinSet::new();
     for _ in 0..streams_max {
         let mut channel = channel.clone();
@@ -180,6 +192,8 @@ async fn incomplete_request_times_out_and_frees_its_stream() {
         let response = response.unwrap().unwrap();
         assert_eq!(response.headers().get("grpc-status").unwrap(), "4", "deadline exceeded: {response:?}");
     }
+    let growth_mib = cluster.control().read_memory_bytes("VmHWM:").saturating_sub(peak_before) >> 20;
+    assert!(growth_mib < 64, "bytes that were only announced took {growth_mib} MiB");
 
     let unauthenticated = raw::begin_as_text(&mut channel, "/cinnabar.internal.v1.Enrol/Join").await.unwrap();
     assert_eq!(

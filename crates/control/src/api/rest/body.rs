@@ -70,13 +70,13 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
     let too_large = || {
         ApiError::new(ErrorKind::TooLarge, format!("the body is larger than {bytes_max} bytes: send a smaller request"))
     };
-    let announced = HttpBody::size_hint(&*body).lower();
-    if announced > bytes_max as u64 {
+    if HttpBody::size_hint(&*body).lower() > bytes_max as u64 {
         return Err(too_large());
     }
 
-    // Reserve the whole announced size up front. A buffer that grows would leave copies of a secret in freed memory.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(usize::try_from(announced).unwrap_or_default()));
+    // Reserving the announced size would let a caller cause work with bytes that it never sends. The allocator wipes
+    // what the buffer leaves behind as it grows.
+    let mut bytes = Zeroizing::new(Vec::new());
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| {
             ApiError::new(

@@ -5,12 +5,16 @@ use std::time::Duration;
 use feed::ReplicaReader;
 use runtime::listen::Peer;
 use state::Signed;
-use tonic::{Request, Response, Status, Streaming, async_trait};
+use tonic::{
+    Request, Response, Status, Streaming, async_trait,
+    service::{Interceptor, interceptor::InterceptedService},
+};
 use wire::{
-    ErrorKind,
+    ErrorKind, FEED_MESSAGE_BYTES_MAX,
     internal::{
         Compared, FormerAddresses, Replaced, Replacement, Replacements, ReplicaSaved, SignedPosition, SubscribeDown,
-        history_server::History, succession_server::Succession,
+        history_server::{History, HistoryServer},
+        succession_server::Succession,
     },
 };
 
@@ -23,6 +27,18 @@ use crate::{
 
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Rejects callers that are not nodes before reading the body, which can be large. Unary methods check again,
+/// because a node may be revoked while it sends its message.
+pub(crate) fn build_server(
+    services: Services,
+) -> InterceptedService<HistoryServer<Services>, impl Interceptor + Clone> {
+    let server = HistoryServer::new(services.clone()).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX);
+    InterceptedService::new(server, move |request: Request<()>| {
+        require_node(&services.0, request.extensions().get())?;
+        Ok(request)
+    })
+}
+
 #[async_trait]
 impl History for Services {
     async fn compare(&self, request: Request<SignedPosition>) -> Result<Response<Compared>, Status> {
@@ -34,7 +50,6 @@ impl History for Services {
 
     async fn send_replica(&self, request: Request<Streaming<SubscribeDown>>) -> Result<Response<ReplicaSaved>, Status> {
         let core = &self.0;
-        require_node(core, request.extensions().get())?;
         let mut messages = request.into_inner();
 
         let mut reader =

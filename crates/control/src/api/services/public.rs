@@ -8,11 +8,12 @@ use std::{
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use futures::{FutureExt, future::Either, stream::BoxStream};
+use http_body_util::Full;
 use tokio_stream::Once;
 use tonic::{Extensions, Request, Response, Status, server::Grpc};
 use wire::rpc::ByteCodec;
 
-use super::{Labels, take_call};
+use super::{Labels, message, take_call};
 use crate::{
     api::{
         operation::{AnyOperation, EncodedReply},
@@ -60,6 +61,12 @@ impl Service {
     async fn serve(self: Arc<Self>, request: http::Request<Body>) -> http::Response<tonic::body::Body> {
         let method = request.uri().path().strip_prefix(&self.prefix).unwrap_or_default();
         let Some(&operation) = self.methods.get(method) else { return Status::unimplemented("").into_http() };
+
+        let (head, body) = request.into_parts();
+        let request = match message::receive_first(body, self.bytes_max).await {
+            Ok(message) => http::Request::from_parts(head, Full::new(message)),
+            Err(status) => return status.into_http(),
+        };
 
         // On the wire, a unary reply is a stream of one message.
         let run = tower::service_fn(|request| run_operation(&self.core, operation, request));
