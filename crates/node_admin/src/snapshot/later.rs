@@ -101,7 +101,9 @@ impl LaterHistory {
         }
 
         // An export may only repeat the history that followed an earlier restore.
+        let had_entries = !self.diverged.is_empty();
         self.diverged.retain(|key, _| !self.done.contains_key(key));
+        self.divergence.take_if(|_| had_entries && self.diverged.is_empty());
         Ok(())
     }
 

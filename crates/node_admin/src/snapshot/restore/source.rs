@@ -100,16 +100,18 @@ impl Source {
 
         let mut log = OwnLog::new(salvaged.state.audit_head().map_err(failed)?);
         if !arguments.audit.is_empty() {
+            let mut last = 0;
             let read = open_audit_log(dir).and_then(|stored| {
                 visit_audit_entries(&salvaged, &stored, 1..u64::MAX, |entry, _| {
                     log.add(entry);
+                    last = entry.sequence;
                     Ok(())
                 })
             });
             // An unreadable log must not prevent the recovery. The Raft log has the entries since its last snapshot.
             if let Err(error) = read {
                 out.warn(&format!("cannot read the node's audit log: {error}"));
-                salvaged.audit.iter().for_each(|entry| log.add(entry));
+                salvaged.audit.iter().filter(|entry| entry.sequence > last).for_each(|entry| log.add(entry));
             }
         }
 
