@@ -27,6 +27,12 @@ pub(crate) const UPLOADS_MAX: usize = 4;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_UPLOAD: &str = "/cinnabar.v1.Workers/Upload";
 
+/// How many bytes to reserve for a body, beyond those that it has `received`. The allocator wipes all that is reserved,
+/// so the `announced` size counts only after a sixteenth of it has arrived.
+pub(super) const fn count_bytes_to_reserve(received: usize, announced: usize) -> usize {
+    if received < announced / 16 { 0 } else { announced.saturating_sub(received) }
+}
+
 /// Waits for a permit to read a large body. Hold the permit for as long as the body is in memory.
 pub(crate) async fn acquire_upload_permit(core: &Core) -> Result<OwnedSemaphorePermit, ApiError> {
     let permit = timeout(&*core.clock, PERMIT_TIMEOUT, core.uploads.clone().acquire_owned()).await.and_then(Result::ok);

@@ -10,6 +10,9 @@ use tower::ServiceExt;
 
 use super::rpcs::rpcs;
 
+/// A request has only a host, and the name of a file or a symbol.
+const REQUEST_BYTES_MAX: usize = 4096;
+
 /// Lists the services that an operator can call on a control node.
 pub(super) fn list_services() -> Vec<String> {
     let own: BTreeSet<_> = rpcs().filter_map(|(rpc, _)| rpc.split('.').next()).collect();
@@ -46,7 +49,9 @@ fn build_services() -> Result<Router, BoxError> {
             .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
     };
-    Ok(Routes::new(configure().build_v1()?).add_service(configure().build_v1alpha()?).into_axum_router())
+    let v1 = configure().build_v1()?.max_decoding_message_size(REQUEST_BYTES_MAX);
+    let v1alpha = configure().build_v1alpha()?.max_decoding_message_size(REQUEST_BYTES_MAX);
+    Ok(Routes::new(v1).add_service(v1alpha).into_axum_router())
 }
 
 #[cfg(test)]

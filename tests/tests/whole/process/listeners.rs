@@ -3,6 +3,7 @@
 
 use std::{fs, time::Duration};
 
+use http_body_util::BodyExt;
 use runtime::{RealClock, config::TlsFiles, test_pki::TestPki, tls::PeerCertificate};
 use seams::Clock;
 use tests::process::{Cluster, raw};
@@ -163,6 +164,22 @@ async fn history_rejects_a_caller_without_a_certificate_before_its_message() {
         let path = format!("/cinnabar.internal.v1.History/{method}");
         let response = raw::send_partial(&mut channel, &path, None, vec![0, 0, 0x7f, 0, 0]).await.unwrap();
         assert_eq!(response.headers().get("grpc-status").unwrap(), "16", "{method}: {response:?}");
+    }
+}
+
+#[tokio::test]
+async fn reflection_reads_only_small_requests() {
+    let cluster = start_control_node().await;
+    let token = cluster.operator_token();
+    let mut channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), None);
+    for version in ["v1", "v1alpha"] {
+        for (host_bytes, has_reply) in [(255, true), (8192, false)] {
+            let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+            let list_services = [raw::field(1, &vec![b'a'; host_bytes]), raw::field(7, b"")].concat();
+            let response = raw::send_partial(&mut channel, &path, Some(&token), raw::framed(&list_services)).await;
+            let first = response.unwrap().into_body().frame().await;
+            assert_eq!(first.is_some_and(|frame| frame.is_ok_and(|frame| frame.is_data())), has_reply, "{version}");
+        }
     }
 }
 

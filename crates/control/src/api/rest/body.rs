@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use wire::ErrorKind;
 use zeroize::Zeroizing;
 
-use crate::{core::Core, error::ApiError};
+use crate::{api::large::count_bytes_to_reserve, core::Core, error::ApiError};
 
 /// The timeout for receiving a body. A client on a slow link can send smaller requests.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,12 +70,12 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
     let too_large = || {
         ApiError::new(ErrorKind::TooLarge, format!("the body is larger than {bytes_max} bytes: send a smaller request"))
     };
-    if HttpBody::size_hint(&*body).lower() > bytes_max as u64 {
+    let announced = usize::try_from(HttpBody::size_hint(&*body).lower()).unwrap_or(usize::MAX);
+    if announced > bytes_max {
         return Err(too_large());
     }
 
-    // Reserving the announced size would let a caller cause work with bytes that it never sends. The allocator wipes
-    // what the buffer leaves behind as it grows.
+    // The allocator wipes what the buffer leaves behind as it grows.
     let mut bytes = Zeroizing::new(Vec::new());
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| {
@@ -89,6 +89,8 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
         if bytes.len() + data.len() > bytes_max {
             return Err(too_large());
         }
+        let additional = data.len() + count_bytes_to_reserve(bytes.len() + data.len(), announced);
+        bytes.reserve(additional);
         bytes.extend_from_slice(&data);
     }
 

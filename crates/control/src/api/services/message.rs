@@ -8,6 +8,8 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use tonic::Status;
 
+use crate::api::large::count_bytes_to_reserve;
+
 /// A compression flag and a length precede each message.
 const PREFIX_BYTES: usize = 5;
 
@@ -17,10 +19,12 @@ pub(super) async fn receive_first(mut body: Body, bytes_max: usize) -> Result<By
     let mut received = Bytes::new();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.map_err(|error| Status::from_error(error.into()))?.into_data() else { continue };
+        let end = read_length(&received).map(|length| PREFIX_BYTES + length);
         if received.is_empty() {
             received = data;
-        } else if read_length(&received).is_none_or(|length| received.len() < PREFIX_BYTES + length) {
+        } else if end.is_none_or(|end| received.len() < end) {
             let mut growing = BytesMut::from(received);
+            growing.reserve(count_bytes_to_reserve(growing.len(), end.unwrap_or_default()));
             growing.extend_from_slice(&data);
             received = growing.freeze();
         }
