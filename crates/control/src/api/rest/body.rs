@@ -203,3 +203,59 @@ pub(super) fn ids(bytes: &[u8]) -> Result<Ids, ApiError> {
     };
     Ok(Ids { ids: list.into_iter().map(into_id).collect() })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        convert::Infallible,
+        pin::Pin,
+        task::{Context, Poll},
+    };
+
+    use bytes::Bytes;
+    use futures::FutureExt;
+    use hyper::body::{Frame, SizeHint};
+
+    use super::*;
+
+    const FRAME_BYTES: usize = 1000;
+    const ANNOUNCED_BYTES: usize = 1600 * FRAME_BYTES;
+
+    /// Announces `ANNOUNCED_BYTES`, however many frames it sends.
+    struct AnnouncingBody {
+        frames_left: usize,
+    }
+
+    impl HttpBody for AnnouncingBody {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+            let Some(frames_left) = self.frames_left.checked_sub(1) else { return Poll::Ready(None) };
+            self.frames_left = frames_left;
+            Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(&[7; FRAME_BYTES])))))
+        }
+
+        fn size_hint(&self) -> SizeHint {
+            SizeHint::with_exact(ANNOUNCED_BYTES as u64)
+        }
+    }
+
+    /// Returns the capacity of the buffer that has received `frames`.
+    fn measure_buffer(frames: usize) -> usize {
+        let mut body = Body::new(AnnouncingBody { frames_left: frames });
+        let bytes = collect_body(&mut body, ANNOUNCED_BYTES).now_or_never().unwrap().unwrap();
+        assert_eq!(*bytes, vec![7; frames * FRAME_BYTES]);
+        bytes.capacity()
+    }
+
+    #[test]
+    fn announced_size_is_reserved_only_after_a_sixteenth_has_arrived() {
+        for frames in [0, 1, 99] {
+            assert!(measure_buffer(frames) <= 2 * frames * FRAME_BYTES, "{frames} frames");
+        }
+        for frames in [100, 1600] {
+            assert_eq!(measure_buffer(frames), ANNOUNCED_BYTES, "{frames} frames");
+        }
+    }
+}
