@@ -212,14 +212,17 @@ mod tests {
 
             let after = apply(contents, number, items);
             let fate = choose(6);
+            let (is_request_lost, is_reply_lost) = (fate == 0, fate == 1);
             let outcome = match after {
-                _ if fate < 2 => Outcome::Unknown,
+                _ if is_request_lost || is_reply_lost => Outcome::Unknown,
                 Some(after) => Outcome::Applied {
                     created: std::array::from_fn(|name| contents[name].is_none() && after[name].is_some()),
                 },
                 None => Outcome::Rejected,
             };
-            contents = after.filter(|_| fate != 0).unwrap_or(contents);
+            if !is_request_lost {
+                contents = after.unwrap_or(contents);
+            }
             Op::Write { number, items, outcome }
         };
 
