@@ -212,7 +212,8 @@ mod tests {
 
             let after = apply(contents, number, items);
             let fate = choose(6);
-            let (is_request_lost, is_reply_lost) = (fate == 0, fate == 1);
+            let is_request_lost = fate == 0;
+            let is_reply_lost = fate == 1;
             let outcome = match after {
                 _ if is_request_lost || is_reply_lost => Outcome::Unknown,
                 Some(after) => Outcome::Applied {
