@@ -5,8 +5,8 @@ const globals = require("globals");
 module.exports = [
     js.configs.recommended,
     { rules: { eqeqeq: "error", "no-var": "error", "prefer-const": "error", "no-eval": "error" } },
-    { files: ["crates/dashboard/**"], languageOptions: { globals: globals.browser } },
-    { files: ["crates/workers/**"], languageOptions: { globals: globals.serviceworker } },
+    { files: ["crates/control_plane/dashboard/**"], languageOptions: { globals: globals.browser } },
+    { files: ["crates/edge/workers/**"], languageOptions: { globals: globals.serviceworker } },
     { files: ["tests/**", "docs/examples/**"], languageOptions: { globals: globals.node } },
     // These programs hand functions to the page, which run there.
     { files: ["tests/browser/**"], languageOptions: { globals: globals.browser } },

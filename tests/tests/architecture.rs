@@ -244,8 +244,7 @@ fn crates_follow_workspace_layout_and_settings() {
 
     for package in members() {
         let dir = package.manifest_path.parent().expect("a manifest has a parent directory").as_std_path();
-        let parent = if package.name == "tests" { "" } else { "crates" };
-        assert_eq!(dir, root().join(parent).join(package.name.as_str()));
+        assert!(dir.ends_with(package.name.as_str()), "{} is in {}", package.name, dir.display());
 
         let crate_manifest = fs::read_to_string(&package.manifest_path).expect("a manifest can be read");
         assert!(
@@ -335,7 +334,7 @@ fn tests_reuse_the_libraries_of_the_product() {
 
     let changed: BTreeSet<_> =
         product.iter().filter(|package| !tested.contains(package)).map(|package| &package.name).collect();
-    assert!(changed.is_empty(), "enable the tests' features of {changed:?} in crates/cinnabar/Cargo.toml");
+    assert!(changed.is_empty(), "enable the tests' features of {changed:?} in crates/binary/cinnabar/Cargo.toml");
 }
 
 #[test]

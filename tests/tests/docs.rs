@@ -45,8 +45,9 @@ fn check_generated(path: &str, content: &str) {
 
 /// The production code of all crates except the simulation. Each file is truncated where its tests begin.
 fn sources() -> Vec<(PathBuf, String)> {
-    let mut dirs: Vec<PathBuf> =
-        fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path().join("src")).collect();
+    let list = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let groups = list(root().join("crates")).filter(|path| path.is_dir());
+    let mut dirs: Vec<PathBuf> = groups.flat_map(list).map(|dir| dir.join("src")).collect();
     dirs.retain(|dir| !dir.ends_with("simulation/src"));
 
     let mut files = Vec::new();

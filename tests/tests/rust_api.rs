@@ -59,11 +59,11 @@ struct Api {
 impl Api {
     fn read(commit: Option<String>) -> Self {
         let mut api = Self { commit, ..Self::default() };
-        for name in ["client", "types", "wire"] {
+        for (group, name) in [("clients", "client"), ("core", "types"), ("core", "wire")] {
             api.current_crate = name;
             api.private_types.clear();
 
-            let dir = format!("crates/{name}/src");
+            let dir = format!("crates/{group}/{name}/src");
             let tokens = api.read_file(&format!("{dir}/lib.rs"));
             api.add_module(&tokens, &dir, Some(name));
         }

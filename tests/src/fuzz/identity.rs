@@ -80,7 +80,7 @@ fn material() -> &'static Material {
             request: key.request(&["edge-1.example".to_owned(), "10.0.0.7".to_owned()]).expect("a request"),
             files: vec![
                 [&[0][..], &peers].concat(),
-                [&[1][..], include_bytes!("../../../crates/keeper/tests/fixtures/keys_1.locked")].concat(),
+                [&[1][..], include_bytes!("../../../crates/core/keeper/tests/fixtures/keys_1.locked")].concat(),
             ],
         }
     })

@@ -46,15 +46,15 @@ pub(super) fn history() -> &'static History {
 
         let mut seen = BTreeSet::new();
         for log in [
-            &include_bytes!("../../../crates/state/tests/fixtures/level-1.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-2.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-3.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-4.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-8-issuers.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-8-rollouts.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-8-workers.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-10-rotator.log")[..],
-            &include_bytes!("../../../crates/state/tests/fixtures/level-11-cluster.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-1.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-2.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-3.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-4.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-8-issuers.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-8-rollouts.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-8-workers.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-10-rotator.log")[..],
+            &include_bytes!("../../../crates/core/state/tests/fixtures/level-11-cluster.log")[..],
         ] {
             history.replay(log, &mut seen);
         }

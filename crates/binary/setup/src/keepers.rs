@@ -1,0 +1,193 @@
+//! `--keeper KIND,KEY=VALUE,…`: the `[[keeper]]` section, the files that it names, and the unit's access to them.
+
+use std::{
+    collections::BTreeMap,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use cli_core::{
+    Failure, misused,
+    system::{SERVICE_USER, SHARED_DIRECTORY, run_tool},
+};
+use keeper::ENCRYPTED_CREDENTIAL;
+use runtime::{OsEntropy, config::KeeperConfig};
+use seams::Entropy;
+use toml::{Table, Value};
+
+use crate::machine::{Machine, write_public};
+
+/// Each kind with its required keys. Keys in upper case are passed on as environment variables.
+const KINDS: [(&str, &[&str]); 7] = [
+    ("tpm", &[]),
+    ("systemd", &[]),
+    ("pkcs11", &["module", "token", "key", "pin-file"]),
+    ("vault", &["url", "key", "token-file"]),
+    ("aws-kms", &["key"]),
+    ("file", &["path"]),
+    ("command", &["path"]),
+];
+/// The keeper scripts by name. They are embedded so that `--dir` works without the installed package.
+const SCRIPTS: [(&str, &str); 3] = [
+    ("tpm", include_str!("../../../../deploy/keepers/tpm")),
+    ("transit", include_str!("../../../../deploy/keepers/transit")),
+    ("aws-kms", include_str!("../../../../deploy/keepers/aws-kms")),
+];
+/// The shell command that creates a random key as a TPM-encrypted systemd credential. `deploy/keepers/credential.conf`
+/// explains the choice of PCR.
+const GENERATE_CREDENTIAL: &str =
+    "head -c 32 /dev/urandom | systemd-creds encrypt --with-key=tpm2 --tpm2-pcrs=22 --name=keeper - $0 && sync -f $0";
+
+pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Result<Table, Failure> {
+    let mut parts = text.split(',');
+    let kind = parts.next();
+    let names = KINDS.map(|(name, _)| name).join(", ");
+    let (name, required) = KINDS
+        .into_iter()
+        .find(|(name, _)| Some(*name) == kind)
+        .ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}")))?;
+
+    let usage = || {
+        Failure::usage(format!(
+            "write `--keeper {name}{}`",
+            required.iter().map(|key| format!(",{key}=…")).collect::<String>()
+        ))
+    };
+    let pairs = parts.map(|part| part.split_once('=').ok_or_else(usage)).collect::<Result<Vec<_>, _>>()?;
+    let (env, keys): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        pairs.into_iter().partition(|(key, _)| key.starts_with(char::is_uppercase));
+    if keys.len() != required.len() || required.iter().any(|key| !keys.contains_key(key)) {
+        return Err(usage());
+    }
+
+    let path = |key: &str| resolve_path(machine, keys[key]);
+    let command = |words: &[&str]| ("command", vec![("command", Value::from(words.to_vec()))]);
+    let (kind, mut settings) = match name {
+        "tpm" => command(&[&locate_script(machine, "tpm")]),
+        "aws-kms" => command(&[&locate_script(machine, "aws-kms"), keys["key"]]),
+        "vault" => command(&[&locate_script(machine, "transit"), keys["url"], keys["key"], &path("token-file")?]),
+        "command" => command(&[&path("path")?]),
+        "file" => ("file", vec![("path", path("path")?.into())]),
+        "systemd" if machine.has_systemd() => {
+            ("file", vec![("path", format!("/run/credentials/cinnabar-{role}.service/keeper").into())])
+        }
+        "systemd" => return Err(Failure::usage("`--keeper systemd` cannot be used with --dir")),
+        _ => (
+            "pkcs11",
+            vec![
+                ("module", path("module")?.into()),
+                ("token", keys["token"].into()),
+                ("key", keys["key"].into()),
+                ("pin_file", path("pin-file")?.into()),
+            ],
+        ),
+    };
+
+    settings.extend([("name", name.into()), ("kind", kind.into())]);
+    if !env.is_empty() {
+        settings.push(("env", env.into()));
+    }
+    Ok(settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
+}
+
+fn resolve_path(machine: &Machine<'_>, text: &str) -> Result<String, Failure> {
+    let path = std::path::absolute(text).map_err(misused)?;
+    if !machine.has_systemd() {
+        return Ok(path.display().to_string());
+    }
+
+    // The service must be able to reach the file.
+    if let Some(parent) = path.ancestors().skip(1).find(|parent| parent.exists()).map(Path::to_string_lossy) {
+        let inaccessible = |_| Failure::usage(format!("--keeper: the user {SERVICE_USER} cannot enter {parent}"));
+        run_tool("runuser", &["--user", SERVICE_USER, "--", "test", "-x", &parent]).map_err(inaccessible)?;
+    }
+
+    match ["/home", "/root", "/tmp", "/var/tmp", "/run/user"].into_iter().find(|hidden| path.starts_with(hidden)) {
+        Some(hidden) => {
+            Err(Failure::usage(format!("--keeper: the node's sandbox hides {hidden}, so move the file elsewhere")))
+        }
+        None => Ok(path.display().to_string()),
+    }
+}
+
+fn locate_script(machine: &Machine<'_>, name: &str) -> String {
+    if machine.has_systemd() {
+        format!("{SHARED_DIRECTORY}/keepers/{name}")
+    } else {
+        machine.locate(&format!("keepers/{name}"))
+    }
+}
+
+fn runs_script(machine: &Machine<'_>, keeper: &KeeperConfig, name: &str) -> bool {
+    keeper.command.first() == Some(&locate_script(machine, name))
+}
+
+/// Creates missing scripts and keys. Call it only for a node that has no identity yet.
+pub(crate) fn prepare(machine: &Machine<'_>, keepers: &[KeeperConfig]) -> Result<(), Failure> {
+    for keeper in keepers {
+        for (name, script) in SCRIPTS {
+            if runs_script(machine, keeper, name) && !Path::new(&keeper.command[0]).exists() {
+                write_public(&keeper.command[0], script, 0o755)?;
+            }
+        }
+
+        if keeper.name == "systemd" && machine.has_systemd() {
+            if !Path::new(ENCRYPTED_CREDENTIAL).exists() {
+                run_tool("sh", &["-c", GENERATE_CREDENTIAL, ENCRYPTED_CREDENTIAL])?;
+            }
+        } else if let Some(path) = keeper.path.as_ref().filter(|path| !path.exists()) {
+            machine.install_private(
+                &path.to_string_lossy(),
+                types::to_hex(&[OsEntropy.id(), OsEntropy.id()].concat()).as_bytes(),
+            )?;
+            machine.out.warn(&format!(
+                "generated {}: it must survive a reboot, and must not be on the data disk",
+                path.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Gives a unit the devices and files that its keepers need.
+pub(crate) fn grant_access(machine: &Machine<'_>, role: &str, keepers: &[KeeperConfig]) -> Result<(), Failure> {
+    if !machine.has_systemd() {
+        return Ok(());
+    }
+
+    let install_drop_in = |name: &str, text: &str| {
+        let path = format!("/etc/systemd/system/cinnabar-{role}.service.d/{name}");
+        if Path::new(&path).exists() { Ok(()) } else { write_public(&path, text, 0o644) }
+    };
+
+    for keeper in keepers {
+        let token =
+            if runs_script(machine, keeper, "transit") { keeper.command.last().map(PathBuf::from) } else { None };
+        if runs_script(machine, keeper, "tpm") {
+            install_drop_in("tpm.conf", include_str!("../../../../deploy/keepers/tpm.conf"))?;
+            // Reapply the udev rules, because a TPM that was present before they were installed still belongs to root.
+            run_tool("udevadm", &["trigger", "--settle", "--subsystem-match=tpmrm"])?;
+            run_tool("gpasswd", &["--add", SERVICE_USER, "tss"])?;
+        } else if keeper.name == "systemd" {
+            install_drop_in("credential.conf", include_str!("../../../../deploy/keepers/credential.conf"))?;
+        } else if let Some(file) = keeper.pin_file.as_ref().or(keeper.path.as_ref()).or(token.as_ref())
+            && file.metadata().is_ok_and(|found| found.uid() == 0)
+            && rustix::fs::access(file, rustix::fs::Access::WRITE_OK).is_ok()
+        {
+            run_tool("chown", &[SERVICE_USER, &file.to_string_lossy()])?;
+            machine.out.say(&format!("{} now belongs to the user {SERVICE_USER}", file.display()));
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn describe(keepers: &[KeeperConfig]) -> String {
+    if keepers.is_empty() {
+        "none".to_owned()
+    } else {
+        keepers.iter().map(|keeper| keeper.name.as_str()).collect::<Vec<_>>().join(", ")
+    }
+}
+
+pub(crate) const WITHOUT_KEEPER: &str = "Without a keeper (auto-unseal), anyone who gets this machine's disk or an \
+     image of it can decrypt the secrets.\nTo add one, see docs/operations/auto-unseal.md.";
