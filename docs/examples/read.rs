@@ -3,7 +3,7 @@
 
 use std::{env, error::Error, fs, time::Duration};
 
-use client::{Client, ClientError, Config, Token, WatchAll, v1};
+use cinnabar_client::{Client, ClientError, Config, Token, WatchAll, v1};
 
 async fn apply_update(client: &Client, watch: &mut WatchAll, tags: &mut Vec<u64>) -> Result<(), ClientError> {
     let values = watch.next().await?;

@@ -3,7 +3,7 @@
 
 use std::{env, error::Error, fs, io, time::Duration};
 
-use client::{Client, Config, Retries, Tls, Token, v1};
+use cinnabar_client::{Client, Config, Retries, Tls, Token, v1};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {

@@ -405,7 +405,7 @@ impl Session {
 /// Logs each call on stderr for `-v`: the server, the request id, the outcome and the time that it took. It never logs
 /// messages, because they may hold values and tokens.
 fn trace_calls() -> Result<(), Failure> {
-    let config = LogConfig { format: LogFormat::Pretty, filter: "client=debug".to_owned() };
+    let config = LogConfig { format: LogFormat::Pretty, filter: "cinnabar_client=debug".to_owned() };
     telemetry::init_logging(&config).map_err(|error| Failure::failed(error.to_string()))
 }
 

@@ -8,7 +8,7 @@
 //! This reads the secret bound as `API_KEY` from the local edge, which identifies the caller by its uid:
 //!
 //! ```no_run
-//! use client::{Client, Config, v1};
+//! use cinnabar_client::{Client, Config, v1};
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {

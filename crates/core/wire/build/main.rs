@@ -14,7 +14,8 @@ use std::{error::Error, fs, io, path::PathBuf};
 
 include!("../src/carriers.rs");
 
-const PROTO: &str = "../../../proto";
+/// A link to the workspace's `proto`, which `cargo package` follows.
+const PROTO: &str = "proto";
 const FILES: &[&str] = &[
     "cinnabar/v1/error.proto",
     "cinnabar/v1/common.proto",

@@ -284,8 +284,8 @@ mod tests {
 
     #[test]
     fn advice_uses_only_known_reasons_and_arguments() {
-        let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/reasons.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/reasons.md"))
+            .unwrap();
 
         for (reasons, advice) in ADVICE {
             for reason in *reasons {
