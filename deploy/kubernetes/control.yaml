@@ -230,7 +230,7 @@ spec:
             name: keeper
           - mountPath: /operator
             name: operator
-          args: [control, --config, /var/lib/cinnabar/control.toml]
+          args: [server, control, --config, /var/lib/cinnabar/control.toml]
           ports:
             - name: grpc
               containerPort: 7400

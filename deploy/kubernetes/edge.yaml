@@ -207,7 +207,7 @@ spec:
             name: pin
           - mountPath: /run/cinnabar
             name: run
-          args: [edge, --config, /var/lib/cinnabar/edge.toml]
+          args: [server, edge, --config, /var/lib/cinnabar/edge.toml]
           ports:
             - name: https
               containerPort: 7500

@@ -94,14 +94,14 @@ start_gateway() {
             printf %s "$1" | cinnabar secret create "default/main_${upstream}_default" --scope ai_gateway
         done
         cinnabar consumer create gateway/main
-        cinnabar bind gateway/main --store default
+        cinnabar consumer bind gateway/main --store default
         cinnabar consumer create container/shop
         token=$(cinnabar consumer token create container/shop --wait | grep -o 'cbc_.*')
     } >>init.log 2>&1 </dev/null
     account=$(cinnabar account show | awk '$1 == "id" { print $2 }')
     listen=127.0.0.1:$(free_port) health=127.0.0.1:$(free_port)
     { printf '%s = "%s"\n' account "$account" listen "$listen" health "$health" && cat; } >gateway.toml
-    start gateway "$binary" gateway run --config gateway.toml --edge dev/edge-1.sock
+    start gateway "$binary" server gateway --config gateway.toml --edge dev/edge-1.sock
     await curl --silent --fail "http://$health/readyz"
     gateway=http://$listen/v1/$account/main
 }

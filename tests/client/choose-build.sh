@@ -12,8 +12,7 @@ choose_build() {
 
     case "$* " in
         "control "* | "edge "* | "dev "* | "init "* | "join "* | "cluster init "* | "gateway "* | "token recover "*) build=full ;;
-        "audit verify "* | "snapshot verify "* | "snapshot restore "* | *" --from-data "* | "config "*"--role "[ce]*) build=full ;;
-        "backup verify "* | "backup restore "*) build=full ;;
+        "audit verify "* | "backup verify "* | "backup restore "* | *" --from-data "* | "config "*"--role "[ce]*) build=full ;;
         *) build=client ;;
     esac
 }

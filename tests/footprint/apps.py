@@ -100,7 +100,7 @@ class Company(Fleet):
         self.start_control()
         self.dashboard = self.leader.settings["dashboard"]["listen"]
 
-        self.run("quota", "set", "--secrets", str(2 * apps * SECRETS), "--stores", str(2 * apps), "--bytes", "400MiB")
+        self.run("account", "quota", "set", "--secrets", str(2 * apps * SECRETS), "--stores", str(2 * apps), "--bytes", "400MiB")
         sections = "".join(map(describe_app, range(apps)))
         (self.folder / "apps.toml").write_text(f'account = "default"\nowns = ["*"]\n[stores.shared]\n{sections}[end]\n')
         (self.folder / "one.toml").write_text('account = "default"\nowns = ["other"]\n[apps.other]\n[end]\n')

@@ -65,13 +65,14 @@ class Cluster:
         wait_until("the cluster", lambda: "Your turn" in (self.folder / "dev.log").read_text())
         stop(dev)
 
-        self.control = self.start("control", "--config", "dev/control.toml")
+        self.control = self.start("server", "control", "--config", "dev/control.toml")
         self.wait_until_ready("control")
         self.start_edge()
-        self.run("quota", "set", "--secrets", "200000", "--stores", "100")
+        self.run("account", "quota", "set", "--secrets", "200000", "--stores", "100")
 
     def start(self, *arguments: str) -> Process:
-        with (self.folder / f"{arguments[0]}.log").open("ab") as log:
+        name = arguments[1] if arguments[0] == "server" else arguments[0]
+        with (self.folder / f"{name}.log").open("ab") as log:
             command = [self.binary, *arguments]
             process = subprocess.Popen(command, cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.processes.append(process)
@@ -99,7 +100,7 @@ class Cluster:
         wait_until(node, is_ready)
 
     def start_edge(self) -> None:
-        self.edge = self.start("edge", "--config", "dev/edge-1.toml")
+        self.edge = self.start("server", "edge", "--config", "dev/edge-1.toml")
         self.wait_until_ready("edge-1")
 
     def restart_edge(self) -> None:
@@ -119,7 +120,7 @@ class Cluster:
     def create_reader(self, store: str) -> str:
         """Creates the consumer `worker/STORE`, binds it to the store, and returns its token."""
         self.run("consumer", "create", f"worker/{store}")
-        self.run("bind", f"worker/{store}", "--store", store)
+        self.run("consumer", "bind", f"worker/{store}", "--store", store)
         created = self.run("consumer", "token", "create", f"worker/{store}", "--wait", "--timeout", "5m", "--format", "json")
         return str(json.loads(created)["token"])
 

@@ -55,7 +55,8 @@ class Node:
     def launch(self) -> None:
         role = "control" if self.config.stem == "control" else "edge"
         with self.config.with_suffix(".log").open("ab") as log:
-            self.process: Process = subprocess.Popen([self.binary, role, "--config", str(self.config)], stdout=log, stderr=log)
+            command = [self.binary, "server", role, "--config", str(self.config)]
+        self.process: Process = subprocess.Popen(command, stdout=log, stderr=log)
         self.fleet.processes.append(self.process)
 
     def start(self) -> None:
@@ -104,8 +105,8 @@ class Fleet(Cluster):
         config.write_text(config.read_text().split("[snapshots]")[0])
         self.start_control()
 
-        self.run("quota", "set", "--cluster-bytes", "2GiB")
-        self.run("quota", "set", "--secrets", str(apps * APP_SECRETS), "--stores", str(apps), "--bytes", "2GiB")
+        self.run("account", "quota", "set", "--cluster-bytes", "2GiB")
+        self.run("account", "quota", "set", "--secrets", str(apps * APP_SECRETS), "--stores", str(apps), "--bytes", "2GiB")
         sections = "".join(f"[apps.app-{app}]\n" for app in range(apps))
         (self.folder / "apps.toml").write_text(f'account = "default"\nowns = ["*"]\n{sections}[end]\n')
         self.run("apply", "-f", "apps.toml")
@@ -118,7 +119,7 @@ class Fleet(Cluster):
             for first in range(0, apps, 500):
                 for created in self.send([("POST", f"/{store}/secrets", secrets) for store in stores[first : first + 500]], 4):
                     paths.writelines(f"/{secret['store_id']}/secrets/{secret['id']}\n" for secret in created)
-        self.run("bind", "app-0", "ONLY=app-0/KEY_0")
+        self.run("consumer", "bind", "app-0", "ONLY=app-0/KEY_0")
         stop(self.leader.process)
 
     def start_control(self) -> None:

@@ -207,7 +207,7 @@ joining() {
     install_package
     step "a cluster without root or systemd"
     sudo -u shop cinnabar -q init --advertise 10.0.0.11:8400 --dir first --name first
-    systemd-run --quiet --uid shop cinnabar control --config "$PWD/first/control.toml"
+    systemd-run --quiet --uid shop cinnabar server control --config "$PWD/first/control.toml"
     sudo -u shop cinnabar -q app create shop --from .env
 
     step "a control node joins with an HSM"
@@ -220,7 +220,7 @@ joining() {
     echo 1234 | install -m 0600 /dev/stdin /etc/cinnabar/hsm.pin
     sudo -u shop cinnabar -q node token create control --out control.token
     cinnabar join control.token --keeper "pkcs11,module=$module,token=cinnabar,key=root-1,pin-file=/etc/cinnabar/hsm.pin,SOFTHSM2_CONF=$SOFTHSM2_CONF"
-    sudo -u shop cinnabar cluster members | grep 'guest-control.* voter'
+    sudo -u shop cinnabar cluster status | grep 'guest-control.* voter'
 
     step "an edge joins with two keepers"
     sudo -u shop cinnabar -q node token create edge --out - | cinnabar join --keeper systemd --keeper tpm

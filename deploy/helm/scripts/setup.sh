@@ -49,13 +49,13 @@ create_keys() {
 
 form_voters() {
     local pod tokens=() voters=${#endpoints[@]} deadline=$((SECONDS + 3000))
-    for pod in $(query "[\"cinnabar-control-\\(range(1; $voters))\"] - [.members[].node] | join(\" \")" cluster members); do
+    for pod in $(query "[\"cinnabar-control-\\(range(1; $voters))\"] - [.members[].node] | join(\" \")" cluster status); do
         query .token node token create control --name "$pod" >"$pod"
         tokens+=("$pod")
     done
     api DELETE secrets/cinnabar-control-join 404 >/dev/null
     pack stringData "${tokens[@]}" | create secrets cinnabar-control-join
-    until [[ $(query 'select(.change_unfinished | not) | [.members[] | select(.role == "voter")] | length' cluster members) -ge $voters ]]; do
+    until [[ $(query 'select(.change_unfinished | not) | [.members[] | select(.role == "voter")] | length' cluster status) -ge $voters ]]; do
         echo "waiting for $voters voters"
         # The tokens expire after an hour, and the next start creates new ones.
         ((SECONDS < deadline))
@@ -70,7 +70,7 @@ admit_edges() {
         echo "the API server's --service-account-issuer must be an https:// URL, so that it publishes its keys" >&2
         return 1
     fi
-    # A backup from another Kubernetes cluster has that cluster's URL. Below feature level 10, this fails until it is raised.
+    # A backup from another Kubernetes cluster has that cluster's URL.
     [[ $(query '.[] | select(.name == "kubernetes") | .url' issuer list) == ?("$url") ]] || cinnabar -q issuer edit kubernetes --url "$url"
     cinnabar -q issuer create kubernetes --url "$url" --replace
     [[ $(query "any(.claims == [\"sub=system:serviceaccount:$namespace:cinnabar-edge\"])" issuer rule list kubernetes) == true ]] ||
@@ -89,7 +89,7 @@ set_up() {
     connect <operator.token
     [[ $(query length account list) != 0 ]] || cinnabar -q account create default
     [[ $(query 'map(.name) == ["default"]' account list) != true || $(query length store list) != 0 ]] ||
-        cinnabar -q quota set --secrets 10000 --stores 1000 >/dev/null
+        cinnabar -q account quota set --secrets 10000 --stores 1000 >/dev/null
     form_voters
     admit_edges
     pack data ca.pem | create configmaps cinnabar-ca

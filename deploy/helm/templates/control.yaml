@@ -182,7 +182,7 @@ spec:
       containers:
         - name: control
           {{- $container | nindent 10 }}
-          args: [control, --config, /var/lib/cinnabar/control.toml]
+          args: [server, control, --config, /var/lib/cinnabar/control.toml]
           ports:
             - name: grpc
               containerPort: 7400

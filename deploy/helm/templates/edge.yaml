@@ -165,7 +165,7 @@ spec:
       containers:
         - name: edge
           {{- include "cinnabar.containerSettings" (merge (dict "mounts" $mounts "context" $user) $component) | nindent 10 }}
-          args: [edge, --config, /var/lib/cinnabar/edge.toml]
+          args: [server, edge, --config, /var/lib/cinnabar/edge.toml]
           {{- if $values.ephemeral }}
           # The pod's data goes with it, so free the machine's name for the next pod.
           lifecycle:

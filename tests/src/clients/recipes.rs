@@ -261,11 +261,11 @@ impl<'a> Pipeline<'a> {
     /// Checks that a lookup returns the values of this round.
     async fn assert_written(&self, round: &str) {
         for binding in ["API_KEY", "FIRST"] {
-            self.operator.ok(&["bind", "worker/web", binding, "--wait"]).await;
+            self.operator.ok(&["consumer", "bind", "worker/web", binding, "--wait"]).await;
             let get_arguments = self.get_arguments.iter().map(String::as_str);
             let get: Vec<&str> = ["get", "worker/web", binding, "--raw"].into_iter().chain(get_arguments).collect();
             assert_eq!(self.operator.ok(&get).await.stdout, format!("{VALUE} {round}"), "{binding}");
-            self.operator.ok(&["unbind", "worker/web", binding]).await;
+            self.operator.ok(&["consumer", "unbind", "worker/web", binding]).await;
         }
     }
 

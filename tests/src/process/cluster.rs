@@ -166,7 +166,8 @@ impl Cluster {
     async fn start_server(&self, name: &str, file: &Path, health: SocketAddr) -> Server {
         let log = self.logs().join(format!("{name}.log"));
         let role = if name == "control" { "control" } else { "edge" };
-        let mut server = Server::start(name, &[role, "--config", &file.display().to_string()], &[], &log, Some(health));
+        let mut server =
+            Server::start(name, &["server", role, "--config", &file.display().to_string()], &[], &log, Some(health));
         server.until_ready().await;
         server
     }

@@ -442,7 +442,7 @@ impl Fleet {
             .or_else(|| self.namespaces.enter_command(name))
             .unwrap_or_default();
         let program = self.extra.release.clone().unwrap_or_else(super::binary);
-        let arguments = [node.role.as_str(), "--config", &file];
+        let arguments = ["server", node.role.as_str(), "--config", &file];
 
         let server = match &node.sockets {
             Some(sockets) => {

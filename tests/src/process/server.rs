@@ -72,7 +72,7 @@ impl Server {
         // Without `unsafe`, only stdio can be passed to a child. The shell moves the sockets to descriptors 3 and 4, as
         // systemd passes them.
         let script =
-            r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" edge --config "$1""#;
+            r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" server edge --config "$1""#;
 
         let mut command = clean_command(&["/bin/sh", "-c", script], environment);
         let process = Process::start(command.arg(program).arg(config), log, Some(sockets.map(Stdio::from)))

@@ -88,7 +88,7 @@ impl<F: Borrow<Fleet>> AppCluster<F> {
         fs::create_dir(&dir).unwrap();
 
         let cluster = Self { fleet, account: account.to_owned(), dir };
-        cluster.ok("quota set --stores 100 --secrets 1000").await;
+        cluster.ok("account quota set --stores 100 --secrets 1000").await;
         cluster
     }
 

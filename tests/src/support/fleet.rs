@@ -70,7 +70,7 @@ pub fn log(fleet: &Fleet, node: &str) -> String {
 
 /// The control node that an edge follows, if any.
 pub async fn upstream_of(fleet: &Fleet, edge: &str) -> Option<String> {
-    let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
+    let nodes = fleet.cli.ok(&["--format", "json", "status"]).await.json()["nodes"].take();
     let row = nodes.as_array().unwrap().iter().find(|row| row["node"] == edge).cloned();
     row.and_then(|row| row["connected_to"].as_str().map(str::to_owned))
 }

@@ -39,7 +39,7 @@ pub async fn check_secrets_of_running_services(count: usize) {
     let dir = TempDir::new().unwrap();
     let clock = WallClock::new(dir.path(), "all");
     let mut cluster = start_cluster(&clock).await;
-    cluster.ok(&format!("quota set --stores 1000 --secrets {}", 2 * count * VARIABLES)).await;
+    cluster.ok(&format!("account quota set --stores 1000 --secrets {}", 2 * count * VARIABLES)).await;
     cluster.create_store("idle", "KEY=one\n").await;
 
     let _services = start_services(&cluster, count).await;

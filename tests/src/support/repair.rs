@@ -76,7 +76,7 @@ pub async fn save_from_data(fleet: &Fleet, node: &str) -> String {
     fleet
         .cli
         .ok(&[
-            "snapshot",
+            "backup",
             "save",
             &backup,
             "--from-data",
@@ -93,7 +93,7 @@ async fn restore_in_place(fleet: &mut Fleet, node: &str, backup: &str) {
     let config = text(&fleet.config(node));
     fleet
         .cli
-        .ok(&["snapshot", "restore", backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .ok(&["backup", "restore", backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
         .await;
     fleet.start_node(node).await;
 }

@@ -83,7 +83,7 @@ async fn service_under_exec_survives_edge_outages() {
 
     // When a secret that `--only` names is unbound, the service must not be restarted without it.
     let cli = cluster.cli().await;
-    cli.ok(&["unbind", &format!("worker/{CONSUMER}"), "API_KEY"]).await;
+    cli.ok(&["consumer", "unbind", &format!("worker/{CONSUMER}"), "API_KEY"]).await;
     until("the service to keep the unbound value", || has_logged("cannot read API_KEY")).await;
     assert_eq!(seen(), both);
 
@@ -243,5 +243,5 @@ async fn usage_report_identifies_unused_secrets() {
     assert!(early.stderr.contains("has recorded reads only since"), "{early:?}");
 
     let consumer = format!("worker/{CONSUMER}");
-    assert!(cli.ok(&["unbind", &consumer, "DB"]).await.stderr.contains("last read on"));
+    assert!(cli.ok(&["consumer", "unbind", &consumer, "DB"]).await.stderr.contains("last read on"));
 }

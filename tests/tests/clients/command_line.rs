@@ -142,7 +142,7 @@ async fn check_empty_lists_and_unknown_ids(cli: &Cli) {
         &["consumer", "token", "list", "worker/alone"],
         &["secrets-store", "secret", "list", "empty"],
         &["audit", "list", "--principal", "nobody"],
-        &["binding", "list", "worker/alone"],
+        &["consumer", "bindings", "worker/alone"],
     ];
     for list in lists {
         let run = cli.ok(list).await;
@@ -178,7 +178,7 @@ async fn check_secret_lifecycle(cli: &Cli) {
     assert!(created.code == 0 && created.stdout.contains("2099-01-01T00:00:00Z"), "{created:?}");
     let past = cli.ok(&["secret", "edit", "default/A", "--expires", "2020-01-01"]).await;
     assert!(past.stderr.contains("in the past") && past.stdout.contains("(overdue)"), "{past:?}");
-    cli.ok(&["bind", "worker/web", "A", "--wait"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "A", "--wait"]).await;
     assert_eq!(cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout, VALUE);
 
     let edited = cli
@@ -234,7 +234,10 @@ async fn check_secret_lifecycle(cli: &Cli) {
     cli.ok(&["secret", "destroy", "default/A", "--yes"]).await;
     cli.expect(3, &["secret", "undelete", "default/A"]).await;
 
-    let quota = cli.ok(&["--format", "json", "quota", "set", "--undelete-window", "1h", "--tokens", "70"]).await.json();
+    let quota = cli
+        .ok(&["--format", "json", "account", "quota", "set", "--undelete-window", "1h", "--tokens", "70"])
+        .await
+        .json();
     assert_eq!(
         (quota["undelete_window_ms"].as_u64(), quota["tokens_max"].as_u64()),
         (Some(3_600_000), Some(70)),

@@ -112,7 +112,7 @@ async fn heavy_dashboard_works_behind_nginx() {
         proxy_address.port()
     );
     let fleet = Fleet::start_with(1, 1, FleetOptions { control, direct: true, ..Default::default() }).await;
-    fleet.cli.ok(&["quota", "set", "--secrets", "110"]).await;
+    fleet.cli.ok(&["account", "quota", "set", "--secrets", "110"]).await;
 
     // Start nginx with the configuration from the guide.
     let manual = &find_block(include_str!("../../../docs/guides/dashboard.md"), "nginx");

@@ -57,13 +57,13 @@ impl Fixture {
         }
 
         fleet.cli.ok(&["consumer", "create", "gateway/main"]).await;
-        fleet.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
+        fleet.cli.ok(&["consumer", "bind", "gateway/main", "--store", "default"]).await;
         let token = create_application(fleet, "container/shop").await;
 
         let file = fleet.dir().join("gateway.toml");
         let socket = fleet.socket("edge-1");
         fs::write(&file, config).unwrap();
-        let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
+        let arguments = ["server", "gateway", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
         let gateway = Server::start("gateway", &arguments, &[], &fleet.logs().join("gateway.log"), Some(health));
         until_http_ok(provider, "/headers").await;
         until_http_ok(health, "/readyz").await;

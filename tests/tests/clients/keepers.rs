@@ -91,10 +91,10 @@ async fn stolen_disk_reveals_no_private_keys() {
 
     // A keeper can decrypt a backup.
     let backup = text(&fleet.dir().join("all.cbsnap"));
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
     let verified = fleet
         .cli
-        .ok(&["--format", "json", "snapshot", "verify", &backup, "--config", &text(&fleet.config("control-2"))])
+        .ok(&["--format", "json", "backup", "verify", &backup, "--config", &text(&fleet.config("control-2"))])
         .await;
     assert_eq!(verified.json()["contents"]["key_epochs_opened"], 1);
 
@@ -150,12 +150,17 @@ async fn stolen_disk_reveals_no_private_keys() {
     let config = text(&fleet.config("control-2"));
     let health = config_value(&fleet, "control-2", "health").parse().unwrap();
     assert!(
-        fleet.cli.expect(1, &["keeper", "test", "--config", &config]).await.stderr.contains("next startup would block")
+        fleet
+            .cli
+            .expect(1, &["server", "keeper", "test", "--config", &config])
+            .await
+            .stderr
+            .contains("next startup would block")
     );
 
     hsms[1].create_key("root-2", "--sensitive");
     set_keepers(&fleet, "control-2", &SoftHsm::section(&device_path("control-2"), "root-2"));
-    let arguments = ["control", "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())];
+    let arguments = ["server", "control", "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())];
     let recovered = Server::start("control-2", &arguments, &[], &fleet.logs().join("control-2.log"), Some(health));
     until("control-2 to be ready", async || {
         http(health, "/readyz").ok().filter(|(status, _)| *status == 200).ok_or_else(String::new)
@@ -204,7 +209,7 @@ async fn heavy_node_keys_survive_interrupted_keeper_migration() {
 
         fs::write(&kill_trigger, "").unwrap();
         fleet.start_node(node).await;
-        fleet.cli.ok(&["keeper", "test", "--config", &text(&fleet.config(node))]).await;
+        fleet.cli.ok(&["server", "keeper", "test", "--config", &text(&fleet.config(node))]).await;
     }
 
     assert_eq!(fleet.reader("edge-1").get("DB").await.unwrap().value, b"kept");
@@ -218,12 +223,12 @@ async fn heavy_node_keys_survive_interrupted_keeper_migration() {
     // keys.
     let backup = text(&fleet.dir().join("all.cbsnap"));
     let config = text(&fleet.config("control-1"));
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
     fleet
         .cli
-        .ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
         .await;
 
     fleet.start_node("control-1").await;
@@ -240,7 +245,7 @@ async fn heavy_node_keys_survive_interrupted_keeper_migration() {
     // Migrate back to unencrypted key files.
     for node in ["control-1", "edge-1"] {
         assert_eq!(find_plaintext_keys(&fleet, node, &decrypt_keys(&fleet, node).await), Vec::<PathBuf>::new());
-        let unlock = ["keeper", "unlock", "--config", &text(&fleet.config(node))];
+        let unlock = ["server", "keeper", "unlock", "--config", &text(&fleet.config(node))];
         assert!(fleet.cli.expect(1, &unlock).await.stderr.contains("in use by another process"));
 
         fleet.stop(node).await;

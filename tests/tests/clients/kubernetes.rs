@@ -51,7 +51,7 @@ async fn external_secrets_operator_gets_values_through_its_webhook() {
     let (_, token) = operator.consumer_token().await;
     operator.until_live(operator.create_bound("DB", b"hunter2").await).await;
     let consumer = format!("worker/{}", CONSUMER);
-    cluster.fleet.cli.ok(&["bind", &consumer, "--store", STORE, "--wait"]).await;
+    cluster.fleet.cli.ok(&["consumer", "bind", &consumer, "--store", STORE, "--wait"]).await;
 
     // The operator's HTTP client sends no `Accept` header, and writes a `/` in a name as `%2F`.
     let user = cluster.user("operator", &token, None);

@@ -107,7 +107,7 @@ impl Fixture {
             _ => (format!("worker/{name}"), format!("V={secret}")),
         };
         cli.ok(&["consumer", "create", &consumer]).await;
-        cli.ok(&["bind", &consumer, &binding]).await;
+        cli.ok(&["consumer", "bind", &consumer, &binding]).await;
 
         if let Kind::Worker = kind {
             let user = self.cluster.user("team", &self.cluster.fleet.credentials().1, Some(Fleet::ACCOUNT));
@@ -174,7 +174,7 @@ impl Fixture {
                     &format!("/v1/{account}/main/google-ai-studio/v1/models"),
                     &format!("host: x\r\nx-goog-api-key: {token}"),
                 );
-                vec!["gateway", "run", "--config", &config, "--edge", &socket]
+                vec!["server", "gateway", "--config", &config, "--edge", &socket]
             }
             Kind::Worker => {
                 let runner = Runner::start(fleet, edge, &workerd(), "").await;

@@ -27,7 +27,7 @@ async fn remote_gateway_never_fails_over_to_a_stale_edge() {
     fixture
         .write("gateway.toml", &format!("{settings}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
     let gateway = fixture.spawn(
-        "gateway run --config ~/gateway.toml",
+        "server gateway --config ~/gateway.toml",
         &["edge-1", "edge-2", "stale"].map(|edge| fixture.url(edge)).join(","),
     );
     until_logged(&gateway, "is serving").await;

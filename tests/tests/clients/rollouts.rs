@@ -40,7 +40,7 @@ async fn reported_application_failure_triggers_a_rollback() {
         ["exec", "worker/web", "--edge", socket.as_str(), "--on-change", "restart", "--", "/bin/sh", "-c", script]
     };
     fleet.cli.ok(&["consumer", "create", "worker/idle"]).await;
-    fleet.cli.ok(&["bind", "worker/idle", "DB=default/DB"]).await;
+    fleet.cli.ok(&["consumer", "bind", "worker/idle", "DB=default/DB"]).await;
 
     // The command falls back to the old value while its edge is disconnected. The failure report arrives afterwards.
     roll_out(&fleet, "first", "canary=true", "1h").await;

@@ -110,7 +110,7 @@ impl Fixture {
 async fn vault_client_reads_during_control_plane_outage() {
     let mut fixture = Fixture::start().await;
     fixture.run_cli("key domain create eu").await;
-    fixture.run_cli("quota set --stores 20").await;
+    fixture.run_cli("account quota set --stores 20").await;
     for store in [
         "secret--shop",
         "secret--shop--deep",
@@ -138,7 +138,7 @@ async fn vault_client_reads_during_control_plane_outage() {
         "--store europe",
         "ONE=secret--bank/one",
     ] {
-        fixture.run_cli(&format!("bind container/shop {target}")).await;
+        fixture.run_cli(&format!("consumer bind container/shop {target}")).await;
     }
 
     fixture.run_cli("secret create secret--shop/workers--key").await;
@@ -147,10 +147,10 @@ async fn vault_client_reads_during_control_plane_outage() {
         "store create team",
         "secret create team/old",
         "store create 2fa",
-        "bind container/shop --store 2fa --as gone",
+        "consumer bind container/shop --store 2fa --as gone",
         "store delete 2fa --force --yes",
         "store create secret--shop--deleted",
-        "bind container/shop --store secret--shop--deleted",
+        "consumer bind container/shop --store secret--shop--deleted",
         "store delete secret--shop--deleted --force --yes",
     ] {
         fixture.run_cli(line).await;
@@ -163,12 +163,12 @@ async fn vault_client_reads_during_control_plane_outage() {
         &format!("role.shop.{}", fs::read_to_string(fixture.programs.home().join("jwt")).unwrap()),
     );
     fixture.run_cli("account create copy").await;
-    fixture.run_cli("-a copy quota set --stores 1 --secrets 3").await;
+    fixture.run_cli("-a copy account quota set --stores 1 --secrets 3").await;
     let import = "-a copy secret import --from-vault secret --scope containers";
     let advice = fixture.expect(5, b"", import).await.stderr;
     assert!(advice.contains("--stores 3 --secrets 4"), "{advice}");
 
-    fixture.run_cli("-a copy quota set --stores 3 --secrets 4").await;
+    fixture.run_cli("-a copy account quota set --stores 3 --secrets 4").await;
     fixture.run_cli(&format!("{import} --dry-run")).await;
     fixture.run_cli(&import.replace("vault secret", "vault secret/shop/prod")).await;
     fixture.expect(5, b"", import).await;
@@ -250,8 +250,8 @@ async fn check_copy_and_mounts(fixture: &Fixture) {
         fixture.run_cli(&format!("secret create {name}/key --scope containers")).await;
     }
     record(Fleet::ACCOUNT, "pinned", false).await.unwrap();
-    fixture.run_cli("bind container/shop --store pinned").await;
-    fixture.run_cli("bind container/shop LEGACY=legacy/key").await;
+    fixture.run_cli("consumer bind container/shop --store pinned").await;
+    fixture.run_cli("consumer bind container/shop LEGACY=legacy/key").await;
     assert_eq!(record(Fleet::ACCOUNT, "legacy", false).await.unwrap_err(), "vault_mount_in_use");
     assert_eq!(record(Fleet::ACCOUNT, "sys/mounts", true).await.unwrap_err(), "invalid_vault_mount");
     record(Fleet::ACCOUNT, "legacy", true).await.unwrap();
@@ -289,7 +289,7 @@ async fn heavy_import_from_vault_preserves_what_clients_read() {
 
     fixture.run_hvac(&format!("fill_vault('{url}')")).await;
     fixture.set_import_source(&url, "root");
-    fixture.run_cli("quota set --stores 30").await;
+    fixture.run_cli("account quota set --stores 30").await;
     let import = |mount: &str| format!("secret import --scope containers --from-vault {mount}");
     let problems = fixture.expect(2, b"", &import("huge")).await.stderr;
     assert!(problems.contains("shorten it") && problems.contains("split it"), "{problems}");
@@ -301,7 +301,7 @@ async fn heavy_import_from_vault_preserves_what_clients_read() {
         fixture.run_cli(&import(mount)).await;
         for row in fixture.run_cli(&(import(mount) + " --update")).await.as_array().unwrap() {
             assert_eq!([&row["new"], &row["changed"]], [0, 0]);
-            fixture.run_cli(&format!("bind container/shop --store {}", text(row, "store"))).await;
+            fixture.run_cli(&format!("consumer bind container/shop --store {}", text(row, "store"))).await;
         }
     }
 
@@ -351,7 +351,7 @@ async fn check_import_keeps_metadata(fixture: &mut Fixture, url: &str) {
 
     // After Vault has upgraded a mount, its readers keep the old version until the operator agrees.
     fixture.run_cli(&import("upgraded")).await;
-    fixture.run_cli("bind container/other --store upgraded--app").await;
+    fixture.run_cli("consumer bind container/other --store upgraded--app").await;
     fixture.run_hvac(&format!("upgrade_mount('{url}')")).await;
     assert!(fixture.expect(5, b"", &import("upgraded --update")).await.stderr.contains("--change-kv-version"));
     fixture.run_cli(&import("upgraded --update --change-kv-version")).await;

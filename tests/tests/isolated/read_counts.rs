@@ -124,7 +124,9 @@ async fn commands_and_pages_read_no_more_records_in_a_larger_account() {
     let pages = Pages::sign_in(origin.trim_start_matches("http://").parse().unwrap(), &origin, &token).await;
     let client = Client::new(prepared.configure_operator(&[control.address()]).unwrap()).unwrap();
     let account = Account { client, cli, pages };
-    account.run("quota set --stores 1000; store create shared; secret create shared/COMMON --generate 20").await;
+    account
+        .run("account quota set --stores 1000; store create shared; secret create shared/COMMON --generate 20")
+        .await;
     account.create_apps(0..FIRST_APPS).await;
     account.run("secret create app-1/OWN --generate 20; consumer token create worker/app-1").await;
 

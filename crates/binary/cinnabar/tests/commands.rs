@@ -60,7 +60,7 @@ fn usage_errors_print_to_stderr_and_exit_with_code_2() {
         &["no-such-noun"][..],
         &["secret", "create"],
         &["secret", "create", "default/A", "--value", "x"],
-        &["config", "check", "absent.toml", "--role", "edge"],
+        &["server", "config", "check", "absent.toml", "--role", "edge"],
         &["secret", "edit", "default/A"],
     ] {
         let output = cinnabar(dir.path(), arguments);
@@ -163,7 +163,7 @@ fn config_check_reports_error_with_file_and_line() {
     let file = dir.path().join("edge.toml");
     let check = |content: &str| {
         fs::write(&file, content).unwrap();
-        let output = cinnabar(dir.path(), &["config", "check", "edge.toml", "--role", "edge"]);
+        let output = cinnabar(dir.path(), &["server", "config", "check", "edge.toml", "--role", "edge"]);
         (output.status.code(), text(&output.stdout) + &text(&output.stderr))
     };
 
@@ -208,7 +208,7 @@ fn config_check_only_warns_about_unusable_files() {
         fs::write(dir.path().join("a.toml"), format!("{node}{lines}").replace('~', dir.path().to_str().unwrap()))
             .unwrap();
 
-        let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", role]);
+        let output = cinnabar(dir.path(), &["server", "config", "check", "a.toml", "--role", role]);
         assert!(
             output.status.success() && text(&output.stderr).contains(key) && !text(&output.stdout).contains("valid"),
             "{key}: {output:?}"
@@ -226,7 +226,7 @@ fn config_check_warns_about_missing_keeper_or_certificate() {
     }
     fs::write(dir.path().join("a.toml"), format!("[node]\nname = 'n'\ndata_dir = {data:?}")).unwrap();
 
-    let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", "edge"]);
+    let output = cinnabar(dir.path(), &["server", "config", "check", "a.toml", "--role", "edge"]);
     assert!(
         ["has no [[keeper]]", "has joined before"].iter().all(|warning| text(&output.stderr).contains(warning)),
         "{output:?}"
@@ -239,12 +239,12 @@ fn config_show_output_passes_config_check() {
     let file = dir.path().join("control.toml");
     fs::write(&file, "[node]\nid = 9\nname = \"control-9\"\ndata_dir = \"data\"\n").unwrap();
 
-    let shown = cinnabar(dir.path(), &["config", "show", "control.toml", "--role", "control"]);
+    let shown = cinnabar(dir.path(), &["server", "config", "show", "control.toml", "--role", "control"]);
     assert!(shown.status.success());
     assert!(text(&shown.stdout).contains("name = \"control-9\""));
 
     fs::write(&file, &shown.stdout).unwrap();
-    assert!(cinnabar(dir.path(), &["config", "check", "control.toml", "--role", "control"]).status.success());
+    assert!(cinnabar(dir.path(), &["server", "config", "check", "control.toml", "--role", "control"]).status.success());
 }
 
 #[test]

@@ -65,6 +65,7 @@ impl CommandKeeper {
         let key = config.key.as_deref().unwrap_or_default();
 
         let arguments = [
+            "server".to_owned(),
             "keeper".to_owned(),
             "pkcs11".to_owned(),
             format!("--module={}", module.display()),

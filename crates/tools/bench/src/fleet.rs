@@ -352,7 +352,12 @@ impl Fleet {
         let role = if node.role == Role::Control { "control" } else { "edge" };
         let config = self.path(name, "toml").display().to_string();
         let mut command = self.namespaces.build_command(name, &self.program);
-        Process::start(command.args([role, "--config", &config]), &self.path(name, "log"), node.health, self.clock)
+        Process::start(
+            command.args(["server", role, "--config", &config]),
+            &self.path(name, "log"),
+            node.health,
+            self.clock,
+        )
     }
 
     /// Chooses ports for a new node. An edge's gRPC port is unused, so the OS may pick it.

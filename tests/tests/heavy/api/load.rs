@@ -243,7 +243,7 @@ async fn heavy_rest_clients_stay_consistent_through_leader_kills() {
     let mut created = Vec::new();
     let mut first = cluster.rest("control-1");
     for (name, id) in accounts {
-        cluster.fleet.cli.ok(&["-a", &id, "quota", "set", "--secrets", "100000"]).await;
+        cluster.fleet.cli.ok(&["-a", &id, "account", "quota", "set", "--secrets", "100000"]).await;
         let token = cluster.token(name, &[format!("admin@{id}")]).await;
         let stores = format!("/client/v4/accounts/{id}/secrets_store/stores");
         let store = text(&first.request("POST", &stores, &json!({ "name": "load" })).await.result(), "id");

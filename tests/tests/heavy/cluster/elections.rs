@@ -85,7 +85,7 @@ async fn heavy_slow_disks_on_all_voters_cause_no_election() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_large_import_causes_no_election() {
     let fleet = start_cluster(FleetOptions { direct: true, ..FleetOptions::default() }).await;
-    fleet.cli.ok(&["quota", "set", "--secrets", "200000", "--stores", "20"]).await;
+    fleet.cli.ok(&["account", "quota", "set", "--secrets", "200000", "--stores", "20"]).await;
     let file = text(&write_import_file(&fleet, 10_000, 64));
 
     let import = async {

@@ -82,7 +82,7 @@ async fn fill_and_recover(value_bytes: usize, batch: usize) {
     operator.until_live(operator.create_bound("REVOKED", b"secret").await).await;
 
     let mut cluster = AppCluster::from_fleet(fleet).await;
-    cluster.ok(&format!("quota set --secrets 1000000 --cluster-bytes {CLUSTER_BYTES}")).await;
+    cluster.ok(&format!("account quota set --secrets 1000000 --cluster-bytes {CLUSTER_BYTES}")).await;
     cluster.ok("store create junk").await;
     let store = v1::StoreRef { account: Fleet::ACCOUNT.into(), store: "junk".into() };
     Filler { operator: cluster.fleet.operator(), store, value_bytes, batch }.fill().await;
@@ -91,7 +91,7 @@ async fn fill_and_recover(value_bytes: usize, batch: usize) {
     operator.unbind("REVOKED").await;
     until_denied(&cluster.fleet, "edge-1", "REVOKED", ErrorKind::NotBound).await;
     cluster.ok("key rotate kek").await;
-    let held = cluster.json("quota show").await["cluster_bytes"].as_u64().unwrap();
+    let held = cluster.json("account quota show").await["cluster_bytes"].as_u64().unwrap();
 
     cluster.ok("store delete junk --force --yes").await;
     until_healthy(&cluster.fleet).await;

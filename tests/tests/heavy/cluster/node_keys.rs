@@ -46,7 +46,7 @@ async fn heavy_node_key_rotation_survives_kills_and_restore() {
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
     let backup = text(&fleet.dir().join("all.cbsnap"));
     let config = text(&fleet.config("control-1"));
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
 
     for node in ["edge-1", "relay-1", "control-1"] {
         let request = wire::v1::RotateNodeKeysRequest { node: node.into(), ..Default::default() };
@@ -68,7 +68,7 @@ async fn heavy_node_key_rotation_survives_kills_and_restore() {
     fleet.lose_disk("control-1");
     fleet
         .cli
-        .ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
         .await;
     fleet.start_node("control-1").await;
     until_replaced(&fleet, 2).await;

@@ -29,13 +29,13 @@ async fn verify_backup(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> 
     let file = text(file);
     let recovery = text(&fleet.recovery_key());
     let run =
-        fleet.cli.try_run(&["--format", "json", "snapshot", "verify", &file, "--recovery-key-file", &recovery]).await;
+        fleet.cli.try_run(&["--format", "json", "backup", "verify", &file, "--recovery-key-file", &recovery]).await;
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
 
 /// Waits until one of `voters` has saved a scheduled backup. Returns that voter.
 async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, voters: &[String]) -> String {
-    let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
+    let nodes = fleet.cli.ok(&["--format", "json", "status"]).await.json()["nodes"].take();
 
     until(&format!("one of {voters:?} to save by schedule"), async || {
         for name in list_backups(dir).into_iter().rev() {
@@ -83,7 +83,7 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
 
     let follower_backup = fleet.dir().join("follower.cbsnap");
     let (_, acknowledged) = operator.set("KEPT", b"as it was saved").await;
-    fleet.cli.ok(&["-c", "follower", "snapshot", "save", &text(&follower_backup)]).await;
+    fleet.cli.ok(&["-c", "follower", "backup", "save", &text(&follower_backup)]).await;
     let report = verify_backup(&fleet, &follower_backup).await.unwrap();
     assert!(
         report["position"].as_str().unwrap().parse::<Position>().unwrap() >= acknowledged,
@@ -95,18 +95,18 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     let file = text(&backup);
     let recovery = text(&fleet.recovery_key());
     assert_eq!(join_tokens(&fleet).await, 4);
-    fleet.cli.ok(&["snapshot", "save", &file]).await;
+    fleet.cli.ok(&["backup", "save", &file]).await;
     assert_eq!(fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o600);
-    let again = fleet.cli.expect(2, &["snapshot", "save", &file]).await;
+    let again = fleet.cli.expect(2, &["backup", "save", &file]).await;
     assert!(again.stderr.contains("--force"), "{again:?}");
-    let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &file, "--force"]).await;
+    let saved = fleet.cli.ok(&["--format", "json", "backup", "save", &file, "--force"]).await;
 
     // A backup can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
-    let plain = fleet.cli.ok(&["snapshot", "verify", &file]).await;
+    let plain = fleet.cli.ok(&["backup", "verify", &file]).await;
     assert!(plain.stdout.contains("NOT checked") && plain.stdout.contains("recovery key"), "{plain:?}");
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
     for key in [["--recovery-key-file", &recovery], ["--key-file", &node_key]] {
-        let run = fleet.cli.ok(&[&["--format", "json", "snapshot", "verify", &file][..], &key[..]].concat()).await;
+        let run = fleet.cli.ok(&[&["--format", "json", "backup", "verify", &file][..], &key[..]].concat()).await;
         let report = run.json();
         // Two secrets of this test, and the canary.
         assert_eq!(report["contents"]["secrets"], 3, "{report}");
@@ -121,12 +121,12 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     let signers = saved.json()["signers"].as_str().unwrap().to_owned();
     let by_signers = fleet
         .cli
-        .ok(&["--format", "json", "snapshot", "verify", &file, "--key-file", &node_key, "--signers", &signers])
+        .ok(&["--format", "json", "backup", "verify", &file, "--key-file", &node_key, "--signers", &signers])
         .await;
     assert_eq!(by_signers.json()["origin"], "proven by --signers");
     let other = "0".repeat(64);
     let rejected =
-        fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
+        fleet.cli.expect(1, &["backup", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
     assert!(rejected.stderr.contains("not signed by the cluster's control nodes"), "{rejected:?}");
 
     let corrupt = fleet.dir().join("damaged.cbsnap");
@@ -134,7 +134,7 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&corrupt, &bytes).unwrap();
-    let rejected = fleet.cli.expect(1, &["snapshot", "verify", &text(&corrupt)]).await;
+    let rejected = fleet.cli.expect(1, &["backup", "verify", &text(&corrupt)]).await;
     assert!(rejected.stderr.contains("is corrupt: "), "{rejected:?}");
 
     // Make changes that the backup lacks, so that the edges will be ahead of the restored control plane. Revoking a
@@ -147,7 +147,7 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     operator.until_live(lost).await;
 
     let config = text(&fleet.config("control-1"));
-    let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
+    let restore = ["backup", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
     let not_empty = fleet.cli.expect(2, &restore).await;
     assert!(not_empty.stderr.contains("is not empty"), "{not_empty:?}");
     for control in fleet.names(Role::Control) {
@@ -159,10 +159,10 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
     let other = fleet.dir().join("other.key");
     runtime::write_secret_file(&other, RecoveryKey::generate(&runtime::OsEntropy).unwrap().text().expose().as_bytes())
         .unwrap();
-    let wrong = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &text(&other)];
+    let wrong = ["backup", "restore", &file, "--config", &config, "--recovery-key-file", &text(&other)];
     let rejected = fleet.cli.expect(1, &wrong).await;
     assert!(rejected.stderr.contains("matches none of the backup's"), "{rejected:?}");
-    let broken = ["snapshot", "restore", &text(&corrupt), "--config", &config, "--recovery-key-file", &recovery];
+    let broken = ["backup", "restore", &text(&corrupt), "--config", &config, "--recovery-key-file", &recovery];
     fleet.cli.expect(1, &broken).await;
     assert!(!fleet.data("control-1").exists(), "a rejected restore leaves nothing behind");
 
@@ -204,12 +204,9 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
 
     // The old control node also had the KEK, so new values are sealed under a new key epoch.
     let later = text(&fleet.dir().join("begun.cbsnap"));
-    fleet.cli.ok(&["snapshot", "save", &later]).await;
-    let report = fleet
-        .cli
-        .ok(&["--format", "json", "snapshot", "verify", &later, "--recovery-key-file", &recovery])
-        .await
-        .json();
+    fleet.cli.ok(&["backup", "save", &later]).await;
+    let report =
+        fleet.cli.ok(&["--format", "json", "backup", "verify", &later, "--recovery-key-file", &recovery]).await.json();
     assert_eq!(
         (&report["contents"]["key_epochs"], &report["contents"]["key_epochs_opened"]),
         (&2.into(), &2.into()),
@@ -237,13 +234,13 @@ async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_
 
     // A backup of the new generation can be verified like any other.
     let later = text(&fleet.dir().join("later.cbsnap"));
-    let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &later]).await.json();
-    fleet.cli.ok(&["snapshot", "verify", &later, "--recovery-key-file", &recovery]).await;
+    let saved = fleet.cli.ok(&["--format", "json", "backup", "save", &later]).await.json();
+    fleet.cli.ok(&["backup", "verify", &later, "--recovery-key-file", &recovery]).await;
 
     // A backup can also be verified against the hash of a signer set. The signers from before the restore must be
     // rejected.
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
-    let verify = ["snapshot", "verify", &later, "--key-file", &node_key, "--signers"];
+    let verify = ["backup", "verify", &later, "--key-file", &node_key, "--signers"];
     fleet.cli.ok(&[&verify[..], &[saved["signers"].as_str().unwrap()]].concat()).await;
     fleet.cli.expect(1, &[&verify[..], &[&signers]].concat()).await;
 }

@@ -128,7 +128,7 @@ async fn heavy_requests_succeed_during_a_rolling_upgrade() {
     fleet.operator().until_live(writers.bound()).await;
     let retrying_client = RetryingClient::start(fleet.operator()).await;
     until("every node to report the older level", async || {
-        let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
+        let nodes = fleet.cli.ok(&["--format", "json", "status"]).await.json()["nodes"].take();
         let all = nodes.as_array().unwrap();
         if all.len() == 5 && all.iter().all(|node| node["feature_level"] == older) {
             Ok(())
@@ -139,7 +139,7 @@ async fn heavy_requests_succeed_during_a_rolling_upgrade() {
     .await;
 
     let drill = Drill::begin_reconnecting("Upgrade", &fleet, &writers);
-    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("before.cbsnap"))]).await;
+    fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("before.cbsnap"))]).await;
 
     // Upgrade the followers first, then the leader, then the edges.
     fleet.set_environment(&[]);

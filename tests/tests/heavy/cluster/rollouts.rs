@@ -29,7 +29,7 @@ async fn heavy_rollout_survives_failover_outage_and_restore() {
     let backup = text(&fleet.dir().join("saved.cbsnap"));
     let config = text(&fleet.config("control-1"));
     let recovery = text(&fleet.recovery_key());
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
     for control in fleet.names(Role::Control) {
         fleet.kill(&control);
         fleet.lose_disk(&control);
@@ -43,7 +43,7 @@ async fn heavy_rollout_survives_failover_outage_and_restore() {
     }
     assert_eq!(fleet.reader("edge-3").get("DB").await.unwrap().value, b"old");
 
-    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery]).await;
+    fleet.cli.ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery]).await;
     fleet.start_node("control-1").await;
     until_read(&fleet, "edge-2", "new").await;
     until_rollout(&fleet, RolloutState::Promoted, 2, "").await;

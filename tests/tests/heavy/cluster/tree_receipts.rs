@@ -43,10 +43,10 @@ async fn heavy_receipts_and_doctor_include_edges_behind_relays() {
     })
     .await;
 
-    let tree = fleet.cli.ok(&["--format", "json", "fleet", "--tree"]).await.json();
+    let tree = fleet.cli.ok(&["--format", "json", "status", "--tree"]).await.json();
     let leaf = tree.as_array().unwrap().iter().find(|row| row["node"] == "leaf").unwrap();
     assert_eq!((leaf["depth"].as_u64(), leaf["connected_to"].as_str()), (Some(3), Some("middle")), "{tree}");
-    fleet.cli.ok(&["fleet", "--tree"]).await;
+    fleet.cli.ok(&["status", "--tree"]).await;
 
     // A dead relay is reported as the cause, instead of the edges behind it.
     fleet.kill("top");
@@ -59,7 +59,7 @@ async fn heavy_receipts_and_doctor_include_edges_behind_relays() {
 
     let missed = fleet.cli.expect(7, &["--timeout", "1s", "secret", "rollback", &name, "22", "--wait"]).await.stderr;
     assert!(missed.contains("behind: middle, leaf. All of them are downstream of top, which is silent"), "{missed}");
-    let drawn = fleet.cli.ok(&["fleet", "--tree"]).await.stdout;
+    let drawn = fleet.cli.ok(&["status", "--tree"]).await.stdout;
     assert!(drawn.contains("   └─ leaf") && drawn.contains("unknown: last seen through this relay"), "{drawn}");
 
     for control in CONTROLS {

@@ -23,8 +23,8 @@ async fn heavy_server_commands_say_where_to_run_them() {
         ("backup save FILE --from-data DIR", "the control node"),
         ("audit export FILE --from-data DIR", "the control node"),
         ("join TOKEN --dir DIR", "is to become a node"),
-        ("edge --config FILE", "the node's Linux server"),
-        ("config check FILE --role edge", "uses this file"),
+        ("server edge --config FILE", "the node's Linux server"),
+        ("server config check FILE --role edge", "uses this file"),
     ] {
         let run = run_script(&format!(r#""$0" {line}"#)).await;
         assert!(run.code == 2 && run.stderr.contains(machine), "{line}: {run:?}");

@@ -41,7 +41,7 @@ async fn heavy_root_rotation_survives_leader_kill_and_offline_edge() {
     let written = fleet.operator().create_bound("KEPT", b"kept").await;
     fleet.operator().until_live(written).await;
     // Keep the addresses of all control nodes in the context.
-    fleet.cli.ok(&["cluster", "members"]).await;
+    fleet.cli.ok(&["cluster", "status"]).await;
 
     // Add the new keeper to every node while the edge is down.
     let leader = fleet.leader().await;
@@ -87,7 +87,18 @@ async fn heavy_root_rotation_survives_leader_kill_and_offline_edge() {
     edit(&fleet.config("edge-1"), |text| text.replace(&old, &other));
     let tested = fleet
         .cli
-        .expect(1, &["keeper", "test", "--format", "json", "--config", &fleet.config("edge-1").display().to_string()])
+        .expect(
+            1,
+            &[
+                "server",
+                "keeper",
+                "test",
+                "--format",
+                "json",
+                "--config",
+                &fleet.config("edge-1").display().to_string(),
+            ],
+        )
         .await;
     let rows: Value = serde_json::from_str(&tested.stdout).unwrap();
     assert_eq!((&rows[0]["works"], &rows[0]["opens_file"]), (&json!(true), &json!(false)));

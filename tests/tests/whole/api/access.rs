@@ -167,7 +167,7 @@ async fn member_tokens_reads_end_with_the_token_or_its_reach() {
     add_user(&fixture, "plain", "--member ana").await;
     assert!(fixture.run(4, &[], "cinnabar -c plain get shop shop/DB").await.stderr.contains("--use-read-grants"));
 
-    let changes = ["token revoke ID", "token roll ID --keep-id", "bind shop --store payments"];
+    let changes = ["token revoke ID", "token roll ID --keep-id", "consumer bind shop --store payments"];
     add_user(&fixture, "ana", "--member ana --use-read-grants").await;
     for (user, change) in ["revoked", "rolled", "limited"].into_iter().zip(changes) {
         let id = add_user(&fixture, user, "--member ana --use-read-grants --reach shop/shop").await;
@@ -226,7 +226,7 @@ async fn leaked_token_is_revoked_by_its_text_and_never_logged() {
         "consumer grant create shop",
         "consumer grant revoke shop",
         "token create --member",
-        "unbind shop",
+        "consumer unbind shop",
     ] {
         fixture.reject(3, &format!("{command} hunter2")).await;
     }

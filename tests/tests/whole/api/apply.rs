@@ -150,7 +150,7 @@ async fn dry_run_and_export_leave_an_empty_account_empty() {
     fixture.apply(8, "--dry-run --exit-code", &file("[apps.shop]")).await;
     assert_eq!(fixture.export().await, file(""));
 
-    let quota: Value = fixture.operate("--format json -a acme quota show").await.parse().unwrap();
+    let quota: Value = fixture.operate("--format json -a acme account quota show").await.parse().unwrap();
     assert_eq!(quota["stores"], 0);
 }
 

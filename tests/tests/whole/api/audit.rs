@@ -29,8 +29,8 @@ async fn entries_have_effects_and_keep_the_names_of_destroyed_secrets() {
             "consumer grant create shop ana",
             "read-grant worker/shop ana expires - never; read-grant worker/shop ana access - shop",
         ),
-        ("bind shop URL=shop/DB", "binding worker/shop URL target - shop/DB"),
-        ("unbind shop URL", "binding worker/shop URL target shop/DB -"),
+        ("consumer bind shop URL=shop/DB", "binding worker/shop URL target - shop/DB"),
+        ("consumer unbind shop URL", "binding worker/shop URL target shop/DB -"),
     ] {
         fixture.pipe("two", command).await;
         let entries = fixture.operate("audit list").await;
@@ -63,8 +63,8 @@ async fn auditor_sees_only_the_effects_within_their_scope() {
         "store create merger",
         "secret copy shop/DB merger/merger_key",
         "token create ci --grant admin@shop/shop --grant admin@shop/merger",
-        "bind shop URL=merger/merger_key",
-        "bind shop URL=shop/DB --replace",
+        "consumer bind shop URL=merger/merger_key",
+        "consumer bind shop URL=shop/DB --replace",
     ] {
         fixture.operate(command).await;
     }

@@ -19,7 +19,7 @@ async fn run(fleet: &Fleet, code: i32, stdin: &str, line: &str) -> Run {
 
 async fn create_login(fleet: &Fleet) {
     run(fleet, 0, LOGIN, "secret create default/DB --json-object").await;
-    run(fleet, 0, "", "bind worker/web DB=default/DB --wait").await;
+    run(fleet, 0, "", "consumer bind worker/web DB=default/DB --wait").await;
 }
 
 fn set_field(fleet: &Fleet, field: &str, value: &str) -> v1::SetFieldRequest {

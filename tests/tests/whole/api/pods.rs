@@ -48,7 +48,7 @@ async fn edge_and_consumers_authenticate_with_pod_tokens() {
         let file = path_of(&format!("{}.toml", command[0]));
         fs::write(&file, config).unwrap();
         let log = fleet.logs().join(format!("{}.log", command[0]));
-        Server::start(command[0], &[command, &["--config", &file]].concat(), &[], &log, Some(health))
+        Server::start(command[1], &[command, &["--config", &file]].concat(), &[], &log, Some(health))
     };
 
     let [data, socket, pin, edge_token, web_token, gateway_token] =
@@ -68,7 +68,7 @@ async fn edge_and_consumers_authenticate_with_pod_tokens() {
          '{pin}'\n"
     );
     fs::write(&pin, text(&audiences, "pin")).unwrap();
-    let edge = start(&["edge"], config, health);
+    let edge = start(&["server", "edge"], config, health);
     until_readiness(&edge, 200).await;
 
     fleet.operator().create_bound("DB", b"hunter2").await;
@@ -100,7 +100,7 @@ async fn edge_and_consumers_authenticate_with_pod_tokens() {
         "account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = '{socket}'\ntoken_file = \
          '{gateway_token}'\n"
     );
-    let gateway = start(&["gateway", "run"], config, health);
+    let gateway = start(&["server", "gateway"], config, health);
     until_readiness(&gateway, 200).await;
 
     cli.ok(&["issuer", "rule", "delete", "kubernetes/old"]).await;
@@ -137,7 +137,7 @@ async fn start_edge(
     fs::write(&config, settings).unwrap();
 
     let log = fleet.logs().join(format!("{name}-{disk}-{}.log", health.port()));
-    Server::start(name, &["edge", "--config", config.to_str().unwrap()], &[], &log, Some(health))
+    Server::start(name, &["server", "edge", "--config", config.to_str().unwrap()], &[], &log, Some(health))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,7 +206,7 @@ async fn revoked_machine_cannot_rejoin_after_a_restore() {
     let [backup, export, config, recovery] =
         [dir.join("saved.cbsnap"), dir.join("audit.jsonl"), fleet.config("control-1"), fleet.recovery_key()]
             .map(|path| path.display().to_string());
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
 
     // The following changes come after the backup, so the restore learns of them only from the audit export.
     until_readiness(&start_edge(&fleet, "late", "first").await, 200).await;
@@ -220,17 +220,7 @@ async fn revoked_machine_cannot_rejoin_after_a_restore() {
     fleet.lose_disk("control-1");
     let restored = fleet
         .cli
-        .ok(&[
-            "snapshot",
-            "restore",
-            &backup,
-            "--config",
-            &config,
-            "--recovery-key-file",
-            &recovery,
-            "--audit",
-            &export,
-        ])
+        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export])
         .await;
     let output = format!("{restored:?}");
     let lost = ["the rule kubernetes/later was created after the backup", "its machine can join again"];

@@ -108,12 +108,12 @@ async fn etag_does_not_repeat_after_a_restore() {
     let [backup, config, key] =
         [fleet.dir().join("a.cbsnap"), fleet.config("control-1"), fleet.recovery_key()].map(|path| text(&path));
     let mut earlier = vec![set(&fleet, "saved", "").await.unwrap()];
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
     earlier.push(set(&fleet, "next", "").await.unwrap());
 
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
+    fleet.cli.ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
     fleet.start_node("control-1").await;
 
     for etag in earlier {

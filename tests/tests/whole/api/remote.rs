@@ -40,7 +40,7 @@ async fn remote_readers_survive_failover_and_credential_rotation() {
     let edges = [fixture.url("edge-1"), fixture.url("edge-2")].join(",");
     fixture.write("render.toml", "consumer = 'shop'\n[[file]]\npath = '~/db'\nsecret = 'shop/DB'\n");
     let service = fixture.spawn_service(&edges);
-    let watch = fixture.spawn("watch shop shop/DB", &edges);
+    let watch = fixture.spawn("get --watch shop shop/DB", &edges);
     let _render = fixture.spawn("render ~/render.toml --watch", &edges);
     let change = async |fixture: &Fixture, version: u32| {
         let value = format!("value{version}");

@@ -35,7 +35,7 @@ impl Thief {
     /// it from the node's own log.
     async fn rob(fleet: &Fleet, node: &str) -> Self {
         let file = fleet.dir().join("look.cbsnap");
-        fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
+        fleet.cli.ok(&["backup", "save", &text(&file), "--force"]).await;
         let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
         let origin = backup::Origin::RecoveryKey(recovery.public().signing);
         let state = backup::open(fs::File::open(file).unwrap(), recovery.opening(), origin).unwrap().state;

@@ -32,7 +32,7 @@ async fn start_from_older_disk(fleet: &mut Fleet, node: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_reports_each_failing_node() {
     let mut fleet = Fleet::start(3, 1).await;
-    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("first.cbsnap"))]).await;
+    fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("first.cbsnap"))]).await;
 
     let healthy = until("a diagnosis without faults", async || {
         let run = fleet.cli.try_run(&["--format", "json", "doctor"]).await;

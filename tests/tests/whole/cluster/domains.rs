@@ -129,7 +129,7 @@ async fn edge_cannot_decrypt_values_outside_its_domains() {
     write(&fleet, "set", "moving/MOVED", "moved 2").await;
     write(&fleet, "create", "moving/DELETED", "moved while deleted").await;
     for binding in [&format!("GLOBAL={global}"), "EU=vault/EU", "MOVED=moving/MOVED", "DELETED=moving/DELETED"] {
-        run(&fleet, &format!("bind worker/web {binding}")).await;
+        run(&fleet, &format!("consumer bind worker/web {binding}")).await;
     }
 
     let mut history = vec![state(&fleet).await];
@@ -237,13 +237,13 @@ async fn move_store_under_lookups(fleet: &Fleet) {
 async fn restore(fleet: &mut Fleet) {
     let backup = text(&fleet.dir().join("domains.cbsnap"));
     let config = text(&fleet.config("control-1"));
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
 
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
     fleet
         .cli
-        .ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
+        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())])
         .await;
     fleet.start_node("control-1").await;
 }

@@ -50,8 +50,8 @@ async fn adding_a_keeper_invalidates_stolen_node_keys() {
 
     let backup = text(&fleet.dir().join("all.cbsnap"));
     let old_key = text(&fleet.data("control-3").join("identity/envelope.key"));
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
-    fleet.cli.ok(&["snapshot", "verify", &backup, "--config", &text(&fleet.config("control-3"))]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "verify", &backup, "--config", &text(&fleet.config("control-3"))]).await;
 
     launch_thief(&mut fleet, "edge-1", &edge);
     launch_thief(&mut fleet, "control-3", &control);
@@ -59,12 +59,12 @@ async fn adding_a_keeper_invalidates_stolen_node_keys() {
     assert!(
         fleet.reader("edge-1").get("DB").await.is_err() && log(&fleet, "edge-1").contains("rejected a wrapped KEK")
     );
-    fleet.cli.expect(1, &["snapshot", "verify", &backup, "--key-file", &old_key]).await;
+    fleet.cli.expect(1, &["backup", "verify", &backup, "--key-file", &old_key]).await;
 
     fleet.kill("control-3");
     let signed = fleet
         .cli
-        .expect(1, &["snapshot", "save", &format!("{backup}2"), "--from-data", &text(&fleet.data("control-3"))])
+        .expect(1, &["backup", "save", &format!("{backup}2"), "--from-data", &text(&fleet.data("control-3"))])
         .await;
     assert!(signed.stderr.contains("signer set"), "{signed:?}");
 }
@@ -91,7 +91,7 @@ async fn replaced_node_keys_stay_invalid_after_restore() {
     let mut fleet = Fleet::start(1, 1).await;
     fleet.operator().until_live(fleet.operator().create_bound("DB", b"before").await).await;
     let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
 
     let stolen = add_keeper(&mut fleet, "edge-1").await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "--timeout", "50s"]).await;
@@ -105,8 +105,7 @@ async fn replaced_node_keys_stay_invalid_after_restore() {
 
     let config = text(&fleet.config("control-1"));
     let key = text(&fleet.recovery_key());
-    let restore =
-        ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
+    let restore = ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
     assert!(fleet.cli.expect(1, &restore).await.stderr.contains("add --audit-signer"));
 
     fleet.cli.ok(&[&restore[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;

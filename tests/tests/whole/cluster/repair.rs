@@ -146,7 +146,7 @@ async fn log_corruption_before_the_snapshot_is_harmless() {
     }
     let backup = save_from_data(&fleet, &leader).await;
     assert_eq!(
-        fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
+        fleet.cli.ok(&["--format", "json", "backup", "verify", &backup]).await.json()["position"],
         position.to_string()
     );
 
@@ -288,7 +288,7 @@ async fn voter_stops_when_its_log_has_diverged() {
 
     let backup = save_from_data(&fleet, &holder).await;
     assert_eq!(
-        fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup]).await.json()["position"],
+        fleet.cli.ok(&["--format", "json", "backup", "verify", &backup]).await.json()["position"],
         lost_position.to_string()
     );
 }

@@ -23,7 +23,7 @@ async fn edge_follows_only_the_restored_control_plane() {
         .as_str()
         .unwrap()
         .to_owned();
-    fleet.cli.ok(&["snapshot", "save", &file]).await;
+    fleet.cli.ok(&["backup", "save", &file]).await;
 
     // The control node is thought lost, and the backup is restored onto an empty disk.
     fleet.kill("control-1");
@@ -31,7 +31,7 @@ async fn edge_follows_only_the_restored_control_plane() {
     let before = fleet.dir().join("before");
     fs::rename(&data, &before).unwrap();
     let config = text(&fleet.config("control-1"));
-    fleet.cli.ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery]).await;
+    fleet.cli.ok(&["backup", "restore", &file, "--config", &config, "--recovery-key-file", &recovery]).await;
     fleet.start_node("control-1").await;
     let new = fleet.operator().create_bound("NEW", b"of the new generation").await;
     fleet.operator().until_live(new).await;
@@ -69,7 +69,7 @@ async fn edge_follows_only_the_restored_control_plane() {
     fleet.lose_disk("control-1");
     let restored = fleet
         .cli
-        .ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery, "--new-cluster"])
+        .ok(&["backup", "restore", &file, "--config", &config, "--recovery-key-file", &recovery, "--new-cluster"])
         .await;
     assert!(!restored.stderr.contains("is not verified"), "the recovery key proves it: {restored:?}");
     fleet.start_node("control-1").await;
@@ -110,9 +110,9 @@ async fn second_restore_preserves_earlier_revocations() {
     let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.dir().join(name)));
     let config = text(&fleet.config("control-1"));
     let recovery = text(&fleet.recovery_key());
-    let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
+    let restore = ["backup", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
 
-    fleet.cli.ok(&["snapshot", "save", &file]).await;
+    fleet.cli.ok(&["backup", "save", &file]).await;
     fleet.cli.expect(2, &[&restore[..], &["--supersede", &file, "--dry-run"]].concat()).await;
     fleet.kill("edge-2");
 
@@ -139,7 +139,7 @@ async fn second_restore_preserves_earlier_revocations() {
         assert_eq!(fleet.reader("edge-1").get_at("DB", position).await.unwrap().value, b"saved");
         let (_, changed) = fleet.operator().set("DB", b"changed").await;
         assert_eq!(fleet.reader("edge-1").get_at("DB", changed).await.unwrap().value, b"changed");
-        fleet.cli.ok(&["snapshot", "save", &first, "--force"]).await;
+        fleet.cli.ok(&["backup", "save", &first, "--force"]).await;
     }
 }
 

@@ -75,7 +75,7 @@ impl StolenKeys {
 /// The newest state, read from a backup with the recovery key.
 pub(super) async fn state(fleet: &Fleet) -> State {
     let file = fleet.dir().join("look.cbsnap");
-    fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
+    fleet.cli.ok(&["backup", "save", &text(&file), "--force"]).await;
     let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
     let origin = backup::Origin::RecoveryKey(recovery.public().signing);
     backup::open(fs::File::open(file).unwrap(), recovery.opening(), origin).unwrap().state

@@ -37,7 +37,7 @@ async fn rollouts_stay_aborted_or_paused_after_restore() {
         assert_eq!(run.code, 0, "{run:?}");
     }
 
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
     fleet.cli.ok(&["rollout", "abort", "default/DB"]).await;
     fleet.cli.ok(&["rollout", "pause", "default/API"]).await;
     fleet.cli.ok(&["audit", "export", &export]).await;
@@ -46,17 +46,7 @@ async fn rollouts_stay_aborted_or_paused_after_restore() {
 
     fleet
         .cli
-        .ok(&[
-            "snapshot",
-            "restore",
-            &backup,
-            "--config",
-            &config,
-            "--recovery-key-file",
-            &recovery,
-            "--audit",
-            &export,
-        ])
+        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export])
         .await;
     fleet.start_node("control-1").await;
 
@@ -161,7 +151,7 @@ async fn exec_exits_when_no_fallback_value_exists() {
             running.exists().then_some(()).ok_or_else(|| "it has not started".to_owned())
         })
         .await;
-        fleet.cli.ok(&["unbind", "worker/web", "DB", "--wait"]).await;
+        fleet.cli.ok(&["consumer", "unbind", "worker/web", "DB", "--wait"]).await;
         fs::remove_file(&running).unwrap();
     };
 

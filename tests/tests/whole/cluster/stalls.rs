@@ -122,7 +122,7 @@ async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server 
 
     Server::start(
         &name,
-        &["edge", "--config", &text(&fleet.config(&name))],
+        &["server", "edge", "--config", &text(&fleet.config(&name))],
         &[],
         &fleet.logs().join(format!("{name}.log")),
         None,
@@ -140,7 +140,7 @@ async fn cloned_edges_cannot_confirm_receipts() {
 
     let report = until_diagnosed(&fleet, &[("edge_cloned", "edge-1"), ("edge_cloned", "edge-2")]).await;
     assert_eq!(report["summary"]["edges_up_to_date"], 0);
-    assert!(fleet.cli.ok(&["fleet"]).await.stdout.contains("cloned"));
+    assert!(fleet.cli.ok(&["status"]).await.stdout.contains("cloned"));
     assert_unconfirmed(&fleet).await;
 }
 

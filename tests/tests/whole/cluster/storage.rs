@@ -16,7 +16,7 @@ fn make_junk(round: usize) -> String {
 }
 
 async fn read_bytes(cluster: &AppCluster) -> u64 {
-    cluster.json("quota show").await["bytes"].as_u64().unwrap()
+    cluster.json("account quota show").await["bytes"].as_u64().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +32,7 @@ async fn edge_serves_a_replica_that_is_larger_than_its_cache() {
     for round in 0..12 {
         cluster.expect(0, &make_junk(round), "secret import junk - --update").await;
     }
-    cluster.ok("bind worker/web LAST=junk/JUNK_99").await;
+    cluster.ok("consumer bind worker/web LAST=junk/JUNK_99").await;
     operator.unbind("REVOKED").await;
     cluster.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
 
@@ -50,15 +50,15 @@ async fn edge_serves_a_replica_that_is_larger_than_its_cache() {
 async fn operator_is_warned_before_a_limit_and_can_make_room() {
     let cluster = AppCluster::start().await;
     let empty = read_bytes(&cluster).await;
-    cluster.ok("quota set --bytes 1MiB").await;
+    cluster.ok("account quota set --bytes 1MiB").await;
     cluster.ok("store create junk").await;
     for round in 0..3 {
         cluster.expect(0, &make_junk(round), "secret import junk - --update").await;
     }
-    assert!(!cluster.ok("quota show").await.contains("warning"));
+    assert!(!cluster.ok("account quota show").await.contains("warning"));
 
     cluster.expect(0, &make_junk(3), "secret import junk - --update").await;
-    assert!(cluster.ok("quota show").await.contains("of 1 MiB (82%), and rejects"));
+    assert!(cluster.ok("account quota show").await.contains("of 1 MiB (82%), and rejects"));
     until_diagnosed(&cluster.fleet, &[("storage_low", "")]).await;
 
     // New values use the reserve, and then each secret's overdraft.
@@ -78,7 +78,7 @@ async fn operator_is_warned_before_a_limit_and_can_make_room() {
     assert!(cluster.ok("audit list --format json").await.contains("set-version-limit"));
     cluster.expect(0, &make_junk(7), "secret import junk - --update").await;
 
-    cluster.ok("quota set --cluster-bytes 400KiB").await;
+    cluster.ok("account quota set --cluster-bytes 400KiB").await;
     until_diagnosed(&cluster.fleet, &[("cluster_full", "")]).await;
     assert!(cluster.expect(5, "value", "secret create junk/NEW").await.contains("--cluster-bytes"));
 }
@@ -103,7 +103,7 @@ async fn new_stores_keep_64_versions_unless_the_operator_says_otherwise() {
     assert_eq!(cluster.json("store create first").await["versions_max"], 64);
     assert_eq!(cluster.json("store create second --versions 5").await["versions_max"], 5);
 
-    cluster.fleet.cli.ok(&["quota", "set", "--all-accounts", "--store-versions", "10"]).await;
+    cluster.fleet.cli.ok(&["account", "quota", "set", "--all-accounts", "--store-versions", "10"]).await;
     assert_eq!(cluster.json("store create third").await["versions_max"], 10);
     assert_eq!(cluster.json("store show first").await["versions_max"], 64);
 }

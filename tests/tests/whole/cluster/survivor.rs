@@ -71,7 +71,7 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
     let recovery = text(&fleet.recovery_key());
     let backup = text(&fleet.dir().join("survivor.cbsnap"));
     let export = text(&fleet.dir().join("survivor.jsonl"));
-    let save = ["snapshot", "save", &backup, "--from-data", &data];
+    let save = ["backup", "save", &backup, "--from-data", &data];
     assert!(fleet.cli.expect(2, &save).await.stderr.contains("in use by a running node"));
     fleet.kill(&survivor);
     writer.abort();
@@ -109,17 +109,7 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
     fs::rename(&data, fleet.dir().join("old")).unwrap();
     fleet
         .cli
-        .ok(&[
-            "snapshot",
-            "restore",
-            &backup,
-            "--config",
-            &config,
-            "--recovery-key-file",
-            &recovery,
-            "--audit",
-            &export,
-        ])
+        .ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export])
         .await;
     fleet.start_node(&survivor).await;
     until_new_authority(&fleet).await;
@@ -172,7 +162,7 @@ async fn restore_preserves_revocations_made_after_backup() {
     let export = path("audit.jsonl");
     let altered = path("altered.jsonl");
     let restored = path("b.cbsnap");
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
 
     // The backup lacks all of these changes.
     fleet.kill("edge-eu");
@@ -205,7 +195,7 @@ async fn restore_preserves_revocations_made_after_backup() {
     // Neither a rejected restore nor a dry run leaves any files behind.
     let config = text(&fleet.config("control-1"));
     let recovery = text(&fleet.recovery_key());
-    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
+    let restore = ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
     let lines = fs::read_to_string(&export).unwrap();
     fs::write(
         &altered,
@@ -243,8 +233,8 @@ async fn restore_preserves_revocations_made_after_backup() {
 
     fleet.start_node("control-1").await;
     until("the fleet to show the edge that joined after the backup", async || {
-        let run = fleet.cli.ok(&["--format", "json", "fleet"]).await;
-        let has_row = run.json().as_array().unwrap().iter().any(|row| row["role"] == "unregistered");
+        let run = fleet.cli.ok(&["--format", "json", "status"]).await;
+        let has_row = run.json()["nodes"].as_array().unwrap().iter().any(|row| row["role"] == "unregistered");
         if has_row && run.stderr.contains("is not registered") { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
@@ -275,7 +265,7 @@ async fn restore_preserves_revocations_made_after_backup() {
     .await;
 
     // No KEK of any domain is wrapped for a revoked edge.
-    fleet.cli.ok(&["snapshot", "save", &restored]).await;
+    fleet.cli.ok(&["backup", "save", &restored]).await;
     let key = seal::RecoveryKey::parse(fs::read_to_string(&recovery).unwrap().trim()).unwrap();
     let state =
         backup::open(fs::File::open(&restored).unwrap(), key.opening(), backup::Origin::Unproven).unwrap().state;
@@ -310,7 +300,7 @@ async fn restore_merges_revocations_from_several_audit_exports() {
 
     let [backup, early, late, whole, second] =
         ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.dir().join(name)));
-    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["backup", "save", &backup]).await;
 
     // Before any restore, revoke one token and roll a token. One audit entry falls into the gap between the exports
     // `early` and `late`.
@@ -334,7 +324,7 @@ async fn restore_merges_revocations_from_several_audit_exports() {
 
     let config = text(&fleet.config("control-1"));
     let recovery = text(&fleet.recovery_key());
-    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
+    let restore = ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
     let list_withdrawn = |report: &Value| {
         report["withdrawn"].as_array().unwrap().iter().map(|access| access["kind"].clone()).collect::<Vec<_>>()
     };

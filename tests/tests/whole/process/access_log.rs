@@ -125,8 +125,10 @@ async fn blocked_log_pipe_does_not_block_lookups() {
     // Fill the pipe, so that the edge's first write blocks.
     let (output, mut pipe) = io::pipe().unwrap();
     pipe.write_all(&vec![b'\n'; rustix::pipe::fcntl_getpipe_size(&pipe).unwrap()]).unwrap();
-    let mut run =
-        tokio::process::Command::from(command(&["edge", "--config", cluster.edge_file(1).to_str().unwrap()], &[]));
+    let mut run = tokio::process::Command::from(command(
+        &["server", "edge", "--config", cluster.edge_file(1).to_str().unwrap()],
+        &[],
+    ));
     let _edge = run.stdout(pipe).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
 
     until("the edge", async || cluster.reader(1).get("DB").await.map_err(|error| error.to_string())).await;

@@ -24,7 +24,7 @@ async fn own_value_overrides_shared_one_for_every_reader() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "PORT=80\n", "").await;
     cluster.create_store("shared", "DB=shared\n").await;
-    cluster.ok("bind shop --store shared --wait").await;
+    cluster.ok("consumer bind shop --store shared --wait").await;
 
     let dir = &cluster.dir;
     let plan = format!(
@@ -61,8 +61,8 @@ async fn name_planted_in_a_second_store_is_reported_and_changes_nothing() {
     cluster.create_app("shop", "PORT=80\n", "").await;
     cluster.create_store("one", "DB=one\n").await;
     cluster.create_store("two", "OTHER=two\n").await;
-    cluster.ok("bind shop --store one").await;
-    cluster.ok("bind shop --store two").await;
+    cluster.ok("consumer bind shop --store one").await;
+    cluster.ok("consumer bind shop --store two").await;
 
     // The REST API carries the warning too.
     let (ca, token) = cluster.fleet.credentials();
@@ -76,7 +76,7 @@ async fn name_planted_in_a_second_store_is_reported_and_changes_nothing() {
     assert_eq!(cluster.pipe("", &format!("get shop DB --raw {}", cluster.as_reader("shop"))).await.stdout, "one");
     assert_contains(&cluster.pipe("", "--format json doctor").await.stdout, &["variable_conflict"]);
 
-    cluster.ok("bind shop DB=two/DB --wait").await;
+    cluster.ok("consumer bind shop DB=two/DB --wait").await;
     assert_eq!(cluster.print_variables("shop", "", "DB").await.stdout, "newer\n");
     assert!(!cluster.pipe("", "--format json doctor").await.stdout.contains("variable_conflict"));
 }
@@ -86,7 +86,7 @@ async fn two_spellings_in_a_shared_store_do_not_stop_an_app() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "PORT=80\n", "").await;
     cluster.create_store("shared", "A-B=one\nA_B=two\n").await;
-    cluster.ok("bind shop --store shared --wait").await;
+    cluster.ok("consumer bind shop --store shared --wait").await;
 
     let run = cluster.print_variables("shop", "", "PORT").await;
     assert!(run.stdout == "80\n" && run.stderr.contains("A_B"), "{run:?}");
@@ -98,10 +98,10 @@ async fn write_warns_if_a_plain_consumer_loses_a_variable() {
     cluster.create_store("one", "DB=one\nKEY=one\n").await;
     cluster.create_store("two", "DB=two\n").await;
     cluster.ok("consumer create worker/web").await;
-    cluster.ok("bind worker/web --store one").await;
+    cluster.ok("consumer bind worker/web --store one").await;
 
     let conflict = |name| format!("{name} is not passed to web, because these conflict: one/{name}, two/{name}");
-    assert_contains(&cluster.expect(0, "", "bind worker/web --store two").await, &[&conflict("DB")]);
+    assert_contains(&cluster.expect(0, "", "consumer bind worker/web --store two").await, &[&conflict("DB")]);
     assert_contains(&cluster.expect(0, "KEY=two\n", "secret import two - --as env").await, &[&conflict("KEY")]);
 }
 
@@ -123,7 +123,7 @@ async fn risky_names_are_passed_only_if_the_app_allows_them() {
     cluster.ok("app allow api --variable LD_LIBRARY_PATH").await;
     cluster.ok("app deny api --variable ENV").await;
     cluster.ok("store create default").await;
-    let printed = cluster.ok("bind api --store default --wait").await;
+    let printed = cluster.ok("consumer bind api --store default --wait").await;
     assert_contains(&printed, &["api allows LD_LIBRARY_PATH, so whoever set"]);
     assert_eq!(cluster.print_variables("api", "", names).await.stdout, "http://minio\n/opt/lib\n");
 }
@@ -164,7 +164,7 @@ async fn empty_value_replaces_or_hides_another_only_on_request() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "OWN=own\n", "").await;
     cluster.create_store("shared", "COMMON=shared\n").await;
-    cluster.ok("bind shop --store shared").await;
+    cluster.ok("consumer bind shop --store shared").await;
 
     let import = "secret import shop - --update --wait";
     assert_contains(&cluster.expect(5, "COMMON=\n", import).await, &["COMMON", "--force-empty"]);
@@ -209,7 +209,7 @@ async fn deleting_only_the_store_does_not_uncover_shared_values() {
     let cluster = AppCluster::start().await;
     cluster.create_app("shop", "DB=own\n", "").await;
     cluster.create_store("shared", "DB=shared\n").await;
-    cluster.ok("bind shop --store shared --wait").await;
+    cluster.ok("consumer bind shop --store shared --wait").await;
     let get = format!("get shop DB {}", cluster.as_reader("shop"));
     assert_contains(&cluster.ok(&get).await, &["own"]);
     let mut program = cluster.start_program("shop", "--on-change restart --spread 1ms", "echo $DB; exec sleep 600");
@@ -231,7 +231,7 @@ async fn deleted_app_can_be_restored_without_its_credentials() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "DB=own\nENV=prod\n", "--project web --environment prod").await;
     cluster.create_store("shared", "COMMON=shared\n").await;
-    cluster.ok("bind shop --store shared").await;
+    cluster.ok("consumer bind shop --store shared").await;
     let before = cluster.json("app list").await;
 
     assert_contains(&cluster.ok("app delete shop --yes --wait").await, &["and its store", "[[peer]]", "app deny shop"]);
@@ -245,7 +245,7 @@ async fn deleted_app_can_be_restored_without_its_credentials() {
     assert_eq!(cluster.print_variables("shop", "", "DB ENV COMMON").await.stdout, "own\nprod\nshared\n");
 
     cluster.ok("consumer create web").await;
-    cluster.ok("bind web FROM_SHOP=shop/DB").await;
+    cluster.ok("consumer bind web FROM_SHOP=shop/DB").await;
     assert_contains(&cluster.ok("app delete shop --yes").await, &["kept the store shop"]);
     cluster.ok("secret show shop/DB").await;
 }
@@ -255,7 +255,7 @@ async fn warnings_name_only_what_the_caller_may_see() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("payroll", "DB=own\n", "").await;
     cluster.create_store("shared", "OTHER=x\n").await;
-    cluster.ok("bind payroll --store shared").await;
+    cluster.ok("consumer bind payroll --store shared").await;
 
     let create_token = async |store: &str| {
         let grants = ["admin", "deployer"].map(|role| wire::v1::TokenGrant {
@@ -277,7 +277,7 @@ async fn warnings_name_only_what_the_caller_may_see() {
     assert!(!created.text().contains("payroll"), "{}", created.text());
 
     // The roles in an app's store reveal its bindings, but not the names in a shared store.
-    cluster.ok("bind payroll SINGLE=shared/DB").await;
+    cluster.ok("consumer bind payroll SINGLE=shared/DB").await;
     let address = cluster.fleet.dashboard("control-1");
     let owner = Pages::sign_in(address, &format!("http://{address}"), &create_token("payroll").await).await;
     let page = owner.get(&format!("/accounts/{}/apps/worker/payroll", cluster.account)).await.text();
@@ -297,7 +297,7 @@ async fn new_name_is_checked_for_every_reader_and_new_value_for_ten() {
         cluster.ok(&format!("secret create {app}/DB --generate 20")).await;
     }
 
-    cluster.ok("bind app-11 --store shared --as again").await;
+    cluster.ok("consumer bind app-11 --store shared --as again").await;
     let created = cluster.ok("secret create shared/DB --generate 20").await;
     assert_contains(&created, &["app-10/DB hides it", "app-21/DB hides it"]);
     assert!(!created.contains("were checked"), "{created}");

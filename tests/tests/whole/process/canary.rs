@@ -104,7 +104,7 @@ async fn leave_canary_everywhere(expected: &[&str]) {
     let health = cluster.edge_config(1).listen.health;
     let leaky = Server::start(
         "leaky",
-        &["edge", "--config", &file.display().to_string()],
+        &["server", "edge", "--config", &file.display().to_string()],
         &[("LEAK", &value)],
         &log,
         Some(health),

@@ -47,7 +47,7 @@ async fn check_file_import(dev: &Dev, cli: &Cli) {
     );
     assert_eq!(rows[1]["scopes"].to_string(), r#"["ai_gateway","workers"]"#);
 
-    cli.ok(&["bind", "worker/web", "PEM=default/PEM", "--wait"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "PEM=default/PEM", "--wait"]).await;
     let found = cli.ok(&["get", "worker/web", "PEM", "--raw"]).await.stdout;
     assert_eq!(
         found,
@@ -102,12 +102,12 @@ async fn check_import_update(cli: &Cli) {
     assert_eq!((rows[1]["action"].as_str(), rows[1]["version"].as_u64()), (Some("set"), Some(2)), "{rows}");
     assert_eq!(rows[1]["scopes"].to_string(), r#"["ai_gateway","workers"]"#);
 
-    cli.ok(&["bind", "worker/web", "API_KEY", "--wait"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "API_KEY", "--wait"]).await;
     assert_eq!(cli.ok(&["get", "worker/web", "API_KEY", "--raw"]).await.stdout, format!("{VALUE}2"));
 }
 
 async fn check_usage(cli: &Cli) {
-    cli.ok(&["bind", "worker/web", "--store", "default"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "--store", "default"]).await;
     let rows = cli.ok(&["--format", "json", "secret", "usage", "default/FRESH"]).await.json();
     let expected = serde_json::json!([{
         "consumer": "worker/web", "binding": "default", "secret": "FRESH", "via": "store binding",
@@ -151,7 +151,7 @@ async fn check_generate_search_and_rebind(cli: &Cli) {
     let created = cli
         .ok(&["secret", "create", "default/RANDOM", "--generate", "40", "--comment", "for the Shop", "--wait"])
         .await;
-    cli.ok(&["bind", "worker/other-app", "KEY=default/RANDOM", "--wait"]).await;
+    cli.ok(&["consumer", "bind", "worker/other-app", "KEY=default/RANDOM", "--wait"]).await;
     let value = cli.ok(&["get", "worker/other-app", "KEY", "--raw"]).await.stdout;
     assert!(
         value.len() == 40
@@ -169,7 +169,7 @@ async fn check_generate_search_and_rebind(cli: &Cli) {
         "without a store, each name has its own"
     );
 
-    let other = ["bind", "worker/other-app", "KEY=default/GREETING", "--wait"];
+    let other = ["consumer", "bind", "worker/other-app", "KEY=default/GREETING", "--wait"];
     cli.expect(5, &other).await;
     cli.ok(&[&other[..], &["--replace"]].concat()).await;
     assert_ne!(cli.ok(&["get", "worker/other-app", "KEY", "--raw"]).await.stdout, value);
@@ -213,7 +213,7 @@ async fn check_wrangler_commands(dev: &Dev, cli: &Cli) {
             && !format!("{created:?}").contains(VALUE),
         "{created:?}"
     );
-    cli.ok(&["bind", "worker/web", "A", "--wait"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "A", "--wait"]).await;
     assert_eq!(
         cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout,
         VALUE,
@@ -349,7 +349,7 @@ async fn check_api_import(dev: &Dev) {
         (done[0]["name"].as_str(), done[0]["comment"].as_str(), done[0]["scopes"].to_string()),
         (Some("A"), Some("of the first"), r#"["dex","workers"]"#.to_owned())
     );
-    cli.ok(&["bind", "worker/web", "COPY=second/A", "--wait"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "COPY=second/A", "--wait"]).await;
     assert_eq!(cli.ok(&["get", "worker/web", "COPY", "--raw"]).await.stdout, VALUE);
 
     let elsewhere: Vec<_> = import.iter().map(|word| if *word == "first" { "nosuch" } else { word }).collect();

@@ -120,7 +120,7 @@ async fn check_basic_commands(dev: &mut Dev) {
     assert_eq!(created.code, 0, "{created:?}");
     assert!(created.stderr.contains("live on 2/2 edges"), "{created:?}");
     assert!(!format!("{created:?}").contains("s3cret"), "{created:?}");
-    let bound = cli.ok(&["bind", "worker/web", "API_KEY=default/API_KEY"]).await;
+    let bound = cli.ok(&["consumer", "bind", "worker/web", "API_KEY=default/API_KEY"]).await;
     assert!(bound.stdout.contains("worker/web reads default/API_KEY as API_KEY"), "{bound:?}");
 
     let position = cli.ok(&["status", "--format", "json"]).await.json()["position"].as_str().unwrap().to_owned();
@@ -215,7 +215,7 @@ async fn check_status_commands(cli: &Cli) {
 
     let me = cli.ok(&["whoami", "--format", "json"]).await.json();
     assert_eq!(me["roles"].to_string(), r#"["super-administrator"]"#);
-    let quota = cli.ok(&["quota", "show", "--format", "json"]).await.json();
+    let quota = cli.ok(&["account", "quota", "show", "--format", "json"]).await.json();
     assert_eq!(
         (quota["secrets"].as_u64(), quota["secrets_max"].as_u64(), quota["stores_max"].as_u64()),
         (Some(2), Some(100), Some(10))
@@ -223,7 +223,7 @@ async fn check_status_commands(cli: &Cli) {
 
     let list = cli.ok(&["secret", "list", "default", "--format", "json"]).await.json();
     assert_eq!(list.as_array().unwrap().len(), 2, "{list}");
-    let bindings = cli.ok(&["binding", "list", "worker/web", "--format", "json"]).await.json();
+    let bindings = cli.ok(&["consumer", "bindings", "worker/web", "--format", "json"]).await.json();
     assert_eq!(bindings.as_array().unwrap().len(), 2, "{bindings}");
 }
 
@@ -238,7 +238,7 @@ async fn check_exit_codes(dev: &Dev, cli: &Cli) {
         &["secret", "create", "default/EMPTY"],
         &["get", "worker/web", "API_KEY", "--edge", "edge-9"],
         &["--context", "nosuch", "status"],
-        &["bind", "nokind/web", "API_KEY"],
+        &["consumer", "bind", "nokind/web", "API_KEY"],
         &["consumer", "delete", "worker/web"],
     ] {
         let run = cli.expect(2, arguments).await;

@@ -54,7 +54,7 @@ impl Fixture {
         fs::write(&file, text).unwrap();
 
         let socket = cluster.edge_config(1).listen.unix.path;
-        let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
+        let arguments = ["server", "gateway", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
         let gateway = Server::start("gateway", &arguments, &[], &cluster.logs().join("gateway.log"), Some(health));
         Self { gateway, cli, file, listen, arrivals, _ports: ports, cluster }
     }
@@ -67,7 +67,7 @@ impl Fixture {
             0
         );
         self.cli.ok(&["consumer", "create", "gateway/main"]).await;
-        self.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
+        self.cli.ok(&["consumer", "bind", "gateway/main", "--store", "default"]).await;
         self.cli.ok(&["consumer", "create", "container/shop"]).await;
 
         let (_, token) = self.create_token(&[]).await;
@@ -193,7 +193,7 @@ async fn gateway_applies_rotation_and_revocation_on_next_request() {
     })
     .await;
 
-    fixture.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
+    fixture.cli.ok(&["consumer", "unbind", "gateway/main", "--store", "default", "--wait"]).await;
     fixture.expect_rejection(&token, 424, "cinnabar consumer bind gateway/main --store default").await;
 
     let metrics = fixture.gateway.health("/metrics").unwrap().1;

@@ -23,7 +23,7 @@ async fn import_updates_certificate_and_key_atomically() {
     let mut dev = Dev::new();
     dev.serve().await;
     let cli = dev.cli();
-    cli.ok(&["bind", "worker/web", "--store", "default"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "--store", "default"]).await;
     let cert = format!("CERT={}", dev.path("cert.pem"));
     let key = format!("KEY={}", dev.path("key.pem"));
     let import = ["secret", "import", "default", "--update", "--from-file", &cert, "--from-file", &key, "--wait"];
@@ -38,7 +38,7 @@ async fn import_updates_certificate_and_key_atomically() {
     assert_eq!([read_value(&cli, "CERT").await, read_value(&cli, "KEY").await], [CERT, KEY]);
     assert_eq!(count_entries(&cli, "set-values").await, 1);
 
-    cli.ok(&["quota", "set", "--value-bytes", "100"]).await;
+    cli.ok(&["account", "quota", "set", "--value-bytes", "100"]).await;
     let file = format!("FRESH=new\nCERT=new\nKEY={}\n", "k".repeat(101));
     let rejected = cli.pipe(file.as_bytes(), &["secret", "import", "default", "-", "--update"]).await;
     assert!(rejected.code != 0 && rejected.stderr.contains("nothing was written"), "{rejected:?}");
@@ -60,7 +60,7 @@ async fn import_updates_certificate_and_key_atomically() {
         assert!(!run.stderr.contains("s3cret"), "{run:?}");
     }
 
-    cli.ok(&["quota", "set", "--secrets", "2000"]).await;
+    cli.ok(&["account", "quota", "set", "--secrets", "2000"]).await;
     let many: String = (0..1001).map(|number| format!("S{number}=x\n")).collect();
     let plan = cli.pipe(many.as_bytes(), &["--quiet", "secret", "import", "default", "-", "--dry-run"]).await;
     assert!(plan.code == 0 && plan.stderr.contains("this import is split into 2 changes"), "{}", plan.stderr);
@@ -82,7 +82,7 @@ async fn import_is_not_atomic_below_feature_level_8() {
     )
     .await;
     let cli = Cli::new(dir.path(), Path::new(&context));
-    cli.ok(&["bind", "worker/web", "--store", "default"]).await;
+    cli.ok(&["consumer", "bind", "worker/web", "--store", "default"]).await;
 
     let run = cli
         .pipe(b"GREETING=hello\nFRESH=new\n", &["--quiet", "secret", "import", "default", "-", "--update", "--wait"])
@@ -107,7 +107,7 @@ async fn store_binding_warns_about_secrets_excluded_by_scope() {
 
     let exec = "exec container/api -- /bin/true";
     let fix = "store edit app --scope workers,containers";
-    for command in ["bind container/api --store app --wait", "binding list", exec] {
+    for command in ["consumer bind container/api --store app --wait", "consumer bindings", exec] {
         let stderr = run(command).await;
         assert!(stderr.contains("3 of 4 secrets in app") && stderr.contains(fix), "{command}: {stderr}");
     }

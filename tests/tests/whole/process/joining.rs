@@ -117,7 +117,7 @@ impl Fixture {
 
     fn launch(&self, name: &str, role: &str, health: SocketAddr) -> Server {
         let config = self.text(&format!("{name}.toml"));
-        Server::start(name, &[role, "--config", &config], &[], &self.at(&format!("{name}.log")), Some(health))
+        Server::start(name, &["server", role, "--config", &config], &[], &self.at(&format!("{name}.log")), Some(health))
     }
 
     /// Creates a join token and returns its file.
@@ -212,7 +212,7 @@ impl Fixture {
         let written =
             self.cli.pipe(value.as_bytes(), &["-a", ACCOUNT, "secret", "create", &secret, "--scope", "workers"]).await;
         assert_eq!(written.code, 0, "{written:?}");
-        self.cli.ok(&["-a", ACCOUNT, "bind", "worker/web", &format!("{name}={secret}"), "--wait"]).await;
+        self.cli.ok(&["-a", ACCOUNT, "consumer", "bind", "worker/web", &format!("{name}={secret}"), "--wait"]).await;
 
         let reader = Reader::new(Client::new(Config::unix(self.socket(edge))).unwrap(), account);
         assert_eq!(reader.get(name).await.unwrap().value, value.as_bytes());

@@ -135,7 +135,7 @@ async fn config_errors_point_to_the_invalid_line() {
         let role = if *file == "control" { "control" } else { "edge" };
         let good = fs::read_to_string(&path).unwrap();
         let name = path.display().to_string();
-        let check = ["config", "check", &name, "--role", role];
+        let check = ["server", "config", "check", &name, "--role", role];
         let fine = cli.ok(&check).await;
         assert!(fine.stdout.contains("is a valid configuration"), "{fine:?}");
 
@@ -156,20 +156,23 @@ async fn config_errors_point_to_the_invalid_line() {
             );
         }
 
-        let server = cli.expect(2, &[role, "--config", &name]).await;
+        let server = cli.expect(2, &["server", role, "--config", &name]).await;
         assert_eq!(server.stderr, rejected.stderr, "the server says the same, and has opened nothing");
         fs::write(&path, good).unwrap();
     }
 
-    let other =
-        cli.expect(2, &["config", "check", &cluster.edge_file(1).display().to_string(), "--role", "control"]).await;
+    let other = cli
+        .expect(2, &["server", "config", "check", &cluster.edge_file(1).display().to_string(), "--role", "control"])
+        .await;
     assert!(other.stderr.contains("edge-1.toml:"), "{other:?}");
-    let missing = cli.expect(2, &["config", "check", "/nonexistent.toml", "--role", "edge"]).await;
+    let missing = cli.expect(2, &["server", "config", "check", "/nonexistent.toml", "--role", "edge"]).await;
     assert!(missing.stderr.contains("/nonexistent.toml"), "{missing:?}");
 
     // The output of `server config show` must be a valid configuration with which the server starts.
-    let shown =
-        cli.ok(&["config", "show", &cluster.control_file().display().to_string(), "--role", "control"]).await.stdout;
+    let shown = cli
+        .ok(&["server", "config", "show", &cluster.control_file().display().to_string(), "--role", "control"])
+        .await
+        .stdout;
     fs::write(cluster.control_file(), shown).unwrap();
     cluster.start_control().await;
 }
@@ -178,7 +181,7 @@ async fn config_errors_point_to_the_invalid_line() {
 async fn fails_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
     let log = cluster.logs().join("failed-start.log");
     let _ = fs::remove_file(&log);
-    let mut server = Server::start(role, &[role, "--config", &file.display().to_string()], &[], &log, None);
+    let mut server = Server::start(role, &["server", role, "--config", &file.display().to_string()], &[], &log, None);
     let status = server.until_exit().await;
     assert!(!status.success(), "{}", server.log());
     server.log()
@@ -263,7 +266,8 @@ async fn startup_reports_read_only_data_directory() {
 
 /// Starts a server in its own mount namespace, where its data directory is mounted read-only. Returns its stderr.
 fn start_on_read_only_disk(role: &str, file: &Path, data: &Path) -> String {
-    let script = "mount --bind \"$3\" \"$3\" && mount -o remount,bind,ro \"$3\" && exec \"$0\" \"$1\" --config \"$2\"";
+    let script =
+        "mount --bind \"$3\" \"$3\" && mount -o remount,bind,ro \"$3\" && exec \"$0\" server \"$1\" --config \"$2\"";
     let command = ["--mount", "/bin/sh", "-c", script];
     let run = Command::new("unshare").args(command).arg(binary()).arg(role).args([file, data]).output().unwrap();
     let output = String::from_utf8_lossy(&run.stderr).into_owned();

@@ -20,7 +20,7 @@ async fn render_and_watch_resume_after_token_replacement() {
     let consumer = format!("worker/{CONSUMER}");
     let socket = machine.socket();
     let token = machine.path("token");
-    let arguments = ["watch", &consumer, "DB", "--edge", &socket, "--token-file", token.to_str().unwrap()];
+    let arguments = ["get", "--watch", &consumer, "DB", "--edge", &socket, "--token-file", token.to_str().unwrap()];
     let _watch = Server::start("watch", &arguments, &[], &machine.path("watched"), None);
     machine.until_has("db", "first").await;
     machine.until_has("watched", "version 2").await;

@@ -73,8 +73,13 @@ impl Fixture {
             let name = format!("{machine}.{role}");
             let config = self.at(&format!("{machine}/{role}.toml"));
             if config.exists() {
-                let server =
-                    Server::start(&name, &[command, "--config", config.to_str().unwrap()], &[], &self.at(&name), None);
+                let server = Server::start(
+                    &name,
+                    &["server", command, "--config", config.to_str().unwrap()],
+                    &[],
+                    &self.at(&name),
+                    None,
+                );
                 self.servers.insert(name, server);
             }
         }
@@ -197,7 +202,7 @@ async fn joining_control_node_is_promoted_once_it_is_reachable() {
     let wrong = fixture.ports.claim().unwrap().to_string();
     fixture.join("two", "control", &format!("--advertise {wrong}")).await;
     fixture.until_readiness_contains("two", "check listen.advertise").await;
-    assert!(fixture.run(0, "cluster members").await.contains("learner"));
+    assert!(fixture.run(0, "cluster status").await.contains("learner"));
 
     fs::write(
         fixture.at("two/control.toml"),
@@ -215,7 +220,7 @@ async fn joining_control_node_is_promoted_once_it_is_reachable() {
     }
     fixture.start("two");
     fixture.until_readiness_contains("two", "removed from the cluster, or").await;
-    assert!(!fixture.run(0, "cluster members").await.contains("two"));
+    assert!(!fixture.run(0, "cluster status").await.contains("two"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -374,12 +379,10 @@ async fn wiped_control_node_rejoins_a_restored_cluster() {
     fixture.join("two", "control", "--keeper file,path=~/key").await;
     fixture.until_readiness_contains("two", "[+] voter").await;
 
-    fixture.run(0, "snapshot save ~/backup").await;
+    fixture.run(0, "backup save ~/backup").await;
     fixture.servers.clear();
     fs::remove_dir_all(fixture.at("one/control")).unwrap();
-    fixture
-        .run(0, "snapshot restore ~/backup --config ~/one/control.toml --recovery-key-file ~/one/recovery.key")
-        .await;
+    fixture.run(0, "backup restore ~/backup --config ~/one/control.toml --recovery-key-file ~/one/recovery.key").await;
     fixture.start("one");
 
     fixture.run(0, "node token create control --out ~/token").await;

@@ -16,10 +16,9 @@ async fn tables_have_names_and_counts_and_json_has_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_has_every_node_and_field_of_fleet() {
+async fn status_lists_every_node() {
     let cluster = SharedCluster::join().await;
-    let fields = |row: &serde_json::Value| Vec::from_iter(row.as_object().unwrap().keys().cloned());
-    assert_eq!(fields(&cluster.json("status").await["nodes"][1]), fields(&cluster.json("fleet").await[1]));
+    assert_eq!(cluster.json("status").await["nodes"][1]["role"], "edge");
     assert_contains(&cluster.ok("status").await, &["feature level", "control (leader)", "edge-1"]);
 }
 

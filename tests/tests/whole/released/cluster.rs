@@ -131,7 +131,7 @@ impl Cluster {
     async fn start(&self, role: &str, options: &[&str], health: SocketAddr) -> Server {
         let config = self.path_string(&format!("{role}.toml"));
         let log = self.path(&format!("{role}.log"));
-        let arguments = [&[role, "--config", &config], options].concat();
+        let arguments = [&["server", role, "--config", &config], options].concat();
         let mut server = Server::start(role, &arguments, &as_str_pairs(&self.clock.environment()), &log, Some(health));
 
         until(&format!("the {role} node to be ready with the old data"), async || {
@@ -163,7 +163,7 @@ impl Cluster {
     }
 
     pub(super) async fn save_backup(&self, name: &str) {
-        self.cli.ok(&["snapshot", "save", &self.path_string(name)]).await;
+        self.cli.ok(&["backup", "save", &self.path_string(name)]).await;
     }
 
     /// Replaces the control node's data with the content of a backup. The node must be down.
@@ -172,7 +172,7 @@ impl Cluster {
         let backup = self.path_string(name);
         let config = self.path_string("control.toml");
         let key = self.path_string("recovery.key");
-        self.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
+        self.cli.ok(&["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
     }
 
     pub(super) fn socket(&self) -> PathBuf {

@@ -90,7 +90,7 @@ impl Bench {
     async fn new() -> Self {
         let control = "\n[rates]\nwrites_per_second = 0\n".to_owned();
         let fleet = Fleet::start_with(3, 0, FleetOptions { control, direct: true, ..Default::default() }).await;
-        fleet.cli.ok(&["-a", Fleet::ACCOUNT, "quota", "set", "--secrets", "4000000"]).await;
+        fleet.cli.ok(&["-a", Fleet::ACCOUNT, "account", "quota", "set", "--secrets", "4000000"]).await;
 
         let (ca, token) = fleet.credentials();
         let rest = Rest::new(fleet.address(&fleet.leader().await), &ca, &token);

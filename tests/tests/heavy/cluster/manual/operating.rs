@@ -98,8 +98,8 @@ async fn restart_nodes(site: &mut Site) {
 async fn back_up(site: &mut Site) {
     let backup = text(&site.fleet.dir().join("monday.cbsnap"));
     let recovery = text(&site.fleet.recovery_key());
-    site.fleet.cli.ok(&["snapshot", "save", &backup]).await;
-    let verified = json(&site.fleet, &["snapshot", "verify", &backup, "--recovery-key-file", &recovery]).await;
+    site.fleet.cli.ok(&["backup", "save", &backup]).await;
+    let verified = json(&site.fleet, &["backup", "verify", &backup, "--recovery-key-file", &recovery]).await;
     assert_eq!(verified["origin"], "proven by the recovery key");
 }
 
@@ -147,6 +147,6 @@ async fn revoke_stolen_credentials(site: &mut Site) {
     fleet.until_health("edge-3", "/readyz", 503).await;
 
     fleet.cli.ok(&["audit", "list", "--principal", "first-operator", "--since", "2d"]).await;
-    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("after.cbsnap"))]).await;
+    fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("after.cbsnap"))]).await;
     fleet.cli.ok(&["node", "exposure", "edge-3"]).await;
 }

@@ -71,7 +71,7 @@ async fn heavy_runbooks_fix_keeper_and_address_problems() {
         until_diagnosed(&site.fleet, &[("keeper_fails", "control-2")]).await;
 
         fs::rename(&away, &root).unwrap();
-        site.fleet.cli.ok(&["keeper", "test", "--config", &text(&site.fleet.config("control-2"))]).await;
+        site.fleet.cli.ok(&["server", "keeper", "test", "--config", &text(&site.fleet.config("control-2"))]).await;
         until_healthy(&site.fleet).await;
     };
     site.run("A keeper fails", fix_keeper).await;
@@ -135,7 +135,7 @@ async fn heavy_documented_restore_of_a_lost_control_plane_works() {
 }
 
 async fn save_backup_and_log(fleet: &Fleet, options: &[&str]) {
-    fleet.cli.ok(&[&["snapshot", "save", &text(&fleet.dir().join("last.cbsnap"))], options].concat()).await;
+    fleet.cli.ok(&[&["backup", "save", &text(&fleet.dir().join("last.cbsnap"))], options].concat()).await;
     fleet.cli.ok(&[&["audit", "export", &text(&fleet.dir().join("audit.jsonl"))], options].concat()).await;
 }
 
@@ -146,7 +146,7 @@ async fn restore(fleet: &mut Fleet, node: &str) {
     let config = text(&fleet.config(node));
     let recovery = text(&fleet.recovery_key());
     let restore =
-        ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
+        ["backup", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
     fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
     fleet.cli.ok(&restore).await;
 
@@ -154,7 +154,7 @@ async fn restore(fleet: &mut Fleet, node: &str) {
     fleet.cli.ok(&["whoami"]).await;
     until_certified(fleet).await;
 
-    fleet.cli.ok(&["snapshot", "save", &backup, "--force"]).await;
+    fleet.cli.ok(&["backup", "save", &backup, "--force"]).await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
     until_healthy(fleet).await;
 }

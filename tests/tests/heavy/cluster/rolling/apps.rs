@@ -30,8 +30,8 @@ async fn heavy_exec_of_either_release_keeps_its_variables_through_an_upgrade() {
 
     cluster.create_store("shared", "BOTH=shared\nCOMMON=shared\nSINGLE=shared\n").await;
     cluster.create_app("shop", "BOTH=own\nDB=own\nENV=own\nSINGLE=own\n", "").await;
-    cluster.ok("bind shop --store shared").await;
-    cluster.ok("bind shop SINGLE=shared/SINGLE --wait").await;
+    cluster.ok("consumer bind shop --store shared").await;
+    cluster.ok("consumer bind shop SINGLE=shared/SINGLE --wait").await;
 
     let unchanged = "COMMON=shared DB=own SINGLE=shared";
     let check = async |cluster: &AppCluster, expected_of_new: &str| {

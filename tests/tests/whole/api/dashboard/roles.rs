@@ -256,7 +256,7 @@ async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_enforces_role_permissions_on_every_route() {
     let fleet = start(1, 0, None).await;
-    fleet.cli.ok(&["quota", "set", "--stores", "10", "--account", Fleet::ACCOUNT]).await;
+    fleet.cli.ok(&["account", "quota", "set", "--stores", "10", "--account", Fleet::ACCOUNT]).await;
     fleet.operator().set(TAKEN, MARKER.as_bytes()).await;
     let unseen =
         v1::CreateStoreRequest { account: Fleet::ACCOUNT.into(), name: "unseen-store".into(), ..Default::default() };
@@ -274,7 +274,7 @@ async fn dashboard_enforces_role_permissions_on_every_route() {
     // The Deployer of an app's store may see all of the app's bindings, and the Admin may not.
     let in_store = |role| Visitor { role, permission: Permission::Edit, reach: Reach::Store };
     let mut violations = follow_every_link(&fleet, in_store(Role::Deployer)).await;
-    run(b"", "bind default FROM_ELSEWHERE=unseen-store/SHARED").await;
+    run(b"", "consumer bind default FROM_ELSEWHERE=unseen-store/SHARED").await;
     violations.extend(follow_every_link(&fleet, in_store(Role::Admin)).await);
 
     let others = [

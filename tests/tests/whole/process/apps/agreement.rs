@@ -38,10 +38,12 @@ async fn set_up(cluster: &SharedCluster, app: &str, case: &Case) {
     cluster.expect(0, &make_file(0), &format!("app create {app} --from -")).await;
     for index in [1, 2] {
         cluster.create_store(&stores[index], &make_file(index)).await;
-        cluster.ok(&format!("bind {app} --store {}", stores[index])).await;
+        cluster.ok(&format!("consumer bind {app} --store {}", stores[index])).await;
     }
     for (name, (store, secret)) in &case.bindings {
-        cluster.ok(&format!("bind {app} {name}={}/{}", stores[*store], secret.get(&case.stores[*store]))).await;
+        cluster
+            .ok(&format!("consumer bind {app} {name}={}/{}", stores[*store], secret.get(&case.stores[*store])))
+            .await;
     }
 
     // This waits for the edge.
@@ -137,7 +139,7 @@ async fn show_exec_export_get_and_dashboard_agree_on_names_and_sources() {
             cluster.expect(code, "", &format!("app export {app} {}", cluster.as_reader(&app))).await;
 
             let path = format!("{app}/{}", case.stores[0][0]);
-            cluster.ok(&format!("bind {app} {name}={path} --wait")).await;
+            cluster.ok(&format!("consumer bind {app} {name}={path} --wait")).await;
             passed.insert(name, path);
             conflicts_seen += 1;
         }

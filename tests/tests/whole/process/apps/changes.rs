@@ -51,7 +51,7 @@ async fn any_change_does_what_its_plan_names_and_its_rollback_restores_the_envir
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "V_PLAIN=a\nV_A=a\nV_B=b\n", "--plain V_PLAIN").await;
     cluster.create_store("shared", "V_SHARED=a\n").await;
-    cluster.ok("bind shop --store shared --wait").await;
+    cluster.ok("consumer bind shop --store shared --wait").await;
 
     let operator = cluster.fleet.operator();
     let account = cluster.account.clone();
@@ -175,7 +175,7 @@ async fn importing_an_export_changes_only_what_was_edited() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "DB=old\napi-key=key\nPORT=80\nGONE=x\nNODE_OPTIONS=--x\n", "--plain PORT").await;
     cluster.create_store("shared", "SENTRY=shared\n").await;
-    cluster.ok("bind shop --store shared --wait").await;
+    cluster.ok("consumer bind shop --store shared --wait").await;
     let ana = cluster.add_person("ana", &["admin"]).await;
     cluster.ok("consumer grant create shop ana").await;
 
@@ -261,7 +261,7 @@ async fn change_that_destroys_a_secret_permanently_needs_yes() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "A=1\n", "").await;
     cluster.expect(0, "2", "secret create shop/B").await;
-    cluster.ok("quota set --undelete-window 0s").await;
+    cluster.ok("account quota set --undelete-window 0s").await;
 
     for line in ["app rollback shop", "secret import shop - --update --prune"] {
         assert_contains(&cluster.expect(2, "A=1\n", line).await, &["is permanent", "destroys 1 secret", "--yes"]);

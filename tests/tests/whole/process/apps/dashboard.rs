@@ -88,7 +88,7 @@ async fn pages_of_a_store_and_a_consumer_link_to_their_own_app() {
     for app in ["blog --project b", "shop --project s", "shop-dev --project s", "wiki"] {
         cluster.ok(&format!("app create {app}")).await;
     }
-    cluster.ok("bind shop --store shared").await;
+    cluster.ok("consumer bind shop --store shared").await;
 
     for (page, linked) in [
         ("/stores/shop", &["shop"][..]),
@@ -118,7 +118,7 @@ async fn draft_is_reviewed_and_saved_whole_or_not_at_all() {
     let pages = cluster.sign_in().await;
     cluster.create_app("shop", "DB=old-value\nKEPT=kept-value\nPORT=80\nGONE=x\n", "--plain PORT").await;
     cluster.create_store("shared", "COMMON=shared-value\n").await;
-    cluster.ok("bind shop --store shared").await;
+    cluster.ok("consumer bind shop --store shared").await;
 
     let path = account_path(&cluster, "/apps/worker/shop");
     let page = pages.get(&path).await.text();
@@ -154,7 +154,7 @@ async fn pasted_export_changes_nothing_and_names_what_it_would_undo() {
     let pages = cluster.sign_in().await;
     cluster.create_app("shop", "DB=old\n", "").await;
     cluster.create_store("shared", "COMMON=shared\n").await;
-    cluster.ok("bind shop --store shared --wait").await;
+    cluster.ok("consumer bind shop --store shared --wait").await;
 
     let export = cluster.pipe("", &format!("app export shop {}", cluster.as_reader("shop"))).await.stdout;
     let form = [("value", export.as_str()), ("update", "yes")];

@@ -77,7 +77,7 @@ async fn reader_beyond_the_recorded_ones_has_an_unknown_last_read() {
     let socket = cluster.fleet.socket(EDGE);
     for number in 0..33 {
         cluster.ok(&format!("consumer create worker/w{number}")).await;
-        cluster.ok(&format!("bind w{number} shared/KEY --wait")).await;
+        cluster.ok(&format!("consumer bind w{number} shared/KEY --wait")).await;
         cluster.ok(&format!("get w{number} KEY --edge {}", socket.display())).await;
     }
 

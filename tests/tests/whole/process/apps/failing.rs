@@ -184,7 +184,7 @@ async fn added_variable_outdates_an_instance_that_takes_all() {
     for (app, options) in [("picky", "--only DB"), ("plain", ""), ("kept", SUPERVISED)] {
         cluster.create_app(app, "DB=one\n", "").await;
         cluster.expect(0, "a\0b", &format!("secret create {app}/BINARY --raw")).await;
-        cluster.ok(&format!("bind {app} --store shared --wait")).await;
+        cluster.ok(&format!("consumer bind {app} --store shared --wait")).await;
 
         programs.push(cluster.start_program(app, options, script));
         cluster.until_prints(&format!("secret usage {app}/DB --holders"), "pid=").await;

@@ -8,7 +8,7 @@ async fn set_up() -> SharedCluster {
     cluster.create_app("prod", "KEY=older-key\nMODE=fast\n", "--plain MODE").await;
     cluster.create_store("shared", "SENTRY=shared\nMAIL=shared\n").await;
     for app in ["staging", "prod"] {
-        cluster.ok(&format!("bind {app} --store shared --wait")).await;
+        cluster.ok(&format!("consumer bind {app} --store shared --wait")).await;
     }
     cluster
 }
