@@ -27,7 +27,8 @@ macro_rules! redacted_debug {
 }
 
 redacted_debug! { v1::SecretPut {
-    name, value as Length, etag, must_not_exist, comment, scopes, allow_empty, plain, built_from, defaults_for
+    name, value as Length, etag, must_not_exist, comment, scopes, allow_empty, plain, built_from, defaults_for,
+    secret, expect_version, candidate, field, remove_field, json_object, version, reminder
 } }
 redacted_debug! { v1::NewSecret {
     name, value as Length, scopes, comment, allow_empty, json_object, version, built_from

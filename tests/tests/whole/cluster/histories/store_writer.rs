@@ -70,9 +70,11 @@ impl StoreWriter {
             };
             match item {
                 Item::Untouched => {}
-                Item::Delete(condition) => {
-                    request.delete.push(v1::SecretDeletion { name: name.into(), etag: etag(condition) })
-                }
+                Item::Delete(condition) => request.delete.push(v1::SecretDeletion {
+                    name: name.into(),
+                    etag: etag(condition),
+                    ..Default::default()
+                }),
                 Item::Put(condition) => request.put.push(v1::SecretPut {
                     name: name.into(),
                     value: super::text(number),

@@ -173,7 +173,7 @@ impl Import<'_> {
     }
 
     fn make_request(&self, draft: &Draft) -> v1::WriteSecretsRequest {
-        let delete = draft.deletions.iter().map(|name| v1::SecretDeletion { name: name.clone(), etag: String::new() });
+        let delete = draft.deletions.iter().map(|name| v1::SecretDeletion { name: name.clone(), ..Default::default() });
         v1::WriteSecretsRequest {
             store: Some(self.store.clone()),
             put: draft.entries.iter().map(|entry| self.make_put(entry)).collect(),

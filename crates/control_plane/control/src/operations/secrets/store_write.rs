@@ -205,6 +205,7 @@ impl Request {
             etag: state.compute_etag(secret.id, secret.stamp).to_string(),
             created: secret.is_created,
             staged: secret.is_staged,
+            secret: None,
         };
         Ok(v1::WriteSecretsReply {
             secrets: written.into_iter().map(show).collect(),

@@ -48,7 +48,7 @@ impl Draft {
                 ["plain", etag, name] => draft.put(form, field, etag, name, true)?,
                 ["delete", etag, name] => {
                     draft.note_seen(name, etag)?;
-                    draft.write.delete.push(v1::SecretDeletion { name: name.to_owned(), etag: String::new() });
+                    draft.write.delete.push(v1::SecretDeletion { name: name.to_owned(), ..Default::default() });
                 }
                 ["name", row] => draft.add(form, field, row)?,
                 _ => {}

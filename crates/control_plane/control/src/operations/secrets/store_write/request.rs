@@ -76,6 +76,7 @@ impl Put {
             plain,
             built_from,
             defaults_for,
+            ..
         } = message;
         let new = parse_value(v1::NewValue {
             secret: name.clone(),
@@ -133,13 +134,16 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn parse(message: v1::WriteSecretsRequest) -> Result<Self, ApiError> {
+        if let Some(field) = message.find_new_field() {
+            return Err(FieldError::new(field, "is not supported").into());
+        }
         let store = parse_required("store", message.store)?;
         check_count("put", message.put.len() + message.delete.len(), "is empty, and so is `delete`")?;
 
         let puts = message.put.into_iter().enumerate().map(|(index, put)| Put::parse(index, put));
         let puts: Vec<_> = puts.collect::<Result<_, _>>()?;
         let mut deletions = Vec::new();
-        for (index, v1::SecretDeletion { name, etag }) in message.delete.into_iter().enumerate() {
+        for (index, v1::SecretDeletion { name, etag, .. }) in message.delete.into_iter().enumerate() {
             let name = parse::name("name", name).map_err(|error| error.under(format_args!("delete[{index}]")))?;
             deletions.push(Deletion { name, condition: Condition::parse(&etag, false)? });
         }
