@@ -11,7 +11,7 @@ use cli_core::{
     TokenCommand, WorkerCommand,
 };
 pub(crate) use mimalloc::MiMalloc as Allocator;
-use node_admin::{audit, init, keepers, leave, recover, snapshot};
+use node_admin::{audit, backups, init, keepers, leave, recover};
 use runtime::listen::PassedSockets;
 
 use crate::executor;
@@ -51,13 +51,13 @@ async fn dispatch_command(global: &Global, command: Command, passed: PassedSocke
             audit::run_export(global, dir, arguments).await
         }
         Command::Snapshot(SnapshotCommand::Save(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
-            snapshot::run_save(global, dir, arguments).await
+            backups::run_save(global, dir, arguments).await
         }
-        Command::Snapshot(SnapshotCommand::Verify(arguments)) => snapshot::run_verify(global, arguments).await,
-        Command::Snapshot(SnapshotCommand::Restore(arguments)) => snapshot::run_restore(global, arguments).await,
+        Command::Snapshot(SnapshotCommand::Verify(arguments)) => backups::run_verify(global, arguments).await,
+        Command::Snapshot(SnapshotCommand::Restore(arguments)) => backups::run_restore(global, arguments).await,
         Command::Snapshot(SnapshotCommand::Recover(arguments)) => {
-            let key = snapshot::read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
-            let unlock = |locked| snapshot::rewrap_keys(&key, locked).map_err(cli_core::failed);
+            let key = backups::read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
+            let unlock = |locked| backups::rewrap_keys(&key, locked).map_err(cli_core::failed);
             cli::recover(&cli_core::Session::new(global), &arguments, Some(&unlock)).await
         }
         _ => Err(Failure::failed("this is not a server command")),

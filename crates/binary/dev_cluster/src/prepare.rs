@@ -16,9 +16,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use enrol::identity::{FIRST_NODE, bootstrap_cluster};
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Validity, certificates_pem};
 use keeper::KeyFiles;
-use node_admin::identity::{FIRST_NODE, bootstrap_cluster};
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{

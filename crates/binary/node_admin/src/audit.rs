@@ -1,32 +1,14 @@
 //! Runs `audit verify`, which checks offline that an exported audit log has not been altered.
-//!
-//! Each entry holds the hash of the previous entry's stored bytes. The check also rebuilds each line's readable fields
-//! from its stored bytes and compares the two. It reports every entry that was removed, changed, moved or duplicated.
-//!
-//! The hash chain alone cannot detect a log that was truncated or replaced entirely. That requires the signature of the
-//! exporting node, or a head (the last entry's sequence number and hash) that the operator recorded elsewhere.
 
-mod check;
 mod from_data;
-#[cfg(test)]
-mod tests;
 
-use std::{
-    fs::File,
-    io::{self, BufRead, BufReader},
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 use cli_core::{AuditExport, AuditVerify, Failure, Global, Output};
+use restore::audit_export::{Checked, Checker, LogHead, check_file, parse_signer};
 use serde::Serialize;
-use state::AuditEntry;
-use types::NodeId;
 
-use crate::blocking::run_blocking;
-pub use check::{Checked, Checker, LogHead};
-
-/// The maximum line length. An entry may list thousands of secrets, in both hex and Base64.
-const LINE_BYTES_MAX: u64 = 4 << 20;
+use crate::{blocking::run_blocking, failure::to_failure};
 
 /// The exporting node describes itself with these fields of the first line, and does not sign them.
 const UNSIGNED_FIELDS: [&str; 3] = ["node_name", "held_from", "signers"];
@@ -72,55 +54,17 @@ fn parse_head(text: &str) -> Result<LogHead, Failure> {
     })
 }
 
-pub(crate) fn parse_signer(option: &str, text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
-    let parsed =
-        text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), types::from_hex(key)?)));
-    parsed.ok_or_else(|| Failure::usage(format!("{option} {text:?}: expected NODE:KEY, with 64 hex digits")))
-}
-
 fn verify(global: &Global, arguments: &AuditVerify) -> Result<(), Failure> {
     let expected_head = arguments.head.as_deref().map(parse_head).transpose()?;
-    let pinned = arguments.signers.iter().map(|text| parse_signer("--signer", text)).collect::<Result<Vec<_>, _>>()?;
+    let pinned = arguments
+        .signers
+        .iter()
+        .map(|text| parse_signer("--signer", text))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(to_failure)?;
 
-    let checked = check_file(&arguments.file, Checker::new(expected_head, pinned), drop)?;
+    let checked = check_file(&arguments.file, Checker::new(expected_head, pinned), drop).map_err(to_failure)?;
     print(global, arguments.file.display().to_string(), checked)
-}
-
-/// Checks an export and passes each entry to `on_entry`. Trust the entries only if the result has no faults.
-pub(crate) fn check_file(path: &Path, checker: Checker, on_entry: impl FnMut(AuditEntry)) -> Result<Checked, Failure> {
-    let shown = path.display().to_string();
-    let reader: Box<dyn BufRead> = if shown == "-" {
-        Box::new(BufReader::new(io::stdin()))
-    } else {
-        let file = File::open(path).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Failure::with_code(3, format!("{shown} does not exist")),
-            _ => Failure::failed(format!("cannot open {shown}: {error}")),
-        })?;
-        Box::new(BufReader::with_capacity(1 << 20, file))
-    };
-
-    check_lines(reader, checker, &shown, on_entry)
-}
-
-fn check_lines(
-    mut reader: impl BufRead,
-    mut checker: Checker,
-    shown: &str,
-    mut on_entry: impl FnMut(AuditEntry),
-) -> Result<Checked, Failure> {
-    let mut line = Vec::new();
-    loop {
-        line.clear();
-        let read = io::Read::take(&mut reader, LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        match read.map_err(|error| Failure::failed(format!("cannot read {shown}: {error}")))? {
-            0 => return checker.end(),
-            _ => checker.check_line(line.trim_ascii())?,
-        }
-
-        if let Some(entry) = checker.take_entry() {
-            on_entry(entry);
-        }
-    }
 }
 
 fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure> {

@@ -8,12 +8,11 @@ use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
 use cli_core::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output, failed, misused};
+use enrol::identity::{NewCluster, bootstrap_cluster, describe_keepers, require_working_keepers};
 use enrol::{Layout, certificates_pem};
 use keeper::KeyStore;
 use runtime::config::{self, ControlConfig};
 use seal::{OperatorToken, RecoveryKey};
-
-use crate::identity::{NewCluster, bootstrap_cluster, describe_keepers, require_working_keepers};
 
 const DEFAULT_CONTEXT: &str = "default";
 

@@ -15,7 +15,7 @@ use runtime::{
 };
 use serde::Serialize;
 
-use crate::snapshot::read_recovery_key;
+use crate::key_files::read_recovery_key;
 
 pub async fn run(global: &Global, command: KeeperCommand) -> Result<(), Failure> {
     match command {

@@ -3,13 +3,10 @@
 use std::path::Path;
 
 use cli_core::{Failure, Global};
+use restore::is_stdin;
 use runtime::SecretFileError;
 use seal::RecoveryKey;
 use zeroize::Zeroizing;
-
-pub(crate) fn is_stdin(path: &Path) -> bool {
-    path == Path::new("-")
-}
 
 /// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
 pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {

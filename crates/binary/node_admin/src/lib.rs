@@ -3,23 +3,23 @@
 //!
 //! | command | module |
 //! |---|---|
-//! | `cluster init` | [`init`], with the keys and certificates of [`identity`] |
-//! | `backup verify`, `backup restore` | [`snapshot`] |
+//! | `cluster init` | [`init`] |
+//! | `backup verify`, `backup restore` | [`backups`] |
 //! | `server keeper test`, `server keeper unlock` | [`keepers`] |
 //! | `node leave` | [`leave`] |
 //! | `audit verify` | [`audit`] |
-//! | `backup save` and `audit export` with `--from-data` | [`snapshot`] and [`audit`], which use `stopped` |
+//! | `backup save` and `audit export` with `--from-data` | [`backups`] and [`audit`], which use `stopped` |
 //! | `token recover` | [`recover`] |
 //!
 //! **Invariant**: the recovery key never leaves the machine on which the command runs.
 
 pub mod audit;
+pub mod backups;
 mod blocking;
-pub mod identity;
+mod failure;
 pub mod init;
 pub mod keepers;
 mod key_files;
 pub mod leave;
 pub mod recover;
-pub mod snapshot;
 mod stopped;

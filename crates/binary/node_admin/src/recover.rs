@@ -15,7 +15,7 @@ use state::{AccessStatement, Statement};
 use types::{Hash, TokenId};
 use wire::{internal, v1};
 
-use crate::snapshot::read_recovery_key;
+use crate::key_files::read_recovery_key;
 
 /// The lifetime of the emergency token. A day is enough to create a permanent token.
 const LIFETIME: Duration = Duration::from_secs(86_400);

@@ -9,9 +9,9 @@ use std::{
 use cli_core::{Context, Contexts, Destination, EdgeContext, Failure, Global, InitArgs, failed, misused};
 use client::{Client, Config, Tls, Token};
 use control::{Control, ControlOptions};
+use enrol::identity::{bootstrap_cluster, require_working_keepers};
 use enrol::{Layout, Proof, certificates_pem};
 use keeper::KeyStore;
-use node_admin::identity::{bootstrap_cluster, require_working_keepers};
 use runtime::{
     DataLock, RealDisk,
     config::{ControlConfig, DurationOrNever, EdgeConfig, IDENTITY_DIR},

@@ -3,9 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use cli_core::{Failure, Global, JoinArgs, failed, misused, system::quote_for_shell};
+use enrol::identity::require_working_keepers;
 use enrol::{EnrolError, Layout, Proof};
 use keeper::KeyStore;
-use node_admin::identity::require_working_keepers;
 use runtime::{
     RealClock,
     config::{ControlConfig, EdgeConfig, HostPort},

@@ -7,10 +7,10 @@ use std::{
 };
 
 use cli_core::{Failure, failed};
+use enrol::identity::OwnKeys;
 use enrol::{JoinOptions, JoinPin, Layout, NodeKey, OPERATOR_TOKEN_FILE, Proof};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, NodeKeys};
-use node_admin::identity::OwnKeys;
 use runtime::{
     DataLock, OsEntropy, RealClock, RealDisk,
     config::{ControlConfig, EdgeConfig, HostPort, Join},

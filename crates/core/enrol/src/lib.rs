@@ -3,9 +3,9 @@
 //! The replicated registry identifies a node by its public key. Its certificate is a short lease on that identity, one
 //! day by default. [`Layout`] holds the node's file paths. [`join()`] exchanges a [`Proof`] for a registry entry and
 //! the first certificate. [`Renewal`] replaces each certificate at two thirds of its lifetime and triggers a reload.
-//! [`Issuer`] signs certificates with the CA key. It is used by control nodes and by `cluster init`, which writes a
-//! [`BootstrapData`] file to bootstrap the first node. [`KeyUpkeep`] tests a running node's keepers and applies root
-//! rotations. [`KeyReplacement`] rotates the node's keys. [`leave()`] removes the node from the cluster.
+//! [`Issuer`] signs certificates with the CA key. [`identity`] creates a cluster's CA and the first node's
+//! [`BootstrapData`]. [`KeyUpkeep`] tests a running node's keepers and applies root rotations. [`KeyReplacement`]
+//! rotates the node's keys. [`leave()`] removes the node from the cluster.
 //!
 //! **Invariants**
 //! 1. Private keys are generated locally and never leave the machine. The caller stores them with the `keeper` crate
@@ -23,6 +23,7 @@ mod bootstrap;
 mod condition;
 mod error;
 mod history;
+pub mod identity;
 mod join;
 mod keys;
 mod layout;

@@ -7,7 +7,7 @@ use cli_core::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, 
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
 use keeper::KeyStore;
-use node_admin::snapshot::read_recovery_key;
+use node_admin::backups::read_recovery_key;
 use runtime::{
     RealClock, RealDisk, config,
     config::{Checks, ControlConfig, EdgeConfig, LogConfig, WorkersConfig},

@@ -6,10 +6,11 @@ use std::{ops::Range, path::Path};
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditLine, AuditSignerLine};
 use cli_core::{AuditExport, Destination, Failure, Global, Output, failed};
 use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
+use restore::stopped::visit_audit_entries;
 use state::AuditEntry;
 use types::{Hash, to_hex};
 
-use crate::stopped::{StoppedNode, visit_audit_entries};
+use crate::{failure::to_failure, stopped::StoppedNode};
 
 pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Result<(), Failure> {
     let out = Output::new(global);
@@ -45,7 +46,7 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
     let mut entries = 0;
     let mut first = None;
     let mut last = (0, Hash::ZERO);
-    visit_audit_entries(&stopped.salvaged, &log, run.clone(), |entry, stored| {
+    visit_audit_entries(&stopped.salvaged, &log, run.clone(), to_failure, |entry, stored| {
         entries += 1;
         first.get_or_insert((entry.sequence, entry.previous));
         last = (entry.sequence, AuditEntry::hash_of(stored));
@@ -89,7 +90,7 @@ fn find_last_run(
 ) -> Result<Range<u64>, Failure> {
     let mut run = 0..0;
     let mut held = 0..0;
-    visit_audit_entries(&stopped.salvaged, log, 1..u64::MAX, |entry, _| {
+    visit_audit_entries(&stopped.salvaged, log, 1..u64::MAX, to_failure, |entry, _| {
         // A range is broken only by a missing sequence number. If cluster time was reset, the range may therefore
         // include entries whose time is outside `times`.
         let held_from = if entry.sequence == held.end || log.is_lost(held.end) { held.start } else { entry.sequence };

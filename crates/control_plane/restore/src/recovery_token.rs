@@ -9,22 +9,22 @@ use seams::Entropy;
 use state::{Grant, GrantScope, Operator, Role, State, Write, record::OperatorTokenRecord};
 use types::{TokenId, UnixMillis};
 
-use super::review::list_operators;
+use crate::review::list_operators;
 
 /// The lifetime of the operator token that a restore creates.
 const LIFETIME: Duration = Duration::from_secs(86_400);
 const GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
 
 /// A new token with the role Super Administrator for the whole cluster.
-pub(super) struct RecoveryToken {
+pub(crate) struct RecoveryToken {
     token: OperatorToken,
-    pub(super) expires: UnixMillis,
-    pub(super) writes: Vec<Write>,
+    pub(crate) expires: UnixMillis,
+    pub(crate) writes: Vec<Write>,
 }
 
 impl RecoveryToken {
     /// Generates the token, and the records that the restored state needs to accept it.
-    pub(super) fn generate(entropy: &dyn Entropy, now: UnixMillis, state: &State) -> Result<Self> {
+    pub(crate) fn generate(entropy: &dyn Entropy, now: UnixMillis, state: &State) -> Result<Self> {
         let token = OperatorToken::generate(entropy);
         let id = TokenId::from_bytes(entropy.id());
         let hash = token.hash();
@@ -41,12 +41,12 @@ impl RecoveryToken {
         Ok(Self { token, expires, writes })
     }
 
-    pub(super) fn hash(&self) -> [u8; 32] {
+    pub(crate) fn hash(&self) -> [u8; 32] {
         self.token.hash()
     }
 
     /// Writes the token into the data directory. Only this user can read the file.
-    pub(super) fn write(&self, data: &Path) -> Result<(), runtime::SecretFileError> {
+    pub(crate) fn write(&self, data: &Path) -> Result<(), runtime::SecretFileError> {
         runtime::write_secret_file(
             &data.join(enrol::OPERATOR_TOKEN_FILE),
             format!("{}\n", self.token.text().expose()).as_bytes(),
@@ -55,7 +55,7 @@ impl RecoveryToken {
 }
 
 /// Lists the name and expiry of the backup's Super Administrator tokens that are valid in the restored cluster.
-pub(super) fn list_administrators(
+pub(crate) fn list_administrators(
     saved: &State,
     restored: &State,
     now: UnixMillis,

@@ -12,7 +12,7 @@ mod later_backups;
 mod lost_history;
 mod other_histories;
 mod reach;
-pub(super) mod scopes;
+pub(crate) mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use state::{
 use types::{ConsumerRef, LogIndex, NodeId, Position, TokenId, UnixMillis};
 
 use self::other_histories::find_creation;
-use super::{
+use crate::{
     later::{LaterHistory, split_by_generation},
     review,
     review::Names,
@@ -41,28 +41,28 @@ const CA_ROTATED: &str =
     "the CA was rotated after the backup: clients need the restored one, and edges that run 0.3.0 must rejoin";
 
 #[derive(Default)]
-pub(super) struct Withdrawals {
+pub(crate) struct Withdrawals {
     /// The edges and relays that must get no new key.
-    pub(super) nodes: BTreeSet<NodeId>,
+    pub(crate) nodes: BTreeSet<NodeId>,
     /// The nodes that were revoked, as opposed to those that left or were removed.
     revoked: BTreeSet<NodeId>,
     /// The nodes to withdraw that the state lacks, in case an edge's replica registers them again.
     unknown_nodes: BTreeSet<NodeId>,
     /// The current public keys of each node that rotated its keys after the backup.
-    pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
+    pub(crate) keys: BTreeMap<NodeId, NodePublicKeys>,
     /// The edges and relays whose join the control plane has lost. They must follow it to receive revocations.
-    pub(super) joined: Vec<lost_history::JoinedEdge>,
+    pub(crate) joined: Vec<lost_history::JoinedEdge>,
     /// What only control nodes record about those, and the banned machines.
-    pub(super) joined_records: Vec<Write>,
+    pub(crate) joined_records: Vec<Write>,
     ca_rotated_at: Position,
     /// The commands that withdraw access, such as token revocations, in order. Node revocations are kept in `nodes`
     /// instead.
     commands: Vec<CommandBody>,
     scopes: scopes::RemovedScopes,
     /// The changes that the operator has to repeat or check, one sentence each.
-    pub(super) to_check: BTreeSet<String>,
+    pub(crate) to_check: BTreeSet<String>,
     /// Like `to_check`, for individual secrets. There may be many, so they are listed last.
-    pub(super) secrets_to_check: BTreeSet<String>,
+    pub(crate) secrets_to_check: BTreeSet<String>,
     /// The consumers that got a token after the backup.
     with_new_tokens: BTreeSet<ConsumerRef>,
     /// The edges that joined with a Kubernetes pod's token after the backup. The restored state has no record of their
@@ -75,7 +75,7 @@ pub(super) struct Withdrawals {
 
 impl Withdrawals {
     /// Adds the nodes given with `--revoke`. It is not an error to name a node that the restore would revoke anyway.
-    pub(super) fn add_nodes(&mut self, state: &State, names: &[String]) -> Result<()> {
+    pub(crate) fn add_nodes(&mut self, state: &State, names: &[String]) -> Result<()> {
         let saved = state.each_node().map(|found| found.map(|(node, record)| (node, record.name)));
         let mut registry: Vec<_> = saved.collect::<Result<_, _>>()?;
         registry.extend(self.joined.iter().map(|edge| (edge.node.id, edge.node.name.clone())));
@@ -98,7 +98,7 @@ impl Withdrawals {
 
     /// Adds the nodes that are revoked, removed or have new keys in a later state. An audit export takes precedence,
     /// because it distinguishes a revocation from a removal.
-    pub(super) fn add_later_state(&mut self, state: &State, later: &State) -> Result<()> {
+    pub(crate) fn add_later_state(&mut self, state: &State, later: &State) -> Result<()> {
         for node in state.each_node() {
             let (node, record) = node?;
             if let Some(later) = later.node(node)?.filter(|later| later.public_key != record.public_key) {
@@ -139,7 +139,7 @@ impl Withdrawals {
 
     /// Deletes the machine records of edges that left or were removed without being revoked. The restore revokes those
     /// edges too, which would otherwise ban their machines from rejoining.
-    pub(super) fn forget_machines(&self) -> impl Iterator<Item = Write> {
+    pub(crate) fn forget_machines(&self) -> impl Iterator<Item = Write> {
         self.nodes
             .difference(&self.revoked)
             .map(|node| Write { key: TypedKey::NodeMachine { node: *node }.encode(), value: None })
@@ -147,7 +147,7 @@ impl Withdrawals {
 
     /// Adds the tokens that `--revoke-token` names. An error does not repeat the argument, which may be the token
     /// itself.
-    pub(super) fn add_tokens(&mut self, state: &State, names: &[String]) -> Result<()> {
+    pub(crate) fn add_tokens(&mut self, state: &State, names: &[String]) -> Result<()> {
         if names.is_empty() {
             return Ok(());
         }
@@ -183,7 +183,7 @@ impl Withdrawals {
     /// Adds the withdrawals of access that the audit log records after the backup, and those that `later_backup` shows.
     /// Only an entry that is newer than that backup can cancel one of its withdrawals. `newest` is the newest known
     /// state.
-    pub(super) fn add_history(
+    pub(crate) fn add_history(
         &mut self,
         state: &State,
         later: &LaterHistory,
@@ -572,7 +572,7 @@ impl Withdrawals {
 
     /// Applies the withdrawals to the restored state, acting as `control_node` or as the operator whose token hash is
     /// `token`. Returns their audit entries.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         &mut self,
         state: &mut State,
         control_node: NodeId,

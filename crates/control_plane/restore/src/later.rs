@@ -12,33 +12,37 @@ use std::{
     path::Path,
 };
 
-use cli_core::{Failure, SnapshotRestore, failed};
 use seal::RecoveryKey;
 use state::{AuditEntry, AuditOutcome, CommandKind, State};
 use types::{ClusterId, Generation, Hash, NodeId, UnixMillis, to_hex};
 
-use super::{directory::AuditChain, own_log::OwnLog};
-use crate::audit::{Checked, Checker, check_file, parse_signer};
+use crate::{
+    Options,
+    audit_export::{Checked, Checker, check_file, parse_signer},
+    directory::AuditChain,
+    error::{RestoreError, failed},
+    own_log::OwnLog,
+};
 
 /// The history after a backup, as far as the exports cover it.
 #[derive(Default)]
-pub(super) struct LaterHistory {
+pub(crate) struct LaterHistory {
     /// The entries of successful commands, by sequence number and hash.
-    pub(super) done: BTreeMap<(u64, Hash), AuditEntry>,
+    pub(crate) done: BTreeMap<(u64, Hash), AuditEntry>,
     /// The first sequence number at which two exports differ.
     fork: Option<u64>,
     /// Entries that are missing from every export, although later ones are present.
-    pub(super) gaps: Vec<RangeInclusive<u64>>,
+    pub(crate) gaps: Vec<RangeInclusive<u64>>,
     /// The time of the newest entry, or `None` if no entry is newer than the backup.
-    pub(super) until: Option<UnixMillis>,
+    pub(crate) until: Option<UnixMillis>,
     /// For each later restore, by its generation: its backup has nothing that was created after this time.
-    pub(super) restored: BTreeMap<Generation, UnixMillis>,
+    pub(crate) restored: BTreeMap<Generation, UnixMillis>,
     /// Like `done`, for the entries that neither lead up to the backup nor continue it.
-    pub(super) diverged: BTreeMap<(u64, Hash), AuditEntry>,
+    pub(crate) diverged: BTreeMap<(u64, Hash), AuditEntry>,
     /// The first such entry, and whether the restored history is known to have all before it.
-    pub(super) divergence: Option<(u64, bool)>,
+    pub(crate) divergence: Option<(u64, bool)>,
     /// The highest last entry among the exports that end before the known part of the restored log.
-    pub(super) uncompared: Option<u64>,
+    pub(crate) uncompared: Option<u64>,
 }
 
 /// The entries of one export that the restored state lacks.
@@ -73,7 +77,7 @@ impl LaterHistory {
 
     /// Adds the entries of a backup directory that `state` lacks. After an earlier restore from a single file, their
     /// sequence numbers can be lower than the state's.
-    pub(super) fn add_chain(
+    pub(crate) fn add_chain(
         &mut self,
         state: &State,
         chain: &AuditChain,
@@ -109,7 +113,7 @@ impl LaterHistory {
 
     /// Returns the first sequence number at which the histories differ. They need not share a number: a restore has
     /// lost all entries that come after its own first one.
-    pub(super) fn find_fork(&self) -> Option<u64> {
+    pub(crate) fn find_fork(&self) -> Option<u64> {
         let mut forks = Vec::from_iter(self.fork);
         let mut last = None;
         for entries in split_by_generation(self.done.values()).values() {
@@ -148,7 +152,7 @@ impl LaterHistory {
 
 /// Groups the entries of successful commands. Sequence numbers alone would interleave an export with the history that
 /// followed a restore.
-pub(super) fn split_by_generation<'a>(
+pub(crate) fn split_by_generation<'a>(
     entries: impl Iterator<Item = &'a AuditEntry>,
 ) -> BTreeMap<Generation, Vec<&'a AuditEntry>> {
     let mut generations = BTreeMap::<_, Vec<_>>::new();
@@ -160,22 +164,22 @@ pub(super) fn split_by_generation<'a>(
     generations
 }
 
-pub(super) fn read_exports(
+pub(crate) fn read_exports(
     state: &State,
     cluster: ClusterId,
     own: &OwnLog,
-    arguments: &SnapshotRestore,
-) -> Result<LaterHistory, Failure> {
+    options: &Options,
+) -> Result<LaterHistory, RestoreError> {
     let head = state.audit_head().map_err(failed)?;
     let members = state.signer_set().map_err(failed)?.map(|set| set.keys).unwrap_or_default();
     let mut trusted: Vec<(NodeId, [u8; 32])> = members.iter().map(|member| (member.node, member.key)).collect();
-    for signer in &arguments.audit_signer {
+    for signer in &options.audit_signer {
         trusted.push(parse_signer("--audit-signer", signer)?);
     }
 
     let mut tails = Vec::new();
     let mut covered = Vec::new();
-    for path in &arguments.audit {
+    for path in &options.audit {
         let mut tail = Tail::default();
         let checked = check_file(path, Checker::new(None, trusted.clone()), |entry| {
             tail.has_diverged = tail.has_diverged || own.contradicts(&entry);
@@ -207,7 +211,7 @@ fn require_valid_export(
     checked: &Checked,
     cluster: ClusterId,
     trusted: &[(NodeId, [u8; 32])],
-) -> Result<(), Failure> {
+) -> Result<(), RestoreError> {
     let shown = path.display();
     let begin = &checked.begin;
     let claimed = begin.signers.iter().find(|signer| signer.node == begin.node);
@@ -233,5 +237,5 @@ fn require_valid_export(
     } else {
         return Ok(());
     };
-    Err(Failure::failed(format!("{shown} {problem}")))
+    Err(RestoreError::failed(format!("{shown} {problem}")))
 }

@@ -1,37 +1,27 @@
 //! Runs `backup verify`, `backup restore` and `backup save --from-data`, which work on a backup without a
 //! cluster.
 
-mod directory;
 mod from_data;
-mod later;
-mod own_log;
-mod recovery_token;
-mod restore;
-mod review;
-mod undeleted_apps;
+mod restoring;
 mod unlock;
-mod withdrawals;
 
 pub use self::unlock::rewrap_keys;
 pub use crate::key_files::read_recovery_key;
 
-use std::{
-    fs::File,
-    io::{self, IsTerminal, Read},
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use backup::{BackupError, CheckedBackup, OpenedBackup, Origin};
+use backup::{CheckedBackup, OpenedBackup, Origin};
 use cli_core::{Failure, Global, Output, SnapshotRestore, SnapshotSave, SnapshotVerify, failed, misused};
 use keeper::{KeyName, KeyStore};
+use restore::{choose_origin, directory, explain_rejection, is_stdin, open_backup};
 use runtime::config;
 use seal::{NodeKeyPair, RecoveryKey};
 use serde::Serialize;
-use types::Hash;
 
 use crate::{
     blocking::{block_on, run_blocking},
-    key_files::{is_stdin, read_key_file},
+    failure::to_failure,
+    key_files::read_key_file,
 };
 
 /// Runs `backup save --from-data`.
@@ -49,7 +39,7 @@ pub async fn run_verify(global: &Global, arguments: SnapshotVerify) -> Result<()
 /// Runs `backup restore`.
 pub async fn run_restore(global: &Global, arguments: SnapshotRestore) -> Result<(), Failure> {
     let global = global.clone();
-    run_blocking(move || restore::run(&global, &arguments)).await
+    run_blocking(move || restoring::run(&global, &arguments)).await
 }
 
 /// The output of `backup verify`.
@@ -111,15 +101,16 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
 
     let out = Output::new(global);
     let path = &if path.is_dir() { verify_directory(out, arguments, key.as_ref())? } else { path.clone() };
+    let reject = |error| to_failure(explain_rejection(path, &error));
     let Some(key) = key else {
-        let checked = backup::check(open_backup(path)?).map_err(|error| explain_rejection(path, &error))?;
+        let checked = backup::check(open_backup(path).map_err(to_failure)?).map_err(reject)?;
         return print(out, &report(path, checked, None, Origin::Unproven));
     };
 
-    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
-    let opened =
-        backup::open(open_backup(path)?, key.pair(), origin).map_err(|error| explain_rejection(path, &error))?;
-    let epochs = backup::key_epochs(&opened, key.pair()).map_err(|error| explain_rejection(path, &error))?;
+    let origin =
+        choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery()).map_err(to_failure)?;
+    let opened = backup::open(open_backup(path).map_err(to_failure)?, key.pair(), origin).map_err(reject)?;
+    let epochs = backup::key_epochs(&opened, key.pair()).map_err(reject)?;
 
     let OpenedBackup { checked, contents, opened_as, anchor, .. } = opened;
     let contents = ContentsReport {
@@ -153,7 +144,8 @@ fn verify_directory(out: Output, arguments: &SnapshotVerify, key: Option<&Decryp
     let Some(DecryptionKey::Recovery(recovery)) = key else {
         return Err(Failure::usage("to verify a directory, add --recovery-key-file"));
     };
-    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))
+        .map_err(to_failure)?;
     let request = directory::Request { dir: &arguments.file, recovery, origin, at: None, history: None };
     let found = directory::select(&request).map_err(failed)?;
     found.to_check.iter().for_each(|note| out.warn(note));
@@ -163,7 +155,7 @@ fn verify_directory(out: Output, arguments: &SnapshotVerify, key: Option<&Decryp
 
     out.say(&format!(
         "the directory holds {} audit entries, and revocations are known up to {}",
-        found.audit.head.sequence + 1 - found.audit.first_sequence(),
+        found.count_audit_entries(),
         runtime::date(found.known_until.get())
     ));
     Ok(found.newest)
@@ -280,33 +272,6 @@ fn check_stdin_is_used_once(files: impl IntoIterator<Item = impl AsRef<Path>>) -
     Ok(())
 }
 
-/// Opens the backup for reading. It is read once from start to end, so it may come from a pipe.
-fn open_backup(path: &Path) -> Result<impl Read, Failure> {
-    let source: Box<dyn Read> = match is_stdin(path) {
-        true if io::stdin().is_terminal() => {
-            return Err(Failure::usage("stdin is a terminal: pipe the backup in, or specify its path"));
-        }
-        true => Box::new(io::stdin()),
-        false => Box::new(
-            File::open(path).map_err(|error| Failure::usage(format!("cannot open {}: {error}", path.display())))?,
-        ),
-    };
-    Ok(io::BufReader::with_capacity(1 << 20, source))
-}
-
-fn explain_rejection(path: &Path, error: &BackupError) -> Failure {
-    let hint = match error {
-        BackupError::Origin(_) => {
-            ". Add --signers with the hash printed by `cluster init` or `backup save`. If you do not have the \
-             hash but trust the file, add --trust-archive"
-        }
-        _ => "",
-    };
-
-    let name = if is_stdin(path) { Path::new("stdin") } else { path };
-    Failure::failed(format!("{}: {}{hint}", name.display(), types::with_causes(error)))
-}
-
 fn read_node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
     if !file.exists() && file.with_file_name("keys.locked").exists() {
         return Err(Failure::usage(format!(
@@ -335,22 +300,4 @@ fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
         ))
     };
     NodeKeyPair::from_file_bytes(keys.get(KeyName::Envelope).ok_or_else(missing)?.expose()).map_err(failed)
-}
-
-/// Chooses how to verify which cluster a backup came from: by the hash of the first signer set if given, otherwise by
-/// the recovery key. Without the hash, the origin is not verified if the caller trusts the file or has no recovery key.
-fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
-    let malformed = |_| {
-        Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `backup save`")
-    };
-
-    match (signers, recovery) {
-        // Trust only the given hash. In particular, do not trust a recovery key named by the backup itself.
-        (Some(text), _) => Ok(Origin::Signers(feed::Anchor {
-            first_signer_set: text.parse::<Hash>().map_err(malformed)?,
-            recovery: None,
-        })),
-        (None, Some(recovery)) if !trusted => Ok(Origin::RecoveryKey(recovery)),
-        (None, _) => Ok(Origin::Unproven),
-    }
 }

@@ -10,15 +10,10 @@ use state::{
 use types::{NodeId, UnixMillis};
 
 use super::{Withdrawals, deny_again, drop_denials};
-use crate::snapshot::{directory::Revoked, later::LaterHistory, own_log::OwnLog};
+use crate::{directory::Revoked, later::LaterHistory, own_log::OwnLog};
 
 impl Withdrawals {
-    pub(in crate::snapshot) fn add_diverged_exports(
-        &mut self,
-        state: &State,
-        later: &LaterHistory,
-        own: &OwnLog,
-    ) -> Result<()> {
+    pub(crate) fn add_diverged_exports(&mut self, state: &State, later: &LaterHistory, own: &OwnLog) -> Result<()> {
         if let Some(last) = later.uncompared {
             self.to_check.insert(format!(
                 "an export that ends at audit entry {last} is not used, because the restored log lacks that entry: if \

@@ -10,7 +10,7 @@ use state::{
 };
 use types::ConsumerRef;
 
-pub(super) fn list_withdrawals(state: &State, consumer: &ConsumerRef, undo: &AuditEntry) -> Result<Vec<CommandBody>> {
+pub(crate) fn list_withdrawals(state: &State, consumer: &ConsumerRef, undo: &AuditEntry) -> Result<Vec<CommandBody>> {
     let restored = undo.context.as_ref().map_or(&[][..], |context| &context.changes);
 
     let mut commands = revoke_credentials(state, consumer)?;

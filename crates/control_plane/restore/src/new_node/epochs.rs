@@ -12,7 +12,7 @@ use state::{
 use types::{KekEpoch, NodeId};
 
 use super::Plan;
-use crate::snapshot::withdrawals::Withdrawals;
+use crate::withdrawals::Withdrawals;
 
 /// The maximum number of edges for which the restore wraps the new KEKs, at about 0.1 ms each. Further edges get the
 /// KEKs from the leader later.

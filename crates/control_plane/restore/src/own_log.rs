@@ -4,25 +4,25 @@
 use state::{AuditEntry, AuditOutcome, CommandKind, record::AuditHeadRecord};
 use types::Hash;
 
-use super::withdrawals::scopes::edits_scopes;
+use crate::withdrawals::scopes::edits_scopes;
 
 /// What is known of the audit log that ends at the restored state.
-pub(super) struct OwnLog {
+pub(crate) struct OwnLog {
     head: AuditHeadRecord,
     /// The sequence number of the first hash.
     first: u64,
     /// The last run of entries that link to each other. It counts only if it reaches `head`.
     hashes: Vec<Hash>,
     /// See [`may_grant_again`].
-    pub(super) grants: Vec<AuditEntry>,
+    pub(crate) grants: Vec<AuditEntry>,
 }
 
 impl OwnLog {
-    pub(super) const fn new(head: AuditHeadRecord) -> Self {
+    pub(crate) const fn new(head: AuditHeadRecord) -> Self {
         Self { head, first: 0, hashes: Vec::new(), grants: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, entry: &AuditEntry) {
+    pub(crate) fn add(&mut self, entry: &AuditEntry) {
         if may_grant_again(entry) {
             self.grants.push(entry.clone());
         }
@@ -45,24 +45,24 @@ impl OwnLog {
     }
 
     /// Whether the restored history has an entry of this number, but its hash is unknown.
-    pub(super) fn is_unknown(&self, sequence: u64) -> bool {
+    pub(crate) fn is_unknown(&self, sequence: u64) -> bool {
         sequence < self.head.sequence && self.find_hash(sequence).is_none()
     }
 
     /// Whether the log has the entry before this one, or `None` if that is unknown.
-    pub(super) fn has_predecessor(&self, entry: &AuditEntry) -> Option<bool> {
+    pub(crate) fn has_predecessor(&self, entry: &AuditEntry) -> Option<bool> {
         Some(self.find_hash(entry.sequence.checked_sub(1)?)? == entry.previous)
     }
 
     /// Whether the entry is known to belong to another history.
-    pub(super) fn contradicts(&self, entry: &AuditEntry) -> bool {
+    pub(crate) fn contradicts(&self, entry: &AuditEntry) -> bool {
         self.has_predecessor(entry) == Some(false)
             || self.find_hash(entry.sequence).is_some_and(|hash| hash != AuditEntry::hash_of(&entry.encode()))
     }
 }
 
 /// Whether the entry may grant access of which no record has the time.
-pub(super) fn may_grant_again(entry: &AuditEntry) -> bool {
+pub(crate) fn may_grant_again(entry: &AuditEntry) -> bool {
     use CommandKind::{Bind, ChangeApp, GrantRole, PutIssuer};
 
     matches!(entry.outcome, AuditOutcome::Done { .. })

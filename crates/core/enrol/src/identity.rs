@@ -4,10 +4,6 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use enrol::{
-    AUTHORITY_LIFETIME, BootstrapData, CertifiedRole, Issuer, Layout, Leaf, NodeKey, RecoveryKeys, Validity,
-    certificates_pem,
-};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, PrivateKeys};
 use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, tls::PeerIdentity};
@@ -15,6 +11,11 @@ use seal::{FileRoot, NodeKeyPair, OperatorToken, Plaintext, RecoveryKey};
 use seams::{Clock, Disk, Entropy};
 use state::record::{MemberKey, SignerSetRecord};
 use types::{ClusterId, Hash, NodeId};
+
+use crate::{
+    AUTHORITY_LIFETIME, BootstrapData, CertifiedRole, Issuer, Layout, Leaf, NodeKey, RecoveryKeys, Validity,
+    certificates_pem,
+};
 
 /// The first control node's default id.
 pub const FIRST_NODE: NodeId = NodeId::new(1);
@@ -76,9 +77,9 @@ pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
 
 /// New private keys for one node.
 pub struct OwnKeys {
-    pub(crate) identity: NodeKey,
-    pub(crate) envelope: NodeKeyPair,
-    pub(crate) signing: SigningKey,
+    pub identity: NodeKey,
+    pub envelope: NodeKeyPair,
+    pub signing: SigningKey,
 }
 
 impl OwnKeys {
@@ -112,7 +113,7 @@ pub async fn require_working_keepers(store: &KeyStore) -> Result<()> {
 
 /// Opens the root key file that the operator supplied, or creates one. No file is created for a node with a keeper,
 /// because anyone who stole the disk could use the file to decrypt every value.
-pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<FileRoot>> {
+pub fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<FileRoot>> {
     let path: &Path = &config.keys.root;
     if path.exists() {
         return FileRoot::open(&RealDisk, path)
@@ -130,7 +131,7 @@ pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<F
 }
 
 /// Describes the node's keepers and its encrypted key file, for a summary. Returns `None` if it has no keeper.
-pub(crate) fn describe_keepers(config: &ControlConfig) -> Option<String> {
+pub fn describe_keepers(config: &ControlConfig) -> Option<String> {
     let names: Vec<_> = config.keeper.iter().map(|keeper| format!("{} ({})", keeper.name, keeper.kind)).collect();
     if names.is_empty() {
         return None;
@@ -139,24 +140,24 @@ pub(crate) fn describe_keepers(config: &ControlConfig) -> Option<String> {
 }
 
 /// A certificate authority (CA) with its private key.
-pub(crate) struct Authority {
-    pub(crate) issuer: Issuer,
-    pub(crate) key: Plaintext,
+pub struct Authority {
+    pub issuer: Issuer,
+    pub key: Plaintext,
 }
 
 impl Authority {
-    pub(crate) fn create(cluster: ClusterId) -> Result<Self> {
+    pub fn create(cluster: ClusterId) -> Result<Self> {
         let validity = Validity::lease(RealClock::new().wall(), AUTHORITY_LIFETIME);
         let (issuer, key) = Issuer::create(&format!("cinnabar CA {cluster}"), validity)?;
         Ok(Self { issuer, key: Plaintext::from_vec(key) })
     }
 
-    pub(crate) fn certificate_pem(&self) -> String {
+    pub fn certificate_pem(&self) -> String {
         certificates_pem([self.issuer.certificate()])
     }
 
     /// Returns the text of a control node's certificate file: its own certificate, then the CA's.
-    pub(crate) fn certify_control(
+    pub fn certify_control(
         &self,
         config: &ControlConfig,
         cluster: ClusterId,

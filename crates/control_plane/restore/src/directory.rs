@@ -24,12 +24,12 @@ use seal::RecoveryKey;
 use state::{AuditEntry, Keyspace, State, TypedKey, record::AuditHeadRecord};
 use types::{Hash, NodeId, TokenId, UnixMillis};
 
-pub(super) use self::audit_chain::AuditChain;
+pub(crate) use self::audit_chain::AuditChain;
 use self::{
     ancestry::{find_conflict, find_restore_time, is_rehearsal, is_revoked},
     audit_chain::AuditFiles,
 };
-use super::own_log::may_grant_again;
+use crate::own_log::may_grant_again;
 
 /// Deep enough for the directories of several voters side by side.
 const DEPTH_MAX: usize = 3;
@@ -46,40 +46,46 @@ struct Saved {
 
 /// What any history has withdrawn.
 #[derive(Default)]
-pub(super) struct Revoked {
-    pub(super) nodes: BTreeSet<NodeId>,
-    pub(super) removed_nodes: BTreeSet<NodeId>,
-    pub(super) tokens: BTreeSet<TokenId>,
+pub(crate) struct Revoked {
+    pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) removed_nodes: BTreeSet<NodeId>,
+    pub(crate) tokens: BTreeSet<TokenId>,
     /// The changes to access that the restored audit log lacks, by sequence number and hash.
-    pub(super) entries: BTreeMap<(u64, Hash), AuditEntry>,
+    pub(crate) entries: BTreeMap<(u64, Hash), AuditEntry>,
     /// The restored log's entries that may grant some of that again, where no record has the time of the grant.
-    pub(super) grants: Vec<AuditEntry>,
+    pub(crate) grants: Vec<AuditEntry>,
 }
 
-pub(super) struct Request<'a> {
-    pub(super) dir: &'a Path,
-    pub(super) recovery: &'a RecoveryKey,
-    pub(super) origin: Origin,
-    pub(super) at: Option<UnixMillis>,
+pub struct Request<'a> {
+    pub dir: &'a Path,
+    pub recovery: &'a RecoveryKey,
+    pub origin: Origin,
+    pub at: Option<UnixMillis>,
     /// The newest backup that the operator trusts.
-    pub(super) history: Option<&'a Path>,
+    pub history: Option<&'a Path>,
 }
 
-pub(super) struct Selection {
+pub struct Selection {
     /// The backup that supplies the secrets.
-    pub(super) chosen: PathBuf,
+    pub(crate) chosen: PathBuf,
     /// The last backup of its generation.
-    pub(super) last_of_generation: PathBuf,
-    pub(super) newest: PathBuf,
-    pub(super) audit: AuditChain,
-    pub(super) revoked: Revoked,
-    pub(super) known_until: UnixMillis,
+    pub(crate) last_of_generation: PathBuf,
+    pub newest: PathBuf,
+    pub(crate) audit: AuditChain,
+    pub(crate) revoked: Revoked,
+    pub known_until: UnixMillis,
     /// The files that are corrupt or unproven, each with the reason.
-    pub(super) skipped: Vec<String>,
-    pub(super) to_check: Vec<String>,
+    pub skipped: Vec<String>,
+    pub to_check: Vec<String>,
 }
 
-pub(super) fn select(request: &Request<'_>) -> Result<Selection> {
+impl Selection {
+    pub fn count_audit_entries(&self) -> u64 {
+        self.audit.head.sequence + 1 - self.audit.first_sequence()
+    }
+}
+
+pub fn select(request: &Request<'_>) -> Result<Selection> {
     let mut paths = Vec::new();
     let mut skipped = Vec::new();
     list_files(request.dir, DEPTH_MAX, &mut paths, &mut skipped)?;

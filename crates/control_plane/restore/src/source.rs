@@ -1,70 +1,77 @@
 //! Reads the state to restore, from a backup, a directory of backups or a stopped node's data directory.
 
-use std::path::Path;
+use std::{convert::identity, path::Path};
 
+use anyhow::{Context, ensure};
 use backup::Origin;
-use cli_core::{Failure, Output, SnapshotRestore, arguments::parse_past_time, failed};
 use control::LostHistory;
 use feed::SignedReplica;
+use seal::RecoveryKey;
 use state::{Keyspace, State};
 use types::{ClusterId, Hash, UnixMillis};
 
-use super::{RecoveryKey, check_recovery_key, choose_origin, explain_rejection, open_backup};
 use crate::{
-    snapshot::{
-        directory::{self, Request, Selection},
-        own_log::OwnLog,
-        review::list_keys,
-    },
+    Notice, Options, choose_origin,
+    directory::{self, Request, Selection},
+    error::{RestoreError, failed},
+    explain_rejection, open_backup,
+    own_log::OwnLog,
+    review::list_keys,
     stopped::{lock_data_dir, open_audit_log, replay_log, visit_audit_entries},
 };
 
-pub(super) struct Source {
-    pub(super) cluster: ClusterId,
-    pub(super) state: State,
-    pub(super) created: UnixMillis,
-    pub(super) secrets: u64,
+pub(crate) struct Source {
+    pub(crate) cluster: ClusterId,
+    pub(crate) state: State,
+    pub(crate) created: UnixMillis,
+    pub(crate) secrets: u64,
     /// The hash of the first signer set, if nothing proves where the backup came from.
-    pub(super) unproven_signers: Option<Hash>,
+    pub(crate) unproven_signers: Option<Hash>,
     /// An edge's replica with changes that `state` has lost.
-    pub(super) lost: Option<SignedReplica>,
-    pub(super) directory: Option<Selection>,
+    pub(crate) lost: Option<SignedReplica>,
+    pub(crate) directory: Option<Selection>,
     /// Filled only if there are exports to compare it with.
-    pub(super) log: OwnLog,
+    pub(crate) log: OwnLog,
 }
 
 impl Source {
-    pub(super) fn open(out: Output, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Self, Failure> {
-        let source = match (&arguments.file, &arguments.from_data) {
+    pub(crate) fn open(
+        notify: &dyn Fn(Notice),
+        options: &Options,
+        recovery: &RecoveryKey,
+    ) -> Result<Self, RestoreError> {
+        let source = match (&options.file, &options.from_data) {
             (Some(dir), _) if dir.is_dir() => {
-                out.say("decrypting and verifying the backups");
-                let source = Self::read_directory(dir, arguments, recovery)?;
-                source.directory.iter().for_each(|found| out.say(&format!("using {}", found.chosen.display())));
+                notify(Notice::Progress("decrypting and verifying the backups".to_owned()));
+                let source = Self::read_directory(dir, options, recovery)?;
+                if let Some(found) = &source.directory {
+                    notify(Notice::Progress(format!("using {}", found.chosen.display())));
+                }
                 source
             }
-            _ if arguments.at.is_some() || arguments.history.is_some() => {
-                return Err(Failure::usage("--at and --history choose among the backups in a directory: name one"));
+            _ if options.at.is_some() || options.history.is_some() => {
+                return Err(RestoreError::usage(
+                    "--at and --history choose among the backups in a directory: name one",
+                ));
             }
             (Some(file), _) => {
-                out.say("decrypting and verifying the backup");
-                Self::read_backup(file, arguments, recovery)?
+                notify(Notice::Progress("decrypting and verifying the backup".to_owned()));
+                Self::read_backup(file, options, recovery)?
             }
-            (None, Some(dir)) => Self::read_data(out, dir, arguments)?,
-            (None, None) => return Err(Failure::usage("name a backup directory or file, or use --from-data")),
+            (None, Some(dir)) => Self::read_data(notify, dir, options)?,
+            (None, None) => return Err(RestoreError::usage("name a backup directory or file, or use --from-data")),
         };
         check_recovery_key(&source.state, recovery).map_err(failed)?;
         Ok(source)
     }
 
-    fn read_directory(dir: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Self, Failure> {
-        let at = arguments.at.as_deref().map(|text| parse_past_time("--at", text)).transpose()?.map(UnixMillis::new);
-        let origin =
-            choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
-        let request = Request { dir, recovery, origin, at, history: arguments.history.as_deref() };
+    fn read_directory(dir: &Path, options: &Options, recovery: &RecoveryKey) -> Result<Self, RestoreError> {
+        let origin = choose_origin(options.signers.as_deref(), options.trust_archive, Some(recovery.public().signing))?;
+        let request = Request { dir, recovery, origin, at: options.at, history: options.history.as_deref() };
         let selection = directory::select(&request).map_err(failed)?;
 
-        let mut source = Self::read_backup(&selection.chosen, arguments, recovery)?;
-        if !arguments.audit.is_empty() {
+        let mut source = Self::read_backup(&selection.chosen, options, recovery)?;
+        if !options.audit.is_empty() {
             for entries in selection.audit.read(recovery) {
                 entries.map_err(failed)?.iter().for_each(|entry| source.log.add(entry));
             }
@@ -72,13 +79,8 @@ impl Source {
         Ok(Self { directory: Some(selection), ..source })
     }
 
-    pub(super) fn read_backup(
-        file: &Path,
-        arguments: &SnapshotRestore,
-        recovery: &RecoveryKey,
-    ) -> Result<Self, Failure> {
-        let origin =
-            choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+    pub(crate) fn read_backup(file: &Path, options: &Options, recovery: &RecoveryKey) -> Result<Self, RestoreError> {
+        let origin = choose_origin(options.signers.as_deref(), options.trust_archive, Some(recovery.public().signing))?;
         let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
             .map_err(|error| explain_rejection(file, &error))?;
 
@@ -94,15 +96,15 @@ impl Source {
         })
     }
 
-    fn read_data(out: Output, dir: &Path, arguments: &SnapshotRestore) -> Result<Self, Failure> {
+    fn read_data(notify: &dyn Fn(Notice), dir: &Path, options: &Options) -> Result<Self, RestoreError> {
         let _lock = lock_data_dir(dir)?;
         let salvaged = replay_log(dir, false)?;
 
         let mut log = OwnLog::new(salvaged.state.audit_head().map_err(failed)?);
-        if !arguments.audit.is_empty() {
+        if !options.audit.is_empty() {
             let mut last = 0;
             let read = open_audit_log(dir).and_then(|stored| {
-                visit_audit_entries(&salvaged, &stored, 1..u64::MAX, |entry, _| {
+                visit_audit_entries(&salvaged, &stored, 1..u64::MAX, identity, |entry, _| {
                     log.add(entry);
                     last = entry.sequence;
                     Ok(())
@@ -110,14 +112,14 @@ impl Source {
             });
             // An unreadable log must not prevent the recovery. The Raft log has the entries since its last snapshot.
             if let Err(error) = read {
-                out.warn(&format!("cannot read the node's audit log: {error}"));
+                notify(Notice::Warning(format!("cannot read the node's audit log: {error}")));
                 salvaged.audit.iter().filter(|entry| entry.sequence > last).for_each(|entry| log.add(entry));
             }
         }
 
         let state = salvaged.state;
         let empty =
-            || Failure::failed(format!("{} has no state: the node was never added to its cluster", dir.display()));
+            || RestoreError::failed(format!("{} has no state: the node was never added to its cluster", dir.display()));
         let cluster = state.settings().map_err(failed)?.ok_or_else(empty)?.cluster;
 
         Ok(Self {
@@ -133,9 +135,9 @@ impl Source {
     }
 }
 
-fn read_lost_replica(dir: &Path, cluster: ClusterId, state: &State) -> Result<Option<SignedReplica>, Failure> {
+fn read_lost_replica(dir: &Path, cluster: ClusterId, state: &State) -> Result<Option<SignedReplica>, RestoreError> {
     let reject = |problem: String| {
-        Failure::failed(format!(
+        RestoreError::failed(format!(
             "the node in {} has lost history, but {problem}. To continue without the lost revocations, restore the \
              file from `cinnabar backup save --from-data`",
             dir.display()
@@ -158,4 +160,21 @@ fn read_lost_replica(dir: &Path, cluster: ClusterId, state: &State) -> Result<Op
         return Err(reject("none of its signers has signed the copy in lost-history/".to_owned()));
     }
     Ok(Some(replica))
+}
+
+/// Checks that this is the recovery key of the backup's cluster. Edges follow a new generation only if its statement is
+/// signed by the recovery key that they know.
+fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> anyhow::Result<()> {
+    let public = recovery.public();
+    let record = state
+        .recovery()?
+        .context("the backup's cluster has no recovery key, so its edges would not trust a restored control node")?;
+
+    let is_same = record.signing_key == public.signing && record.envelope_key == public.opening.encode();
+    ensure!(
+        is_same,
+        "this is not the recovery key of the backup's cluster, so its edges would reject the restore: use the \
+         correct key"
+    );
+    Ok(())
 }

@@ -3,7 +3,6 @@
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use cli_core::Failure;
 use consensus::{AuditCut, audit_head_signing_bytes};
 use feed::SigningKey;
 use runtime::OsEntropy;
@@ -11,6 +10,7 @@ use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{ClusterId, Hash, LogIndex, NodeId, Position, UnixMillis};
 
 use super::check::{Checked, Checker, LogHead};
+use crate::error::RestoreError;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 const NODE: NodeId = NodeId::new(7);
@@ -110,7 +110,7 @@ impl Export {
         });
     }
 
-    fn check(&self, checker: Checker) -> Result<Checked, Failure> {
+    fn check(&self, checker: Checker) -> Result<Checked, RestoreError> {
         let begin = AuditLine::Begin(self.begin.clone());
         let entries = self.entries.iter().cloned().map(AuditLine::Entry);
         let lines = [begin].into_iter().chain(entries).chain(self.end.clone().map(AuditLine::End));
@@ -252,16 +252,16 @@ fn pruned_log_is_verified_from_its_signed_truncation_record() {
 #[test]
 fn partial_or_unrecognised_export_is_a_usage_error() {
     let part = Export { begin: AuditBegin { whole: false, ..export().begin }, ..export() };
-    assert_eq!(part.check(Checker::new(None, Vec::new())).err().unwrap().code(), 2);
+    assert!(matches!(part.check(Checker::new(None, Vec::new())), Err(RestoreError::Usage(_))));
 
     let newer = Export { begin: AuditBegin { format: 2, ..export().begin }, ..export() };
-    assert_eq!(newer.check(Checker::new(None, Vec::new())).err().unwrap().code(), 2);
+    assert!(matches!(newer.check(Checker::new(None, Vec::new())), Err(RestoreError::Usage(_))));
 
     for text in ["", "nonsense", "{}"] {
-        assert_eq!(
-            super::check_lines(text.as_bytes(), Checker::new(None, Vec::new()), "a test", drop).err().unwrap().code(),
-            2
-        );
+        assert!(matches!(
+            super::check_lines(text.as_bytes(), Checker::new(None, Vec::new()), "a test", drop),
+            Err(RestoreError::Usage(_))
+        ));
     }
 }
 

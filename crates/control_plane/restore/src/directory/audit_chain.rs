@@ -21,7 +21,7 @@ use state::{
 use types::{Hash, NodeId, Position, TokenId, UnixMillis};
 
 use super::{Saved, Selection, describe_skipped, find_restore_time, has_extension, is_rehearsal, is_revoked};
-use crate::snapshot::withdrawals::scopes::edits_scopes;
+use crate::withdrawals::scopes::edits_scopes;
 
 /// A file whose entries link to each other.
 struct AuditFile {
@@ -119,8 +119,8 @@ pub(super) struct AuditFiles {
 }
 
 /// The proven entries that lead up to `head` without a gap.
-pub(in crate::snapshot) struct AuditChain {
-    pub(in crate::snapshot) head: AuditHeadRecord,
+pub(crate) struct AuditChain {
+    pub(crate) head: AuditHeadRecord,
     /// The time of `head`, if it is beyond the newest backup.
     pub(super) extended_until: Option<UnixMillis>,
     /// Oldest first.
@@ -310,12 +310,12 @@ impl AuditFiles {
 }
 
 impl AuditChain {
-    pub(in crate::snapshot) fn first_sequence(&self) -> u64 {
+    pub(crate) fn first_sequence(&self) -> u64 {
         self.pieces.first().map_or(self.head.sequence + 1, |piece| piece.first)
     }
 
     /// Reads the entries again, a file at a time.
-    pub(in crate::snapshot) fn read(&self, recovery: &RecoveryKey) -> impl Iterator<Item = Result<Vec<AuditEntry>>> {
+    pub(crate) fn read(&self, recovery: &RecoveryKey) -> impl Iterator<Item = Result<Vec<AuditEntry>>> {
         self.pieces.iter().map(|piece| read_again(&piece.path, piece.last, recovery))
     }
 }

@@ -4,7 +4,7 @@ use anyhow::Result;
 use state::{CommandBody, Keyspace, State, TypedKey, Write, limits::PAGE_MAX};
 
 use super::{CA_ROTATED, Withdrawals, describe_join, review};
-use crate::snapshot::directory::Revoked;
+use crate::directory::Revoked;
 
 impl Withdrawals {
     /// `later` must descend from `state` within one generation, so that whatever it lacks was withdrawn.
@@ -55,7 +55,7 @@ impl Withdrawals {
     }
 
     /// Adds what any file of a directory has withdrawn, on whichever history.
-    pub(in crate::snapshot) fn add_revoked(&mut self, state: &State, revoked: &Revoked) -> Result<()> {
+    pub(crate) fn add_revoked(&mut self, state: &State, revoked: &Revoked) -> Result<()> {
         for node in &revoked.nodes {
             self.add_revoked_node(state, *node)?;
         }
@@ -79,7 +79,7 @@ impl Withdrawals {
     }
 
     /// Registers the edges that only `newest` has. Call this first, so that they can be revoked like the others.
-    pub(in crate::snapshot) fn add_joined_edges(&mut self, state: &State, newest: &State) -> Result<()> {
+    pub(crate) fn add_joined_edges(&mut self, state: &State, newest: &State) -> Result<()> {
         self.add_later_edges(state, newest)?;
 
         for (key, value) in newest.records().filter(|(key, _)| !key.is_propagated()) {
@@ -96,7 +96,7 @@ impl Withdrawals {
     }
 
     /// Drops the notes on the joins and CA rotations that the restore takes from `newest`.
-    pub(in crate::snapshot) fn drop_covered_notes(&mut self, newest: &State) -> Result<()> {
+    pub(crate) fn drop_covered_notes(&mut self, newest: &State) -> Result<()> {
         for node in newest.each_node() {
             self.to_check.remove(&describe_join(node?.0));
         }

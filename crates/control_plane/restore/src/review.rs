@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use cli_core::{Failure, Output};
 use serde::Serialize;
 use state::{
     Grant, GrantScope, Keyspace, MemberRef, Operator, State, TypedKey,
@@ -20,27 +19,27 @@ const KINDS: [&str; 7] = [EDGE, "operator token", "role", "consumer token", "bin
 
 /// Something that gives access to secrets or the cluster, such as an edge, a token or a binding.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct Access {
-    kind: &'static str,
-    name: String,
+pub struct Access {
+    pub kind: &'static str,
+    pub name: String,
     /// The id of a node or token.
-    id: Option<String>,
+    pub id: Option<String>,
     /// The key domains of an edge, the roles of an operator or member, or the target of a binding or rule.
-    reach: String,
+    pub reach: String,
 }
 
 /// The access that a restore reinstates, and the access that it keeps withdrawn.
 #[derive(Serialize)]
-pub(super) struct Review {
-    trusted: Vec<Access>,
-    withdrawn: Vec<Access>,
+pub struct Review {
+    pub trusted: Vec<Access>,
+    pub withdrawn: Vec<Access>,
     /// Changes after the backup that the operator has to repeat or check.
-    to_check: Vec<String>,
+    pub to_check: Vec<String>,
     revocations_known_until: String,
 }
 
 impl Review {
-    pub(super) fn new(
+    pub(crate) fn new(
         saved: &State,
         restored: &State,
         to_check: Vec<String>,
@@ -59,25 +58,8 @@ impl Review {
         Ok(Self { trusted, withdrawn, to_check, revocations_known_until: runtime::date(known_until.get()) })
     }
 
-    /// Prints everything, for `--dry-run`.
-    pub(super) fn print(&self, out: Output) -> Result<(), Failure> {
-        if out.is_json() {
-            return out.json(self);
-        }
-
-        let withdrawn = self.withdrawn.iter().map(|access| ("withdrawn", access));
-        let rows: Vec<_> = self.trusted.iter().map(|access| ("trusted", access)).chain(withdrawn).collect();
-        out.rows(&["will be", "kind", "name", "id", "reach"], &rows, |(status, access)| {
-            [*status, access.kind, &access.name, access.id.as_deref().unwrap_or("-"), &access.reach]
-                .map(str::to_owned)
-                .into()
-        })?;
-
-        self.to_check.iter().try_for_each(|change| out.line(&format!("to check: {change}")))
-    }
-
     /// Returns the review's lines in the restore summary.
-    pub(super) fn summarize(&self) -> Vec<(&'static str, String)> {
+    pub fn summarize(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![("trusted", count_kinds(&self.trusted)), ("withdrawn", count_kinds(&self.withdrawn))];
         lines.extend(self.to_check.iter().take(LISTED_MAX).map(|change| ("to check", change.clone())));
         if self.to_check.len() > LISTED_MAX {
@@ -180,21 +162,21 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
     Ok(all)
 }
 
-pub(super) fn list_keys(state: &State, keyspace: Keyspace) -> impl Iterator<Item = TypedKey> {
+pub(crate) fn list_keys(state: &State, keyspace: Keyspace) -> impl Iterator<Item = TypedKey> {
     state.records().filter(move |(key, _)| key.keyspace() == Some(keyspace)).filter_map(|(key, _)| key.decode().ok())
 }
 
-pub(super) fn list_operators(state: &State) -> Result<Vec<Operator>> {
+pub(crate) fn list_operators(state: &State) -> Result<Vec<Operator>> {
     Ok(state::read_all_pages(|after| state.operators(after, PAGE_MAX, |_| true)).collect::<Result<_, _>>()?)
 }
 
-pub(super) fn list_consumer_tokens(state: &State) -> Result<Vec<ConsumerTokenRecord>> {
+pub(crate) fn list_consumer_tokens(state: &State) -> Result<Vec<ConsumerTokenRecord>> {
     Ok(state::read_all_pages(|after| state.all_consumer_tokens(after, PAGE_MAX)).collect::<Result<_, _>>()?)
 }
 
 /// Resolves ids to display names. Falls back to the id if the state has no such record.
 #[derive(Clone, Copy)]
-pub(super) struct Names<'a>(pub(super) &'a State);
+pub(crate) struct Names<'a>(pub(crate) &'a State);
 
 impl Names<'_> {
     fn in_account(self, name: impl std::fmt::Display, account: AccountId) -> Result<String> {
@@ -208,7 +190,7 @@ impl Names<'_> {
         Ok(self.0.store(store)?.map_or_else(|| store.to_string(), |record| record.name.to_string()))
     }
 
-    pub(super) fn consumer(self, consumer: &ConsumerRef) -> Result<String> {
+    pub(crate) fn consumer(self, consumer: &ConsumerRef) -> Result<String> {
         self.in_account(consumer, consumer.account)
     }
 
@@ -229,7 +211,7 @@ impl Names<'_> {
     }
 
     /// Names a secret, or the store if `secret` is `None`. Returns `None` if it is not in the state.
-    pub(super) fn secret_or_store(self, store: StoreId, secret: Option<SecretId>) -> Result<Option<String>> {
+    pub(crate) fn secret_or_store(self, store: StoreId, secret: Option<SecretId>) -> Result<Option<String>> {
         let Some(record) = self.0.store(store)? else { return Ok(None) };
         let name = match secret {
             None => Some(format!("store {}", record.name)),

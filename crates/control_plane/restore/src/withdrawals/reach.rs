@@ -8,7 +8,7 @@ use super::{Names, Withdrawals, review};
 
 impl Withdrawals {
     /// Fails if a store returns to a key domain that has gained edges. They may never have been able to decrypt it.
-    pub(in crate::snapshot) fn check_moved_stores(&self, state: &State, newest: &State) -> Result<()> {
+    pub(crate) fn check_moved_stores(&self, state: &State, newest: &State) -> Result<()> {
         for key in review::list_keys(state, Keyspace::Store) {
             let TypedKey::Store { store } = key else { continue };
             let former = state.domain_of_store(store)?;
@@ -35,7 +35,7 @@ impl Withdrawals {
         Ok(())
     }
 
-    pub(in crate::snapshot) fn note_exposure(&mut self, state: &State, newest: &State) -> Result<()> {
+    pub(crate) fn note_exposure(&mut self, state: &State, newest: &State) -> Result<()> {
         for node in &self.revoked {
             let was_revoked = state.node_even_former(*node)?.is_some_and(|record| record.revoked.is_some());
             if let Some(edge) =

@@ -8,7 +8,7 @@ use state::{AuditChange, AuditEntry, AuditField, AuditValue, CommandBody, GrantS
 use types::{Scope, ScopeSet, SecretId, SecretScopes, StoreId};
 
 use super::{Names, Withdrawals};
-use crate::snapshot::{directory::Revoked, later::split_by_generation, review::list_keys};
+use crate::{directory::Revoked, later::split_by_generation, review::list_keys};
 
 /// A store, or a secret in it.
 type Target = (StoreId, Option<SecretId>);
@@ -188,7 +188,7 @@ impl Withdrawals {
     }
 }
 
-pub(in crate::snapshot) fn edits_scopes(entry: &AuditEntry) -> bool {
+pub(crate) fn edits_scopes(entry: &AuditEntry) -> bool {
     entry.changes().iter().any(is_scope_edit)
 }
 

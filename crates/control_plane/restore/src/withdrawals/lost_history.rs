@@ -16,9 +16,9 @@ use types::{ConsumerRef, IssuerName, KeyDomain, NodeId, SecretId, SecretScopes, 
 
 use super::{AppEdit, Names, NodePublicKeys, RolloutAction, Withdrawals};
 
-pub(in crate::snapshot) struct JoinedEdge {
-    pub(in crate::snapshot) node: NewNode,
-    pub(in crate::snapshot) domains: Option<Write>,
+pub(crate) struct JoinedEdge {
+    pub(crate) node: NewNode,
+    pub(crate) domains: Option<Write>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ struct Comparison<'a> {
 }
 
 impl Withdrawals {
-    pub(in crate::snapshot) fn add_lost_history(&mut self, state: &State, replica: &SignedReplica) -> Result<()> {
+    pub(crate) fn add_lost_history(&mut self, state: &State, replica: &SignedReplica) -> Result<()> {
         let known_until = replica.checkpoint.map_or(UnixMillis::new(u64::MAX), |signed| signed.statement.time);
         let mut comparison =
             Comparison { purpose: Purpose::Repair, state, replica: &replica.state, known_until, found: self };

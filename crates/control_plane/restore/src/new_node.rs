@@ -1,5 +1,5 @@
-//! Runs `backup restore`, which builds a new control node's data directory from a backup and the recovery key. That
-//! node then continues the cluster without the former control nodes.
+//! Builds a new control node's data directory from a backup and the recovery key. That node then continues the cluster
+//! without the former control nodes.
 //!
 //! The restored state starts the next generation, above any revision that an edge may hold. The recovery key signs a
 //! statement that announces the generation, and edges abandon their current history only for such a statement. The new
@@ -10,11 +10,11 @@
 //! unless this is a new cluster. All later writes use new KEKs, which no former control node has. If the limit on key
 //! epochs leaves no room for a new KEK, the operator is told to rotate the old one later.
 //!
-//! [Revoked](super::withdrawals) edges get none of the new epochs. Their revocations and the other withdrawals of
+//! [Revoked](crate::withdrawals) edges get none of the new epochs. Their revocations and the other withdrawals of
 //! access are applied last, as the first commands of the new generation.
 //!
 //! Edges may follow a generation and trust a CA that an older backup does not contain. So the newest backup of a
-//! [directory](super::directory), or the one that `--supersede` names, supplies the CA, the nodes and the ids and
+//! [directory](crate::directory), or the one that `--supersede` names, supplies the CA, the nodes and the ids and
 //! numbers already used, but no secrets or tokens.
 //!
 //! `--new-cluster` creates a separate copy of a cluster that may still be running. The copy has a new CA and none of
@@ -26,146 +26,140 @@
 //! not start. After an interruption, remove the data directory and run the command again.
 
 mod epochs;
-mod since;
-mod source;
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use anyhow::{Context, Result, ensure};
-use cli_core::{Failure, Global, Output, SnapshotRestore, failed, misused};
+use anyhow::{Context, Result};
 use consensus::{AuditLog, AuditOptions, AuditSink};
 use control::FormerNode;
-use enrol::{Issuer, Layout, Peers};
-use keeper::KeyStore;
-use runtime::{
-    OsEntropy, RealClock, RealDisk,
-    config::{self, ControlConfig},
-    write_checked_file,
+use enrol::{
+    Issuer, Layout, Peers,
+    identity::{Authority, OwnKeys, open_or_create_root_key, require_working_keepers},
 };
+use keeper::KeyStore;
+use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, write_checked_file};
 use seal::{NodePublicKey, RecoveryKey};
 use seams::{Clock, Disk};
-use serde::Serialize;
 use state::{
     AccessItem, AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode,
     RESTORE_REVISION_GAP, ReplacementStatement, State, Statement as _, TypedKey, Write,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
-use types::{ClusterId, NodeId, Revision, UnixMillis};
+use types::{ClusterId, Hash, NodeId, Position, Revision, UnixMillis};
 
-use self::{since::Since, source::Source};
-use super::{
-    check_stdin_is_used_once, choose_origin, explain_rejection, open_backup, read_recovery_key,
+use crate::{
+    Notice, Options,
+    error::{RestoreError, failed},
     recovery_token::{self, RecoveryToken},
     review::Review,
+    since::{self, Since},
+    source::Source,
     withdrawals::Withdrawals,
-};
-use crate::{
-    blocking::block_on,
-    identity::{Authority, OwnKeys, describe_keepers, open_or_create_root_key, require_working_keepers},
 };
 use epochs::{open_epochs, replace_active_epochs, seal_epochs};
 
-/// The output of `backup restore`.
-#[derive(Serialize)]
-struct Restored {
-    cluster: String,
-    node: u64,
-    name: String,
-    restored: String,
-    begins: String,
-    data: String,
-    address: String,
-    secrets: u64,
-    /// `None` for a node with a keeper, unless the operator supplied a root key.
-    root_key: Option<String>,
-    signers: String,
-    new_cluster: bool,
-    operator_token_file: String,
-    #[serde(flatten)]
-    review: Review,
+/// What a restore has done, or would do in a dry run.
+pub struct Outcome {
+    pub cluster: ClusterId,
+    /// The id of the new control node.
+    pub node: NodeId,
+    /// The position of the restored state.
+    pub restored: Position,
+    /// The time of the restored state's last change.
+    pub restored_time: UnixMillis,
+    /// The first position of the new generation.
+    pub begins: Position,
+    pub secrets: u64,
+    /// The hash of the new signer set.
+    pub signers: Hash,
+    /// The hash of the first signer set, if nothing proves where the backup came from.
+    pub unproven_signers: Option<Hash>,
+    pub is_from_directory: bool,
+    /// The position of the edge's replica that supplied the revocations of a lost history.
+    pub lost_until: Option<Position>,
+    /// Revocations are known up to this time.
+    pub known_until: UnixMillis,
+    /// When the new operator token expires.
+    pub token_expires: UnixMillis,
+    /// The name and expiry of each Super Administrator token in the backup that is still valid.
+    pub administrators: Vec<(String, Option<UnixMillis>)>,
+    pub review: Review,
 }
 
-pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Failure> {
-    let out = Output::new(global);
-    // Without a file, the recovery key comes from stdin, too.
-    let key_file = arguments.recovery_key_file.as_deref().unwrap_or(Path::new("-"));
-    let exports = arguments.audit.iter().chain(&arguments.supersede).map(PathBuf::as_path);
-    check_stdin_is_used_once(
-        arguments.file.as_deref().into_iter().chain([arguments.config.as_path(), key_file]).chain(exports),
-    )?;
+/// Fails unless the node's directory is empty and its keepers work. It needs no recovery key, so call it before you ask
+/// for one.
+pub fn check_destination(config: &ControlConfig) -> Result<(), RestoreError> {
+    check_nothing_is_overwritten(config, &Layout::control(config))?;
+    block_on(require_working_keepers(&KeyStore::control(config))).map_err(failed)
+}
 
-    // Check the destination before reading the recovery key.
-    let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
-    let layout = Layout::control(&config);
-    let store = KeyStore::control(&config);
-    if !arguments.dry_run {
-        check_nothing_is_overwritten(&config, &layout)?;
-        block_on(require_working_keepers(&store)).map_err(failed)?;
-    }
-
+/// Restores into the data directory of `config`, which must have passed [`check_destination`] unless this is a dry run.
+pub fn run(
+    options: &Options,
+    config: &ControlConfig,
+    recovery: &RecoveryKey,
+    notify: &dyn Fn(Notice),
+) -> Result<Outcome, RestoreError> {
     // Decrypt and verify the backups.
-    let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
-    let opened = Source::open(out, arguments, &recovery)?;
+    let opened = Source::open(notify, options, recovery)?;
 
     let cluster = opened.cluster;
     let now = RealClock::new().wall();
-    let Since { followed, mut withdrawals, known_until } = since::gather(&opened, arguments, &recovery)?;
+    let Since { followed, mut withdrawals, known_until } = since::gather(&opened, options, recovery)?;
 
     // Build the new node in memory.
     let plan = Plan {
-        config: &config,
+        config,
         followed: &followed,
-        recovery: &recovery,
-        new_cluster: arguments.new_cluster,
-        stops_former_nodes: arguments.stop_former_nodes,
-        is_dry_run: arguments.dry_run,
+        recovery,
+        new_cluster: options.new_cluster,
+        stops_former_nodes: options.stop_former_nodes,
+        is_dry_run: options.dry_run,
         cluster,
         now,
     };
     let new_node = build_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
+    let generation = &new_node.generation;
 
     // List who regains access, and what the operator must check by hand.
-    let to_check = list_manual_checks(&config, &opened, withdrawals);
-    let review = Review::new(&opened.state, &new_node.generation.state, to_check, known_until, now).map_err(failed)?;
-
-    if arguments.dry_run {
-        review.print(out)?;
-        print_warnings(out, arguments, &opened, known_until);
-        return Ok(());
-    }
+    let to_check = list_manual_checks(config, &opened, withdrawals);
+    let review = Review::new(&opened.state, &generation.state, to_check, known_until, now).map_err(failed)?;
+    let administrators = recovery_token::list_administrators(&opened.state, &generation.state, now).map_err(failed)?;
 
     // Write the data directory.
-    let store = store.with_new_keys(new_node.keys.encode_for_control()).with_recovery_slot(recovery.public().opening);
-    let mut earlier_entries = opened.directory.iter().flat_map(|directory| directory.audit.read(&recovery));
-    write_node(&config, &layout, &store, &new_node, &mut earlier_entries).map_err(|error| {
-        Failure::failed(format!(
-            "{error:#}. The data in {} is incomplete: remove it and restore again",
-            config.node.data_dir.display()
-        ))
-    })?;
+    if !options.dry_run {
+        let store = KeyStore::control(config)
+            .with_new_keys(new_node.keys.encode_for_control())
+            .with_recovery_slot(recovery.public().opening);
+        let mut earlier_entries = opened.directory.iter().flat_map(|directory| directory.audit.read(recovery));
+        write_node(config, &Layout::control(config), &store, &new_node, &mut earlier_entries).map_err(|error| {
+            RestoreError::failed(format!(
+                "{error:#}. The data in {} is incomplete: remove it and restore again",
+                config.node.data_dir.display()
+            ))
+        })?;
+    }
 
-    let restored = Restored {
-        cluster: opened.cluster.to_string(),
-        node: new_node.node.get(),
-        name: config.node.name.to_string(),
-        restored: opened.state.position().to_string(),
-        begins: new_node.generation.signed.statement.begins.to_string(),
-        data: config.node.data_dir.display().to_string(),
-        address: config.advertise().to_string(),
+    Ok(Outcome {
+        cluster,
+        node: new_node.node,
+        restored: opened.state.position(),
+        restored_time: opened.state.last_time(),
+        begins: generation.signed.statement.begins,
         secrets: opened.secrets,
-        root_key: config.keys.root.exists().then(|| config.keys.root.display().to_string()),
-        signers: new_node.generation.signed.statement.signer_set_hash.to_string(),
-        new_cluster: arguments.new_cluster,
-        operator_token_file: config.node.data_dir.join(enrol::OPERATOR_TOKEN_FILE).display().to_string(),
+        signers: generation.signed.statement.signer_set_hash,
+        unproven_signers: opened.unproven_signers,
+        is_from_directory: opened.directory.is_some(),
+        lost_until: opened.lost.as_ref().map(|replica| replica.state.position()),
+        known_until,
+        token_expires: new_node.recovery_token.expires,
+        administrators,
         review,
-    };
-    print_summary(out, &config, &restored, &new_node)?;
-    print_warnings(out, arguments, &opened, known_until);
-    print_next_steps(out, arguments, &opened, &restored, &new_node, now)
+    })
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Handle::current().block_on(work)
 }
 
 fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: Withdrawals) -> Vec<String> {
@@ -185,130 +179,6 @@ fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: With
         );
     }
     to_check
-}
-
-fn print_summary(
-    out: Output,
-    config: &ControlConfig,
-    restored: &Restored,
-    new_node: &RestoredNode,
-) -> Result<(), Failure> {
-    let fields = [
-        ("cluster", restored.cluster.clone()),
-        ("node", format!("{} ({}), the only control node", restored.node, restored.name)),
-        ("restored", format!("{} with {} secrets", restored.restored, restored.secrets)),
-        ("continues at", restored.begins.clone()),
-        ("data", restored.data.clone()),
-        match describe_keepers(config) {
-            Some(keepers) => ("keeper", keepers),
-            None => ("root key", restored.root_key.clone().unwrap_or_default()),
-        },
-        ("signers", restored.signers.clone()),
-        (
-            "operator",
-            format!(
-                "a new token, valid until {}, in {}",
-                runtime::date(new_node.recovery_token.expires.get()),
-                restored.operator_token_file
-            ),
-        ),
-    ];
-
-    out.record(restored, &[&fields[..], &restored.review.summarize()].concat())
-}
-
-fn print_warnings(out: Output, arguments: &SnapshotRestore, opened: &Source, known_until: UnixMillis) {
-    if let Some(replica) = &opened.lost {
-        out.warn(&format!(
-            "revocations are repeated from an edge's copy at {}. An edge that is off may hold later ones. Edges do not \
-             hold operators' tokens, roles, login rules or read grants, so those cannot be checked: any that were \
-             revoked in the lost changes are valid again, unless you add --audit or --revoke-token",
-            replica.state.position()
-        ));
-    } else if arguments.from_data.is_some() {
-        out.warn(
-            "this directory holds no edge's copy. If it was rolled back, everything that was revoked in the lost \
-             changes is valid again, unless you add --audit, --revoke or --revoke-token",
-        );
-    } else if opened.directory.is_some() {
-        out.warn(&format!(
-            "the secrets are from {}, and revocations are known up to {}. Repeat any later ones with --revoke or \
-             --revoke-token before you start the node",
-            runtime::date(opened.state.last_time().get()),
-            runtime::date(known_until.get())
-        ));
-    } else {
-        out.warn(&format!(
-            "this restore has no record of changes after {}. Edges, node keys, tokens, roles, bindings and scopes \
-             revoked since then are valid again. To keep them revoked, restore with a newer --audit export, \
-             --revoke or --revoke-token before you start the node",
-            runtime::date(known_until.get())
-        ));
-    }
-
-    if arguments.stop_former_nodes {
-        out.warn("once it starts, the restored node permanently stops every former control node that it reaches");
-    }
-    if !arguments.new_cluster && opened.directory.is_none() {
-        out.warn(
-            "once edges have followed a restore, any later restore needs --supersede BACKUP. Create that \
-             backup before you discard a restored node's data: `cinnabar backup save BACKUP --from-data DIR \
-             --config FILE`",
-        );
-    }
-}
-
-fn print_next_steps(
-    out: Output,
-    arguments: &SnapshotRestore,
-    opened: &Source,
-    restored: &Restored,
-    new_node: &RestoredNode,
-    now: UnixMillis,
-) -> Result<(), Failure> {
-    if let Some(signers) = opened.unproven_signers {
-        // Successful decryption does not prove the backup's origin, because anyone with the public recovery key can
-        // forge a backup.
-        out.say(&format!(
-            "this backup is not verified to be from your cluster. Its first signer set is {signers}: compare this \
-             with the hash printed by `cluster init` or `backup save`"
-        ));
-    }
-
-    out.say(&format!("start the node: cinnabar server control --config {}", arguments.config.display()));
-
-    let administrators = recovery_token::list_administrators(&opened.state, &new_node.generation.state, now)
-        .map_err(failed)?
-        .into_iter()
-        .map(|(name, expires)| match expires {
-            Some(expires) => format!("{name} (until {})", runtime::date(expires.get())),
-            None => format!("{name} (never expires)"),
-        });
-    let known = administrators.collect::<Vec<_>>().join(", ");
-    let known = if known.is_empty() {
-        "no Super Administrator token from the backup is still valid".to_owned()
-    } else {
-        format!("these Super Administrator tokens from the backup are also valid: {known}")
-    };
-    out.say(&format!(
-        "then log in with the new operator token: `cinnabar login < {}` (without a context, use `cinnabar context \
-         add`); {known}",
-        restored.operator_token_file
-    ));
-
-    out.say(&if arguments.new_cluster {
-        "existing edges cannot replicate from this new cluster: rejoin each with a new join token. Contexts need the \
-         new CA certificate"
-            .to_owned()
-    } else {
-        format!(
-            "edges resume replication if their `control.endpoints` includes {}. Existing contexts can use their \
-             tokens at this address. Add control nodes with `cinnabar node token create control` and `cinnabar \
-             join`",
-            restored.address
-        )
-    });
-    Ok(())
 }
 
 /// Describes a scheduled backup of this node that is newer than the chosen one, if there is any.
@@ -349,20 +219,21 @@ struct RestoredNode {
 
 /// Rejects a non-empty data directory, which may hold data newer than the backup. Also fails if a node's keys or
 /// certificates exist elsewhere.
-fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
+fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), RestoreError> {
     let data = &config.node.data_dir;
     let shown = data.display();
-    let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
+    let entry =
+        runtime::first_entry(data).map_err(|error| RestoreError::usage(format!("cannot read {shown}: {error}")))?;
 
     // A restore writes the operator token early and the certificate last. A token without a certificate therefore means
     // that a restore was interrupted.
     if data.join(enrol::OPERATOR_TOKEN_FILE).exists() && !layout.tls.cert.exists() {
-        return Err(Failure::usage(format!(
+        return Err(RestoreError::usage(format!(
             "{shown} is not empty: it contains an interrupted restore. Move it elsewhere and restore again"
         )));
     }
     if let Some(entry) = entry {
-        return Err(Failure::usage(format!(
+        return Err(RestoreError::usage(format!(
             "{shown} is not empty: it contains {}, which may be newer than the backup. Choose an empty directory, \
              or move the old data elsewhere. If the data is from an earlier restore, first save it with `cinnabar \
              backup save BACKUP --from-data {shown} --config FILE`, then add --supersede BACKUP",
@@ -374,30 +245,13 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     let mut files =
         [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key].into_iter().chain(signing);
     match files.find(|file| file.exists()) {
-        Some(file) => Err(Failure::usage(format!(
+        Some(file) => Err(RestoreError::usage(format!(
             "{} already exists, but the restored node needs new keys: move the old files elsewhere, or set \
              different paths in [tls] and [keys]",
             file.display()
         ))),
         None => Ok(()),
     }
-}
-
-/// Checks that this is the recovery key of the backup's cluster. Edges follow a new generation only if its statement is
-/// signed by the recovery key that they know.
-fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
-    let public = recovery.public();
-    let record = state
-        .recovery()?
-        .context("the backup's cluster has no recovery key, so its edges would not trust a restored control node")?;
-
-    let is_same = record.signing_key == public.signing && record.envelope_key == public.opening.encode();
-    ensure!(
-        is_same,
-        "this is not the recovery key of the backup's cluster, so its edges would reject the restore: use the \
-         correct key"
-    );
-    Ok(())
 }
 
 /// Creates the keys, the certificates and the initial state of the new generation. Writes nothing to disk except a

@@ -2,43 +2,48 @@
 
 use std::path::Path;
 
-use cli_core::{Failure, SnapshotRestore, failed, misused};
 use seal::RecoveryKey;
 use state::State;
 use types::UnixMillis;
 
-use super::source::Source;
-use crate::snapshot::{
-    choose_origin, directory::Selection, explain_rejection, later::read_exports, open_backup, withdrawals::Withdrawals,
+use crate::{
+    Options, choose_origin,
+    directory::Selection,
+    error::{RestoreError, failed, misused},
+    explain_rejection,
+    later::read_exports,
+    open_backup,
+    source::Source,
+    withdrawals::Withdrawals,
 };
 
 /// A restore records only the withdrawals that applied to its own backup, and does not keep the export.
 const EXPORT_NEEDED: &str = "this goes back before an earlier restore: if that had --audit, add the same export, or \
      access that only the export withdraws may be back";
 
-pub(super) struct Since {
+pub(crate) struct Since {
     /// The newest known state of the cluster that the edges follow. It may be the restored one.
-    pub(super) followed: State,
-    pub(super) withdrawals: Withdrawals,
+    pub(crate) followed: State,
+    pub(crate) withdrawals: Withdrawals,
     /// Revocations are known up to this time.
-    pub(super) known_until: UnixMillis,
+    pub(crate) known_until: UnixMillis,
 }
 
-pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<Since, Failure> {
+pub(crate) fn gather(opened: &Source, options: &Options, recovery: &RecoveryKey) -> Result<Since, RestoreError> {
     let state = &opened.state;
-    let open = |path: &Path| Source::read_backup(path, arguments, recovery).map(|source| source.state);
+    let open = |path: &Path| Source::read_backup(path, options, recovery).map(|source| source.state);
     let newest = match &opened.directory {
         Some(directory) if directory.newest != directory.chosen => open(&directory.newest)?,
         _ => state.clone(),
     };
-    let superseded = arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, recovery, opened));
+    let superseded = options.supersede.as_deref().map(|file| open_superseded(file, options, recovery, opened));
     let followed =
         superseded.transpose()?.filter(|later| later.position() >= newest.position()).unwrap_or(newest.clone());
 
     let mut withdrawals = Withdrawals::default();
     withdrawals.add_joined_edges(state, &followed).map_err(failed)?;
 
-    let mut later = read_exports(state, opened.cluster, &opened.log, arguments)?;
+    let mut later = read_exports(state, opened.cluster, &opened.log, options)?;
     if let Some(directory) = &opened.directory {
         later.add_chain(state, &directory.audit, recovery).map_err(failed)?;
     }
@@ -54,18 +59,18 @@ pub(super) fn gather(opened: &Source, arguments: &SnapshotRestore, recovery: &Re
 
     if let Some(directory) = &opened.directory {
         add_directory(&mut withdrawals, state, last.as_ref().unwrap_or(state), directory).map_err(failed)?;
-        if directory.last_of_generation != directory.newest && arguments.audit.is_empty() {
+        if directory.last_of_generation != directory.newest && options.audit.is_empty() {
             withdrawals.to_check.insert(EXPORT_NEEDED.to_owned());
         }
     }
     if let Some(replica) = &opened.lost {
         withdrawals.add_lost_history(state, replica).map_err(failed)?;
     }
-    withdrawals.add_nodes(state, &arguments.revoke).map_err(misused)?;
-    withdrawals.add_tokens(state, &arguments.revoke_token).map_err(misused)?;
+    withdrawals.add_nodes(state, &options.revoke).map_err(misused)?;
+    withdrawals.add_tokens(state, &options.revoke_token).map_err(misused)?;
     withdrawals.add_later_state(state, &followed).map_err(failed)?;
 
-    if arguments.new_cluster {
+    if options.new_cluster {
         // A new cluster has none of the former nodes, so there are none to revoke.
         withdrawals.nodes.clear();
         withdrawals.joined.clear();
@@ -106,16 +111,16 @@ fn add_directory(
 
 fn open_superseded(
     file: &Path,
-    arguments: &SnapshotRestore,
+    options: &Options,
     recovery: &RecoveryKey,
     restored: &Source,
-) -> Result<State, Failure> {
-    let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
+) -> Result<State, RestoreError> {
+    let origin = choose_origin(None, options.trust_archive, Some(recovery.public().signing))?;
     let opened = backup::open(open_backup(file)?, recovery.opening(), origin)
         .map_err(|error| explain_rejection(file, &error))?;
 
     if opened.checked.header.cluster != restored.cluster || opened.state.position() <= restored.state.position() {
-        return Err(Failure::usage(format!(
+        return Err(RestoreError::usage(format!(
             "--supersede: {} is not a later backup of the same cluster",
             file.display()
         )));
