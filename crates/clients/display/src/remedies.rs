@@ -62,7 +62,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              run `cinnabar cluster remove NODE` and add a new node.",
         FindingKind::ControlWentBack =>
             "Keep all other voters running, and the node repairs itself. If too few are intact, see 'Recover from \
-             quorum loss' in the manual. Upgrade or replace a node that runs 0.2.0 or older.",
+             quorum loss' in the manual.",
         FindingKind::ControlDiverged =>
             "Keep every data directory: one may hold the only copy of a write. Start any voter that is down, and see \
              'Recover from corruption or divergence' in the manual.",
