@@ -180,6 +180,9 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Fix the reported error. For details, search the node's log for \"background job failed\".",
         FindingKind::VersionsDiffer =>
             "Install the new version on the node and restart it. `cinnabar status` shows all versions.",
+        FindingKind::NodeTooOld =>
+            "Upgrade the node and start it. If its machine is gone, run `cinnabar node remove NODE` for an edge, or \
+             `cinnabar cluster remove NODE` for a control node.",
         FindingKind::LevelNotRaised => "After a few days on the new version, run `cinnabar cluster level raise`",
         FindingKind::KeysInTheClear =>
             "Set up auto-unseal: add a [[keeper]] to the node's configuration, test it with `cinnabar server keeper \

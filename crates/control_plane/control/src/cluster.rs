@@ -10,6 +10,7 @@ pub(crate) mod hand_over;
 pub(crate) mod holders;
 pub(crate) mod integrity;
 pub(crate) mod issuers;
+pub(crate) mod level;
 pub(crate) mod live;
 pub(crate) mod lost_history;
 pub(crate) mod membership;

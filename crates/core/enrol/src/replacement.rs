@@ -15,7 +15,7 @@ use keeper::{KeyName, NodeKeys, PrivateKeys};
 use runtime::tls::{PeerCertificate, TlsIdentity};
 use seal::NodeKeyPair;
 use seams::Entropy;
-use state::{Feature, Propagated};
+use state::Propagated;
 use zeroize::Zeroizing;
 
 use crate::{EnrolError, NodeKey};
@@ -54,13 +54,6 @@ impl KeyReplacement {
         let state = self.holder.read_state()?;
         let node = held.identity.node()?;
         let report = self.keys.report();
-
-        // Do not replace keys until the cluster's feature level supports it. Before that, the node could be downgraded
-        // to a release that cannot read a key file with several keys.
-        let settings = state.settings().ok().flatten()?;
-        if !settings.supports(Feature::NodeKeyReplacement) {
-            return None;
-        }
 
         let registered = state.node(node).ok()?.filter(|record| record.revoked.is_none())?.public_key;
         if registered != held.public_key {

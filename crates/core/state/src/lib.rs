@@ -103,9 +103,12 @@ pub use statement::{
 
 use types::FeatureLevel;
 
+/// The lowest feature level at which this build runs a cluster: that of the release before it. Control nodes raise older
+/// data to it, so only `apply` knows what the levels below it lack.
+pub const FEATURE_LEVEL_MIN: FeatureLevel = FeatureLevel::new(11);
+
 /// The newest feature level that this build can apply. A node stops when its log or stream has a newer one.
-/// [`Feature`] lists what each level adds.
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build
 /// must be able to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.
-pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(11);
+pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(12);

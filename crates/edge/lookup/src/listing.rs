@@ -92,10 +92,6 @@ impl Lookup {
         let pending = report.pending_tags.iter().map(|tag| (*tag, false));
         let tags: BTreeMap<u64, bool> = report.tags.iter().map(|tag| (*tag, true)).chain(pending).collect();
 
-        // Older control nodes would reject a report with an untried reader.
-        let knows_untried =
-            view.state.settings()?.is_some_and(|settings| settings.supports(state::Feature::UntriedFiles));
-
         let mut values = Vec::new();
         let mut has_candidate = false;
         let now = serving.clock().wall();
@@ -103,7 +99,7 @@ impl Lookup {
             for entry in record.versions.iter().filter(|entry| tags.contains_key(&entry.value_id.tag())) {
                 has_candidate |= record.candidate == Some(entry.version);
                 let mut holding = Holding::new(record.store, entry.version, entry.value_id.tag(), now);
-                holding.is_untried = knows_untried && report.untried_tags.contains(&holding.tag);
+                holding.is_untried = report.untried_tags.contains(&holding.tag);
                 values.push((id, holding));
             }
         })?;

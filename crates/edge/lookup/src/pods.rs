@@ -20,7 +20,7 @@ use std::{
 use oidc::{ClusterNames, Purpose, SignedToken, TokenError, ValidToken};
 use parking_lot::{Mutex, RwLock};
 use state::{
-    AccessItem, Feature, Propagated, RuleRef,
+    AccessItem, Propagated, RuleRef,
     record::{IssuersEdition, RuleResult},
 };
 use types::{ConsumerRef, IssuerName, RuleName, UnixMillis};
@@ -97,12 +97,9 @@ impl PodTokens {
         }
 
         let (valid, rules, consumers) = check_token(token, self, state, now)?;
-        // Older control nodes would reject a report with a rule.
-        if state.settings()?.is_some_and(|settings| settings.supports(Feature::RuleUses)) {
-            let name_rule =
-                |name: &RuleName| AccessItem::Rule(RuleRef { issuer: valid.issuer.clone(), name: name.clone() });
-            self.used_rules.lock().extend(rules.iter().map(name_rule));
-        }
+        let name_rule =
+            |name: &RuleName| AccessItem::Rule(RuleRef { issuer: valid.issuer.clone(), name: name.clone() });
+        self.used_rules.lock().extend(rules.iter().map(name_rule));
 
         let subject = format!("{}:{}", valid.issuer, valid.describe_holder()).into();
         let pod = valid.describe_pod().map(Into::into);

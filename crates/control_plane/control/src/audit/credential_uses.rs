@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{Job, step};
-use state::{AccessItem, CommandBody, Feature, limits::READS_NOTED_MAX};
+use state::{AccessItem, CommandBody, limits::READS_NOTED_MAX};
 
 use crate::{core::Core, error::ApiError};
 
@@ -33,9 +33,6 @@ async fn flush(core: &Core) -> Result<(), ApiError> {
 /// Proposes the uses that the state does not have yet.
 pub(super) async fn record(core: &Core, used: &[AccessItem]) -> Result<(), ApiError> {
     let state = core.consensus.local_state();
-    if !state.supports(Feature::CredentialOwners)? {
-        return Ok(());
-    }
 
     let mut new = Vec::new();
     for credential in used {

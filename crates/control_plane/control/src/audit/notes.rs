@@ -23,7 +23,8 @@ use std::{path::Path, sync::Arc, time::Duration};
 use bytes::Bytes;
 use seams::{Disk, mutation, mutation::Mutation};
 use state::{
-    CallNotes, CallRow, Command, CommandBody, Feature, GrantScope, NotedPrincipal, Principal, RejectionKind, RequestKey,
+    CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, NotedPrincipal, Principal, RejectionKind,
+    RequestKey,
 };
 use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, PrincipalName, RequestId, TokenId};
@@ -248,9 +249,10 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
 /// Proposes the oldest note for the audit log. If the log cannot take it now, the note stays in the spool.
 async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>> {
     let Some((index, stored)) = spool.oldest()? else { return Ok(()) };
-    let level =
-        core.consensus.local_state().feature_level().ok().filter(|level| Feature::AuditedCalls.is_enabled_at(*level));
-    let Some(level) = level else { return Ok(()) };
+    let level = core.consensus.local_state().feature_level().unwrap_or_default();
+    if level < CommandKind::NoteCalls.level() {
+        return Ok(());
+    }
 
     let hash = CallNotes::hash_of(&stored);
     let Ok(notes) = CallNotes::decode(&stored) else {

@@ -3,10 +3,9 @@
 //! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports contain nothing new, and
 //! add nothing to the replicated log.
 
-use state::{AccessItem, CommandBody, Feature, Key, ReportedRead, TypedKey, limits::READS_NOTED_MAX};
+use state::{AccessItem, CommandBody, Key, ReportedRead, TypedKey, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
 use wire::{
-    ErrorKind,
     internal::{ReadsReport, SecretRead},
     parse::FieldError,
 };
@@ -41,13 +40,6 @@ fn parse_token(key: &[u8]) -> Result<AccessItem, FieldError> {
 pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<(), ApiError> {
     let new = {
         let state = core.consensus.local_state();
-        if !state.supports(Feature::ReadTracking)? {
-            return Err(crate::error::level_needed(
-                ErrorKind::Precondition,
-                "recording secret reads",
-                Feature::ReadTracking,
-            ));
-        }
 
         let mut new = Vec::new();
         for read in reads {

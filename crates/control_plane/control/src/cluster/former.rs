@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{Job, Outcome, step};
-use state::{CommandBody, Feature, RecordError, State, limits::ITEMS_MAX};
+use state::{CommandBody, RecordError, State, limits::ITEMS_MAX};
 use types::{NodeId, UnixMillis};
 
 use crate::{core::Core, error::ApiError, keys};
@@ -49,9 +49,6 @@ fn forget_acknowledgements(core: &Core) {
 /// still be looked up.
 async fn unlist_due_nodes(core: &Core) -> Result<Outcome, ApiError> {
     let state = core.consensus.local_state();
-    if !state.supports(Feature::NodeRemoval)? {
-        return Ok(Outcome::Done);
-    }
 
     let now = keys::now(core, &state);
     let nodes = keys::run_blocking(move || list_due_nodes(&state, now)).await??;

@@ -10,7 +10,7 @@
 use std::{cell::OnceCell, collections::BTreeSet, time::Duration};
 
 use state::{
-    Feature, RecordError, State,
+    RecordError, State,
     record::{
         LostHolders, ReaderRecord, RecipeEvidence, RotatedUser, RotatorDetails, RotatorRecord, RotatorRules,
         RotatorSchedule, SecretRecord, Urgency, UserState, UserWait,
@@ -92,7 +92,6 @@ impl<'a> Rotation<'a> {
         let record = &self.record;
         let first = &self.secrets[0];
         let generation = self.state.generation();
-        let can_watch = self.state.supports(Feature::ReversibleRetirement)?;
         let evidence = match self.details.evidence {
             RecipeEvidence::None => v1::RecipeEvidence::Unspecified,
             RecipeEvidence::Users => v1::RecipeEvidence::Users,
@@ -121,7 +120,7 @@ impl<'a> Rotation<'a> {
             problem: self.find_problem().or_else(|| self.explain_unwatched()).unwrap_or_default(),
             check_error: record.check_error.clone(),
             paused: self.details.is_paused,
-            quiet_period_ms: if can_watch { to_millis(self.rules().quiet_period()) } else { 0 },
+            quiet_period_ms: to_millis(self.rules().quiet_period()),
             evidence: evidence.into(),
             unwatched: self.details.notes.unwatched.clone().unwrap_or_default(),
             warnings: self.details.notes.warnings.clone().unwrap_or_default(),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use runtime::jobs::{Job, step};
 
 use state::{
-    CommandBody, Feature, State,
+    CommandBody, State,
     limits::WORKER_DRAIN,
     record::{ReplacedVersion, WorkerRecord},
 };
@@ -184,9 +184,6 @@ async fn retire_versions(core: &Core) -> Result<(), ApiError> {
 fn plan_retirements(core: &Core) -> Result<Vec<CommandBody>, state::RecordError> {
     let state = core.consensus.local_state();
     let mut commands = Vec::new();
-    if !state.supports(Feature::WorkerVersionRetirement)? {
-        return Ok(commands);
-    }
 
     for account in state.accounts_with_workers() {
         let runners = core.runners.of_account(account);

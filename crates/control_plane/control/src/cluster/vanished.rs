@@ -19,7 +19,7 @@ use std::{
 
 use runtime::jobs::{Job, step};
 use state::{
-    CommandBody, Feature, State,
+    CommandBody, State,
     limits::ITEMS_MAX,
     record::{AutoRemoval, NodeRecord, NodeRole},
 };
@@ -208,9 +208,6 @@ struct UntrackedEdge {
 impl NodeTracker {
     async fn run(&mut self) -> Result<(), ApiError> {
         let state = self.core.consensus.local_state();
-        if !state.supports(Feature::AutomaticRemoval)? {
-            return Ok(());
-        }
         let untracked = list_untracked_edges(&self.core, &state)?;
         let issuers = state.issuers()?;
         drop(state);

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{Job, Outcome, step};
-use state::{CommandBody, Feature};
+use state::CommandBody;
 use tokio::sync::Mutex;
 use types::Backoff;
 use wire::ErrorKind;
@@ -75,9 +75,6 @@ impl KeyWork {
 /// Proposes the deletion of unused data keys. Returns false if there is nothing to delete.
 async fn delete_unused(core: &Core) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
-    if !state.supports(Feature::UnusedDekDeletion)? {
-        return Ok(false);
-    }
 
     let unused = keys::run_blocking(move || state.find_unused(1)).await??;
     if unused.deks.is_empty() && unused.origins.is_empty() {

@@ -7,7 +7,7 @@
 //! KEKs.
 
 use seal::FileRoot;
-use state::{CommandBody, Feature, Principal, State};
+use state::{CommandBody, Principal, State};
 use wire::v1;
 
 use crate::{
@@ -36,11 +36,7 @@ pub(crate) fn count_epochs(state: &State) -> Result<usize, ApiError> {
 pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, ApiError> {
     let mut blockers: Vec<_> = keepers::list_control_nodes(core, state)?.iter().filter_map(describe_blocker).collect();
 
-    let level = state.feature_level()?;
-    let needed = Feature::RootKeyRetirement.level();
-    if level < needed {
-        blockers.push(format!("the feature level is {level}, not {needed}"));
-    } else if blockers.is_empty() {
+    if blockers.is_empty() {
         let rehearsed =
             state.dry_run_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
         blockers.extend(convert_check_result(rehearsed).err().map(|rejection| rejection.into_public().message));

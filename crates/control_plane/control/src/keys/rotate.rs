@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use state::{
-    CommandBody, Feature, KekStep, NewEpoch, RecordError, State,
+    CommandBody, KekStep, NewEpoch, RecordError, State,
     limits::DEPARTURE_BATCH_WINDOW,
     record::{KekEpochRecord, KekRotationRecord, KekState},
 };
@@ -36,9 +36,6 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 /// Proposes the next step of a KEK rotation. Returns false if there is nothing to do now.
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
-    if !state.supports(Feature::KekRotation)? {
-        return Ok(false);
-    }
 
     let epochs = keys::all_epochs(&state)?;
     let urgent = match advance_announced(core, &state, &epochs).await? {

@@ -115,8 +115,9 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     drop(root);
 
     register_configured_nodes(core, &register, &serving).await?;
-    // If this fails, a job retries it and logs the error.
+    // If these fail, jobs retry them and log the error.
     let _ = housekeeping::report_address_and_level(core).await;
+    let _ = crate::cluster::level::raise_to_minimum(core).await;
     core.publisher.acks().expect_nodes(list_subscribers(&core.consensus.local_state())?);
 
     start_jobs(core, &config, unlocked);

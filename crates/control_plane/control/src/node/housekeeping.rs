@@ -6,7 +6,12 @@ use std::{sync::Arc, time::Duration};
 use runtime::jobs::{Job, step};
 use state::CommandBody;
 
-use crate::{cluster::enrol::replace, core::Core, error::ApiError, keys::root_key};
+use crate::{
+    cluster::{enrol::replace, level},
+    core::Core,
+    error::ApiError,
+    keys::root_key,
+};
 
 /// How often the jobs poll for work.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -25,6 +30,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
     leader.start(job("retire_root_key"), core.clone(), |core| step(root_key::retire_if_due(core)));
 
     core.jobs.start(job("update_registry"), core.clone(), |core| step(report_address_and_level(core)));
+    core.jobs.start(job("raise_level"), core.clone(), |core| step(level::raise_to_minimum(core)));
     core.jobs.start(job("record_certificate"), core.clone(), |core| step(replace::note_own_certificate(core)));
     core.jobs.clone().watch(job("count_overdue"), move || count_overdue(&core));
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use state::{
-    AccountEdit, CommandBody, CommandKind, Feature, GrantScope, LimitsEdit, Modifier, ReplyBody, Right, State,
-    StorageEdit, limits::VAULT_MOUNT_BYTES_MAX,
+    AccountEdit, CommandBody, CommandKind, GrantScope, LimitsEdit, Modifier, ReplyBody, Right, State, StorageEdit,
+    limits::VAULT_MOUNT_BYTES_MAX,
 };
 use types::{AccountId, KeyDomain, vault_path::KvVersion};
 use wire::{
@@ -21,7 +21,7 @@ use crate::{
     },
     core::Core,
     error::{ApiError, wrong_reply},
-    operations::{legacy, resolve, show, write},
+    operations::{resolve, show, write},
 };
 
 fn show_account(state: &State, id: AccountId) -> Result<v1::Account, ApiError> {
@@ -48,7 +48,7 @@ pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, ApiError>
         undelete_bytes_max: limits.undelete_bytes,
         deleted_secrets: holdings.deleted_secrets.into(),
         deleted_bytes: holdings.deleted_bytes,
-        storage: if state.supports(Feature::ByteLimits)? { Some(show_storage(state, id)?) } else { None },
+        storage: Some(show_storage(state, id)?),
     })
 }
 
@@ -144,7 +144,6 @@ async fn set_vault_mount(
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target.as_ref())?;
         caller.require(GrantScope::Account(account))?;
-        write::require_feature(state, Feature::VaultImports, "recording a Vault mount")?;
         Ok(CommandBody::SetVaultMount { account, path: path.clone(), version, force: message.force })
     };
 
@@ -225,9 +224,6 @@ async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) ->
     }
 
     let plan = |state: &State, caller: &Caller| {
-        if edits_storage {
-            write::require_feature(state, Feature::ByteLimits, "limiting bytes or versions")?;
-        }
         if message.all_accounts {
             return Ok(CommandBody::EditLimits { account: None, edit });
         }
@@ -236,15 +232,12 @@ async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) ->
         if !is_quota_only {
             return Ok(CommandBody::EditLimits { account: Some(account), edit });
         }
-        if state.supports(Feature::QuotaEdits)? {
-            return Ok(CommandBody::EditQuota { account, stores, secrets, value_bytes });
-        }
-        legacy::quotas::make_command(state, account, &edit)
+        Ok(CommandBody::EditQuota { account, stores, secrets, value_bytes })
     };
     let (body, _) = write::commit_command(&core, &call, plan).await?;
 
     let account = match body {
-        Some(CommandBody::SetQuota { account, .. } | CommandBody::EditQuota { account, .. }) => account,
+        Some(CommandBody::EditQuota { account, .. }) => account,
         Some(CommandBody::EditLimits { account: Some(account), .. }) => account,
         _ => return Ok(v1::SetQuotaReply { quota: None }),
     };

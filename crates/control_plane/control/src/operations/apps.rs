@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use seams::Entropy;
 use state::{
-    AppEdit, CommandBody, CommandKind, Feature, GrantScope, Modifier, NewApp, Principal, Reason, ReplyBody, State,
+    AppEdit, CommandBody, CommandKind, GrantScope, Modifier, NewApp, Principal, Reason, ReplyBody, State,
     record::DeletedAppRecord,
 };
 use types::{
@@ -141,7 +141,6 @@ impl AppRequest {
     fn find_consumer(&self, state: &State, caller: &Caller) -> Result<ConsumerRef, ApiError> {
         let consumer = resolve::consumer(state, caller, &self.target)?;
         caller.require(GrantScope::Account(consumer.account))?;
-        write::require_feature(state, Feature::Apps, "creating an app in one change")?;
         Ok(consumer)
     }
 
@@ -213,7 +212,6 @@ pub(crate) fn plan_change(planning: Planning<'_>, message: v1::ChangeAppRequest)
     edits.extend(parse_risky_names("allow", message.allow)?.into_iter().map(AppEdit::Allow));
     edits.extend(parse_risky_names("deny", message.deny)?.into_iter().map(AppEdit::Deny));
 
-    write::require_feature(state, Feature::Apps, "changing an app")?;
     let app = resolve::app(state, caller, &target)?;
     caller.require(app.reach())?;
     Ok(CommandBody::ChangeApp { consumer: app.consumer, edits }.into())
@@ -227,7 +225,6 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteAppRequest) -> R
 
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Account(resolve::consumer(state, caller, &target)?.account))?;
-        write::require_feature(state, Feature::Apps, "deleting an app")?;
         Ok(CommandBody::DeleteApp { consumer: resolve::app(state, caller, &target)?.consumer })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
@@ -251,7 +248,6 @@ async fn undelete(
     let (caller, state) = core.identify_on_newest(&call).await?;
     let consumer = resolve::consumer(&state, &caller, &target)?;
     caller.require(GrantScope::Account(consumer.account))?;
-    write::require_feature(&state, Feature::Apps, "undeleting an app")?;
 
     let Some(deleted) = state.deleted_app(&consumer, core.now().max(state.last_time()))? else {
         return Err(from_rejection(Reason::NoDeletedApp { consumer }.into()));

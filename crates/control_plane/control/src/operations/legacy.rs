@@ -4,7 +4,5 @@
 //! newest level.
 
 pub(super) mod checks;
-pub(super) mod quotas;
 pub(super) mod scopes;
 pub(super) mod secret_edits;
-pub(super) mod worker_uploads;

@@ -2,11 +2,11 @@
 //!
 //! `apply` rejects a level unless every control node has reported support for it. The state does not record which edges
 //! are running, so the node that handles the request checks them by their acknowledgements. If an edge with a lower
-//! level connects later, the feed rejects it.
+//! level connects later, the feed rejects it, and `doctor` names it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use state::{CommandBody, CommandKind, GrantScope, ReplyBody, Right, State, record::NodeRole};
+use state::{CommandBody, CommandKind, ReplyBody, Right, State, record::NodeRole};
 use types::{FeatureLevel, NodeId};
 use wire::{ErrorKind, v1};
 
@@ -14,21 +14,27 @@ use super::nodes::show_role;
 use crate::{
     api::{
         call::Call,
-        caller::Caller,
         operation::{Need, Operation},
     },
+    cluster::level::{self, NAMED_MAX},
     core::Core,
     error::{ApiError, wrong_reply},
     operations::write,
 };
 
-/// A rejection names at most this many nodes.
-const NAMED_MAX: usize = 8;
+/// An edge without a stream counts as running for this long, because it may be switching to another control node.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// Whether an edge is running, or has not had the time to show that it is.
+fn may_be_running(row: &feed::AckRow) -> bool {
+    row.connected || (row.active && row.unseen_for.is_none_or(|time| time < RECONNECT_TIME))
+}
 
 /// Lists the highest feature level that each node supports. Revoked nodes are left out.
 fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, ApiError> {
     let rows: BTreeMap<NodeId, feed::AckRow> =
         core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
+    let members = core.consensus.membership();
 
     let mut levels = Vec::new();
     for node in state.each_node() {
@@ -37,17 +43,15 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
             continue;
         }
 
-        let row = if record.role == NodeRole::Control { None } else { rows.get(&node) };
-        // Prefer the feature level that the node reported on its replication stream, because the registry's may be
-        // outdated. A default value means that the node has not reported one.
-        let reported = row.map(|row| row.level).filter(|level| *level > FeatureLevel::default());
+        let is_control = record.role == NodeRole::Control;
+        let row = if is_control { None } else { rows.get(&node) };
         levels.push(v1::NodeFeatureLevel {
             node_id: node.get(),
             node_name: record.name.to_string(),
             role: show_role(record.role).into(),
-            feature_level: reported.unwrap_or(record.feature_level).get(),
+            feature_level: level::find_reported(row.copied(), record.feature_level).get(),
             version: core.find_condition(node, record.role).unwrap_or_default().version,
-            counts: record.role == NodeRole::Control || row.is_some_and(|row| row.active),
+            counts: if is_control { members.is_member(node) } else { row.is_some_and(may_be_running) },
         });
     }
     Ok(levels)
@@ -82,8 +86,9 @@ fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) 
     blockers
 }
 
-fn next_level(level: FeatureLevel) -> FeatureLevel {
-    level.next().unwrap_or(level)
+/// The default target of a raise. If this node supports no higher level, it is one that the node rejects.
+fn choose_target(core: &Core, in_force: FeatureLevel) -> FeatureLevel {
+    core.level_max.max(in_force.next().unwrap_or(in_force))
 }
 
 pub(crate) static SHOW: Operation<v1::ShowLevelRequest, v1::ShowLevelReply> =
@@ -93,7 +98,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1
     let (_, state) = &core.require_everywhere(&call).await?;
     let in_force = state.feature_level()?;
     let nodes = list_node_levels(&core, state)?;
-    let blockers = list_blockers(&core, &nodes, next_level(in_force));
+    let blockers = list_blockers(&core, &nodes, choose_target(&core, in_force));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }
 
@@ -101,24 +106,38 @@ pub(crate) static RAISE: Operation<v1::RaiseLevelRequest, v1::RaiseLevelReply> =
     Operation::change("levels.raise", Need::Everywhere(CommandKind::RaiseFeatureLevel.right()), &raise);
 
 async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, ApiError> {
-    let plan = |state: &State, caller: &Caller| {
-        // Authorize the caller first, because the error about outdated nodes reveals node names.
-        caller.require(GrantScope::Cluster)?;
+    // Authorize the caller first, because the error about outdated nodes reveals node names.
+    let (_, state) = core.require_everywhere(&call).await?;
+    let in_force = state.feature_level()?;
+    drop(state);
 
-        let in_force = state.feature_level()?;
-        let to = message.to.map_or(next_level(in_force), FeatureLevel::new);
-        if to == next_level(in_force) {
-            let blockers = list_blockers(&core, &list_node_levels(&core, state)?, to);
-            if !blockers.is_empty() {
-                return Err(ApiError::new(ErrorKind::Level, blockers.join("; ")));
-            }
-        }
-        Ok(CommandBody::RaiseFeatureLevel { to })
-    };
+    // `apply` rejects a level that is not higher. The retry of a raise gets its first response.
+    let to = message.to.map_or(choose_target(&core, in_force), FeatureLevel::new);
+    if to > in_force && core.first_response(&call).await?.is_none() {
+        require_support(&core, to).await?;
+        level::prepare_raise(&core, to).await?;
+    }
 
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::RaiseFeatureLevel { to })).await?;
     let ReplyBody::LevelRaised = reply.body else { return Err(wrong_reply()) };
 
     let in_force = core.consensus.local_state().feature_level()?;
     Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })
+}
+
+/// Fails unless every member and every running edge supports `to`.
+async fn require_support(core: &Core, to: FeatureLevel) -> Result<(), ApiError> {
+    // Wait to see whether an outdated edge that has just lost its stream has stopped.
+    let rows = core.publisher.acks().rows();
+    let undecided = rows.iter().filter(|row| row.level < to && !row.connected).filter_map(|row| row.unseen_for);
+    if let Some(unseen_for) = undecided.min() {
+        core.pause(RECONNECT_TIME.saturating_sub(unseen_for)).await;
+    }
+
+    let nodes = list_node_levels(core, &core.consensus.local_state())?;
+    let blockers = list_blockers(core, &nodes, to);
+    if !blockers.is_empty() {
+        return Err(ApiError::new(ErrorKind::Level, blockers.join("; ")));
+    }
+    Ok(())
 }

@@ -203,7 +203,7 @@ async fn create_join_token(
     let state = wait_for_current_certificate(&core).await?;
     let (authority, signers) = read_pins(&core, &state)?;
     let token = JoinToken::generate(&*core.entropy, core.cluster, authority, signers);
-    let hints = crate::cluster::enrol::describe::format_hints(&core, &state, role)?;
+    let hints = crate::cluster::enrol::describe::format_hints(&core, role);
     let text = [token.text().expose(), &hints].concat();
     let call = token_copies::attach(&core, call, &text)?;
 

@@ -7,8 +7,7 @@ pub(crate) mod wording;
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Feature, Obstacle, Principal, ReplyBody, Right, RolloutAction, RolloutStep, StageCount,
-    State,
+    CommandBody, CommandKind, Obstacle, Principal, ReplyBody, Right, RolloutAction, RolloutStep, StageCount, State,
     limits::{PAGE_MAX, ROLLOUT_TEXT_BYTES_MAX},
     record::{RolloutEnd, RolloutRecord},
 };
@@ -33,7 +32,7 @@ use crate::{
         lists,
         planning::{Planned, Planning},
         resolve::{self, ResolvedSecret, parse_required},
-        write::{commit_command, commit_confirmed, commit_request, require_feature},
+        write::{commit_command, commit_confirmed, commit_request},
     },
 };
 
@@ -216,7 +215,6 @@ async fn retry(
 
     let make_command = |state: &State, caller: &Caller| {
         let ResolvedSecret { store, id: secret, .. } = resolve::secret(state, caller, &target)?;
-        require_feature(state, Feature::RolloutRetry, "retrying a rollout")?;
         Ok(CommandBody::RetryRollout { account: store.account, store: store.id, secret, version, plan: plan.clone() })
     };
     let (_, reply) = commit_command(&core, &call, make_command).await?;

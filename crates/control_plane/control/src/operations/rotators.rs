@@ -6,8 +6,8 @@ pub(super) mod unlock;
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Feature, GrantScope, Principal, Reason, RecordError, Right, RotatorChange, RotatorStep,
-    State, UserSurvey, UserWatch,
+    CommandBody, CommandKind, GrantScope, Principal, Reason, RecordError, Right, RotatorChange, RotatorStep, State,
+    UserSurvey, UserWatch,
     record::{RecipeEvidence, RotatorOptions, RotatorRecord, RotatorSchedule, TimeWindow},
 };
 use types::{ValueId, escape_invisible};
@@ -143,23 +143,21 @@ fn plan_enable(state: &State, secret: &ResolvedSecret, enable: &v1::EnableRotato
     let others = others.collect::<Result<_, ApiError>>()?;
 
     let schedule = RotatorSchedule { every_ms, overlap_ms, deadline_ms };
-    Ok(match parse_options(state, requested)? {
+    Ok(match parse_options(requested)? {
         Some(options) => RotatorChange::Configure { others, schedule, options },
         None => RotatorChange::Enable { others, schedule },
     })
 }
 
-/// Returns `None` if the client knows no options, or if it wants their defaults from a cluster that has none yet.
-fn parse_options(state: &State, schedule: &v1::RotatorSchedule) -> Result<Option<RotatorOptions>, ApiError> {
+/// Returns `None` if the request sets no option.
+fn parse_options(schedule: &v1::RotatorSchedule) -> Result<Option<RotatorOptions>, ApiError> {
     let window = match schedule.window.as_str() {
         "" => None,
         text => Some(text.parse::<TimeWindow>().map_err(|error| FieldError::new("window", error.to_string()))?),
     };
     let chosen_quiet_ms = schedule.quiet_period_ms.filter(|quiet_ms| *quiet_ms > 0);
 
-    if window.is_some() || chosen_quiet_ms.is_some() {
-        write::require_feature(state, Feature::ReversibleRetirement, "a quiet period or a window")?;
-    } else if schedule.quiet_period_ms.is_none() || !state.supports(Feature::ReversibleRetirement)? {
+    if window.is_none() && schedule.quiet_period_ms.is_none() {
         return Ok(None);
     }
 
@@ -199,12 +197,8 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
             Step::Forget(user) => RotatorStep::Forget { user: parse_user(user)? },
             Step::Survey(survey) => plan_survey(&core, state, secret, survey)?,
             Step::CheckError(error) => RotatorStep::ReportCheck { error: shorten(error) },
-            Step::Unwatched(reason) => {
-                write::require_feature(state, Feature::RotatorNotes, "reporting an unwatched server")?;
-                RotatorStep::ReportUnwatched { reason: shorten(reason) }
-            }
+            Step::Unwatched(reason) => RotatorStep::ReportUnwatched { reason: shorten(reason) },
             Step::Warnings(v1::RecipeWarnings { lines }) => {
-                write::require_feature(state, Feature::RotatorNotes, "reporting a recipe's warnings")?;
                 let mut warnings: Vec<String> = lines.iter().take(WARNINGS_MAX).map(|line| shorten(line)).collect();
                 if lines.len() > WARNINGS_MAX {
                     warnings.push(format!("{} more: see the rotator's log", lines.len() - WARNINGS_MAX));
@@ -264,9 +258,6 @@ fn plan_survey(
         unknown: parse_users(&message.unknown)?,
     };
     let Some(watch) = &message.watch else { return Ok(RotatorStep::Survey(survey)) };
-    if !state.supports(Feature::ReversibleRetirement)? {
-        return Ok(RotatorStep::Survey(survey));
-    }
 
     let held = match Rotation::find(core, state, secret.store.id, secret.id)? {
         Some(rotation) => rotation.list_unused_but_held()?,

@@ -3,7 +3,7 @@
 //! The command carries a copy that only the caller's own token can decrypt, and `apply` keeps it for five minutes. A
 //! retry gets it only if the caller could still create that token, and neither of the two was rolled or revoked.
 
-use state::{Feature, Modifier, Reply, State};
+use state::{Modifier, Reply, State};
 use types::TokenId;
 
 use crate::{
@@ -19,7 +19,7 @@ pub(super) fn attach(core: &Core, call: Call, token: &str) -> Result<Call, ApiEr
 
     let state = core.consensus.local_state();
     let is_rolled = state.operator_by_token(own.hash())?.is_some_and(|own| state.is_rolled(own.token_id));
-    if is_rolled || !state.supports(Feature::TokenCopies)? {
+    if is_rolled {
         return Ok(call);
     }
 

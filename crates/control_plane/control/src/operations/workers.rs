@@ -7,8 +7,7 @@ pub(super) mod upload;
 use std::sync::Arc;
 
 use state::{
-    AccountEdit, CommandBody, CommandKind, Feature, GrantScope, NewDeployment, Right, State, WorkerEdit,
-    WorkerLimitsEdit,
+    AccountEdit, CommandBody, CommandKind, GrantScope, NewDeployment, Right, State, WorkerEdit, WorkerLimitsEdit,
     record::{OutcomeRecord, VersionShare, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
 use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
@@ -27,7 +26,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{ApiError, level_needed},
+    error::ApiError,
     operations::{outcome, resolve, write},
 };
 
@@ -111,7 +110,7 @@ async fn deploy(
         };
 
         let worker = target.name.clone();
-        Ok(if message.force || !state.supports(Feature::AtomicWorkerChanges)? {
+        Ok(if message.force {
             CommandBody::DeployWorker { account, worker, deployment: new }
         } else {
             CommandBody::DeployKeepingSecrets { account, worker, deployment: new }
@@ -182,25 +181,12 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     }
 
     let plan = |state: &State, caller: &Caller| {
-        let (account, record) = find_worker(state, caller, &target)?;
+        let (account, _) = find_worker(state, caller, &target)?;
         let worker = target.name.clone();
-        if is_partial && state.supports(Feature::AtomicWorkerChanges)? {
+        if is_partial {
             return Ok(CommandBody::ConfigureWorker { account, worker, edit: edit.clone() });
         }
-
-        if edit.private == Some(true) {
-            return Err(level_needed(
-                ErrorKind::Level,
-                "disabling access to a Worker by name",
-                Feature::AtomicWorkerChanges,
-            ));
-        }
-        Ok(CommandBody::EditWorker {
-            account,
-            worker,
-            tags: edit.tags.clone(),
-            routes: routes.clone().or(edit.merge_routes(&record.routes)),
-        })
+        Ok(CommandBody::EditWorker { account, worker, tags: edit.tags.clone(), routes: routes.clone() })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
 

@@ -18,7 +18,7 @@
 
 use futures::future::BoxFuture;
 use state::{
-    Command, CommandBody, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State,
+    Command, CommandBody, Feature, Modifier, Principal, Reply, ReplyBody, RequestKey, State,
     target::{StoreEffect, Target},
 };
 use types::{KeyDomain, RequestId};
@@ -29,14 +29,13 @@ use crate::{
         call::{Call, IdempotentRequest, PlannedCommand, own_call},
         caller::Caller,
     },
-    cluster::plan_faults,
+    cluster::{level, plan_faults},
     core::Core,
     error::{self, ApiError, IntoApi},
     keys,
     operations::{
         apps::warnings::VariableChange,
         deletions::Deletion,
-        legacy,
         planning::{Planned, Planning},
         secrets::ingredients::LinkedSecrets,
     },
@@ -216,7 +215,7 @@ fn commit_checked<'a>(core: &'a Core, call: &'a Call, plan: Box<Plan<'a>>) -> Co
     })
 }
 
-/// Establishes invariant 6.
+/// Establishes invariant 6. A command that the feature level rules out would be rejected before its names are checked.
 fn check_names(
     core: &Core,
     call: &Call,
@@ -224,12 +223,8 @@ fn check_names(
     principal: Principal,
     planned: &PlannedCommand,
 ) -> Result<(), ApiError> {
-    // `propose` rejects a command above the cluster's level, with better advice.
-    if planned.body.level() > state.feature_level()? {
-        return Ok(());
-    }
-
     let modifiers = [&call.modifiers[..], &planned.modifiers].concat();
+    level::check_command(core, state, principal, &planned.body, &modifiers)?;
     convert_check_result(state.check_names(principal, &planned.body, &modifiers, core.now()))
 }
 
@@ -251,6 +246,7 @@ pub(crate) fn rehearse_command(
     caller: &Caller,
     body: &CommandBody,
 ) -> Result<(), ApiError> {
+    level::check_command(core, state, caller.principal(), body, &[])?;
     convert_check_result(state.dry_run_body(caller.principal(), body, core.now()))
 }
 
@@ -287,6 +283,7 @@ pub(super) fn apply_to_copy(
 ) -> Result<(Command, Reply), ApiError> {
     let PlannedCommand { body, modifiers } = planned;
     core.history.check_write(body.kind())?;
+    level::check_command(core, copy, principal, &body, &modifiers)?;
 
     let modifiers = [call.modifiers.clone(), modifiers].concat();
     let level = copy.feature_level()?;
@@ -327,9 +324,9 @@ impl Core {
             self.history.check_write(body.kind())?;
             let mut modifiers = [call.modifiers.clone(), modifiers].concat();
             modifiers.extend(call.read_expected_effects()?);
-            let state = self.state_at_level_for(&body, &modifiers).await?;
+            let state = self.state_at_level_for(principal, &body, &modifiers).await?;
             let request = call.sent.as_ref().map(|sent| self.make_request_key(&state, sent));
-            let mut command = Command {
+            let command = Command {
                 level: state.feature_level()?,
                 principal,
                 stamp: self.clock.wall(),
@@ -339,9 +336,6 @@ impl Core {
                 body,
             };
 
-            // At older feature levels, the proposer runs the checks that `apply` lacks.
-            convert_check_result(legacy::checks::check_and_strip_preconditions(self, &state, &mut command))?;
-            legacy::checks::reject_own_secret_write(&state, &command)?;
             let change = VariableChange::expect(&state, &command.body);
             let deletion = Deletion::expect(&state, &command.body);
             let linked = LinkedSecrets::find(&state, &command);
@@ -375,25 +369,21 @@ impl Core {
         })
     }
 
-    /// Returns a state whose feature level allows the command, or rejects the command. `apply` would reject it too, but
-    /// a node that runs an older version cannot decode it, and would halt.
-    async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, ApiError> {
-        let command = body.kind().name();
-        let mut needed = body.level();
-        for modifier in modifiers.iter().filter(|modifier| !modifier.is_precondition()) {
-            needed = needed.max(modifier.level());
+    /// Returns a state whose feature level allows the command, or rejects the command.
+    async fn state_at_level_for(
+        &self,
+        principal: Principal,
+        body: &CommandBody,
+        modifiers: &[Modifier],
+    ) -> Result<State, ApiError> {
+        let state = self.consensus.local_state();
+        if level::check_command(self, &state, principal, body, modifiers).is_ok() {
+            return Ok(state);
         }
 
         // The feature level may have just been raised, so check the newest state before rejecting.
-        let mut state = self.consensus.local_state();
-        if state.feature_level()? < needed {
-            state = self.newest_state().await?;
-        }
-
-        let level = state.feature_level()?;
-        if level < needed {
-            return Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into()));
-        }
+        let state = self.newest_state().await?;
+        level::check_command(self, &state, principal, body, modifiers)?;
         Ok(state)
     }
 

@@ -12,12 +12,11 @@ use std::{collections::VecDeque, future::pending, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use seams::{Link, LinkClosed, RecvHalf, timeout};
-use state::{BatchStatement, ChangeSet, Feature, Signed};
+use state::{BatchStatement, ChangeSet, Signed};
 use types::{Backoff, Position};
 use wire::internal::{Batch, Hello, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
 use super::{Follower, stream::UpstreamLink};
-use crate::sign::level_in_force;
 
 /// The spare stream is closed if it is this far ahead. Failover then deals with the slow upstream.
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
@@ -149,10 +148,7 @@ impl Follower {
         let [upstream, _] = relay.path()[..] else { return };
         let state = &self.core.held.state;
         let has_other_voters = || state.signer_set().is_ok_and(|set| set.is_some_and(|set| set.keys.len() > 1));
-        if self.upstreams.is_relay(current)
-            || !Feature::SpareStreams.is_enabled_at(level_in_force(state))
-            || !has_other_voters()
-        {
+        if self.upstreams.is_relay(current) || !has_other_voters() {
             return;
         }
         let Some(peer) = self.upstreams.find_next_control(self.spare.peer, current) else { return };

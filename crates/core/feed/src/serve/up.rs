@@ -3,7 +3,6 @@
 
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
-use state::Feature;
 use types::{FeatureLevel, NodeId, Position, Revision};
 use wire::internal::{self as proto, RefusedKind, ReportMode, subscribe_down::Message, subscribe_up::Message as Up};
 
@@ -16,7 +15,6 @@ use crate::{
     acks::{StreamClaim, raise_went_back_alert},
     messages::hash_from_bytes,
     reports::{Inbox, VerifyContext},
-    sign::level_in_force,
 };
 
 /// When a receipt needs revision N, subscribers are requested to acknowledge every change up to N plus this number. A
@@ -55,11 +53,7 @@ impl Upward {
         }
 
         let inbox = Inbox::open(acks, node, hello);
-        // Below feature level 8, an edge acknowledges every change, instead of once per second and on request. So does
-        // an edge of an older release.
-        let is_on_demand = hello.acks_on_demand
-            && inbox.mode() == ReportMode::Direct
-            && Feature::OnDemandAcks.is_enabled_at(level_in_force(&source.fanout().state()));
+        let is_on_demand = hello.acks_on_demand && inbox.mode() == ReportMode::Direct;
         Self { source: source.clone(), claim, inbox, requested: is_on_demand.then(Mutex::default) }
     }
 

@@ -89,9 +89,4 @@ impl Modifier {
             }
         }
     }
-
-    /// Whether this is a precondition that the proposer checks itself below feature level 9.
-    pub const fn is_precondition(&self) -> bool {
-        matches!(self, Self::ExpectLostAccess(_) | Self::OnlyNewBindings)
-    }
 }

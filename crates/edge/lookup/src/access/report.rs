@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use state::{Basis, Feature, Propagated};
+use state::{Basis, Propagated};
 use types::{SecretId, StoreId};
 use wire::internal::{HeldStore, HeldVersion, HoldersReport, ReportedHolder, ReportedInstance};
 
@@ -22,8 +22,6 @@ use crate::listing::LISTED_MAX;
 
 /// Stays well below gRPC's limit on a message.
 const REPORT_BYTES_MAX: usize = 3 << 20;
-/// The limit below feature level 11, where each held version is an entry of its own.
-const ENTRIES_MAX: usize = 2000;
 /// An instance with fewer values from one store lists them, which needs no list of that store's secrets.
 const SUMMARISED_MIN: usize = 8;
 
@@ -40,17 +38,14 @@ struct StoreContent {
 struct ReportBuilder<'a> {
     state: &'a Propagated,
     now: Duration,
-    may_summarise: bool,
     earlier: StoreContents,
     stores: &'a mut StoreContents,
 }
 
 impl Accesses {
     pub(super) fn build_report(&mut self, state: &Propagated, now: Duration) -> HoldersReport {
-        let settings = state.settings().ok().flatten();
-        let may_summarise = settings.is_some_and(|settings| settings.supports(Feature::InstanceReports));
         let earlier = std::mem::take(&mut self.stores);
-        let mut builder = ReportBuilder { state, now, may_summarise, earlier, stores: &mut self.stores };
+        let mut builder = ReportBuilder { state, now, earlier, stores: &mut self.stores };
 
         let instances = self.holders.instances.iter();
         let denials = self
@@ -66,11 +61,7 @@ impl Accesses {
             ..Default::default()
         };
 
-        if may_summarise {
-            report.cut_to(REPORT_BYTES_MAX);
-        } else {
-            report.flatten(ENTRIES_MAX);
-        }
+        report.cut_to(REPORT_BYTES_MAX);
         report
     }
 }
@@ -120,7 +111,7 @@ impl ReportBuilder<'_> {
         held: &mut BTreeMap<SecretId, &Holding>,
         is_certain: bool,
     ) -> Option<HeldStore> {
-        if !self.may_summarise || held.len() < SUMMARISED_MIN {
+        if held.len() < SUMMARISED_MIN {
             return None;
         }
         let secrets = self.list_secrets(store)?;

@@ -189,10 +189,6 @@ impl Failure {
         Self { error, row }
     }
 
-    pub(super) fn kind(&self) -> wire::ErrorKind {
-        self.error.kind
-    }
-
     /// The error for a path that exists, but does not support `method`.
     pub(super) fn no_method(method: &Method) -> Self {
         let message = format!(

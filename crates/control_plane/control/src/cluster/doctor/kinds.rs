@@ -77,8 +77,11 @@ pub(super) const KINDS: &[Kind] = &[
          Downstream nodes have found no other upstream and keep serving from their replicas."),
     fault(FindingKind::EdgeSilent,
         "The process is stopped, hung or waiting for its keeper; the disk is failing, corrupt or lost; the clock is \
-         far behind; the machine is down or gone; no control node is reachable; the edge has followed an earlier \
-         restore; or a restore has lowered the feature level."),
+         far behind; the machine is down or gone; no control node is reachable; or the edge has followed an earlier \
+         restore."),
+    fault(FindingKind::NodeTooOld,
+        "An upgrade skipped this node. An edge that is too old serves its last values, but gets no changes or \
+         revocations."),
     fault(FindingKind::EdgeBehind,
         "Its disk or network is slow or failing, it lacks a key, it is rejecting data that fails verification, or its \
          initial sync is still running."),

@@ -213,6 +213,11 @@ fn check_setup(survey: &Survey, cases: &mut Cases) {
 }
 
 fn check_versions(survey: &Survey, cases: &mut Cases) {
+    for node in &survey.level_blockers {
+        let seen = format!("supports feature levels up to {}, so the cluster rejects changes", node.level);
+        cases.add(FindingKind::NodeTooOld, &node.name, seen);
+    }
+
     let rank = |node: &Node| {
         (node.level, node.machine.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u32>>())
     };
@@ -232,10 +237,13 @@ fn check_versions(survey: &Survey, cases: &mut Cases) {
         );
     }
 
-    let counted =
-        survey.nodes.iter().filter(|node| node.contact == Contact::Connected || node.role != ClusterRole::Edge);
+    let counted = survey.nodes.iter().filter(|node| match node.role {
+        ClusterRole::Voter | ClusterRole::Learner => true,
+        ClusterRole::Edge => node.contact == Contact::Connected,
+        ClusterRole::NonMember => false,
+    });
     if let Some(known) = counted.map(|node| node.level).min().filter(|known| *known > survey.level) {
-        let support = match survey.nodes.iter().find(|node| node.level <= survey.level) {
+        let support = match survey.nodes.iter().find(|node| node.role == ClusterRole::Edge && node.level < known) {
             Some(outdated) => {
                 format!(
                     "all connected nodes support level {known}; upgrade or remove {}, which is down, first",

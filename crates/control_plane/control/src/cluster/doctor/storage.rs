@@ -1,14 +1,11 @@
 //! Finds the accounts that are running out of bytes.
 
-use state::{Feature, RecordError, State, StorageUse, limits::PAGE_MAX, read_all_pages};
+use state::{RecordError, State, StorageUse, limits::PAGE_MAX, read_all_pages};
 use types::sizes::{describe_use, is_nearly_full};
 use wire::v1::FindingKind;
 
 pub(super) fn list_findings(state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
     let mut cases = Vec::new();
-    if !state.supports(Feature::ByteLimits)? {
-        return Ok(cases);
-    }
 
     for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
         let (account, record) = account?;

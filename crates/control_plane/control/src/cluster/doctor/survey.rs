@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::{Clocks, DataFault, Health, Membership, Status};
 use runtime::tls::Validity;
-use state::{Feature, State, StorageUse, record::NodeRole};
+use state::{FEATURE_LEVEL_MIN, State, StorageUse, record::NodeRole};
 use types::{FeatureLevel, IssuerName, NodeId, Position, UnixMillis};
 use wire::{
     internal::{KeeperReport, NodeCondition, SetupReport},
@@ -14,7 +14,11 @@ use wire::{
 
 use super::memory::{FetchFailure, Progress, Scan};
 use crate::{
-    cluster::progress::STALLED_AFTER, core::Core, error::ApiError, keys::keepers::find_replacement_step,
+    cluster::level::{self, OutdatedNode},
+    cluster::progress::STALLED_AFTER,
+    core::Core,
+    error::ApiError,
+    keys::keepers::find_replacement_step,
     node::snapshots,
 };
 
@@ -33,7 +37,9 @@ pub(super) struct Survey {
     pub(super) nodes: Vec<Node>,
     pub(super) member_addresses: Vec<String>,
     pub(super) level: FeatureLevel,
-    /// The size of the cluster and its limit. `None` below the feature level that limits it.
+    /// The members that keep the cluster below the minimum level.
+    pub(super) level_blockers: Vec<OutdatedNode>,
+    /// The size of the cluster and its limit.
     pub(super) storage: Option<StorageUse>,
     pub(super) certificate_lifetime: Duration,
     pub(super) is_authority_exposed: bool,
@@ -188,9 +194,6 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     let name = |node: NodeId| core.name_nodes([node]).concat();
     let level = state.feature_level()?;
     let backup = snapshots::describe(core, state)?;
-    // Without `BackupTracking`, a node knows only of its own backups. Only the leader then reports the status, because
-    // it saves them in every release.
-    let has_backup_status = Feature::BackupTracking.is_enabled_at(level) || leader == Some(core.node);
 
     let mut failing_issuers = Vec::new();
     for (issuer, FetchFailure { modified, reason }) in core.doctor.fetch_failures() {
@@ -214,7 +217,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         failing_issuers,
         moved_issuers,
         backup_age: (backup.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(backup.saved_ms))),
-        backup: has_backup_status.then_some(backup),
+        backup: Some(backup),
         unregistered: core.unregistered.list_unknown_to(state, core.clock.wall()),
         own: core.name.to_string(),
         is_removed: core.is_removed() || !surveyor.members.is_member(core.node),
@@ -231,7 +234,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             .map(|(_, address)| address.clone())
             .collect(),
         level,
-        storage: if Feature::ByteLimits.is_enabled_at(level) { Some(state.cluster_use()?) } else { None },
+        level_blockers: if level < FEATURE_LEVEL_MIN { level::list_blockers(core, state)? } else { Vec::new() },
+        storage: Some(state.cluster_use()?),
         certificate_lifetime: core.enrolment.lifetime,
         is_authority_exposed: state.trust()?.is_some_and(|trust| trust.exposed.is_some()),
         exposed: scan.exposed.iter().map(|(&node, &secrets)| Exposure { node, name: name(node), secrets }).collect(),
@@ -332,10 +336,11 @@ impl Surveyor<'_> {
         node.is_diverged = row.is_some_and(|row| row.is_diverged);
         node.is_cloned = row.is_some_and(|row| row.is_cloned);
 
+        node.level = level::find_reported(row, node.level);
+
         let is_new = self.now.since(joined) < JOIN_TIMEOUT;
         match row {
             Some(row) if row.connected => {
-                node.level = row.level;
                 if !is_new && let Some(due) = self.due {
                     let expected = if row.relay.is_some() { due.wanted } else { due.position };
                     node.lag = describe_lag(row.durable, expected);

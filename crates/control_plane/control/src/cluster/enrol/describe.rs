@@ -1,23 +1,18 @@
 //! The information that `cinnabar join` needs to write a configuration: the role and addresses in the token, and the
 //! settings returned by `Describe`.
 
-use state::{Feature, State, record::NodeRole};
+use state::record::NodeRole;
 use wire::internal::DescribeJoinReply;
 
 use super::{join::role_name, terms::invalid_join_token};
 use crate::{core::Core, error::ApiError, keys};
 
-/// Returns the `@role@address…` suffix of a join token. It is empty below feature level 9, because the new node may run
-/// a release that cannot parse it.
-pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, ApiError> {
-    if !state.supports(Feature::JoinHints)? {
-        return Ok(String::new());
-    }
-
+/// Returns the `@role@address…` suffix of a join token.
+pub(crate) fn format_hints(core: &Core, role: NodeRole) -> String {
     // List this node first.
     let mut voters = core.consensus.membership().voters;
     voters.sort_by_key(|(node, _)| *node != core.node);
-    Ok(voters.iter().fold(format!("@{}", role_name(role)), |hints, (_, address)| format!("{hints}@{address}")))
+    voters.iter().fold(format!("@{}", role_name(role)), |hints, (_, address)| format!("{hints}@{address}"))
 }
 
 pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, ApiError> {

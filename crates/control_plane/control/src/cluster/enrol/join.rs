@@ -4,7 +4,7 @@
 use runtime::config::HostPort;
 use seal::NodePublicKey;
 use state::{
-    EnrolNode, Feature, NewNode, NodeEnvelope, Principal, ReplyBody, State,
+    EnrolNode, NewNode, NodeEnvelope, Principal, ReplyBody, State,
     record::{DomainSet, EnvelopeRecord, KekState, MemberKey, NodeRole},
 };
 use types::{FeatureLevel, NodeId, NodeName};
@@ -104,16 +104,13 @@ fn explain_conflict(state: &State, name: &NodeName, role: NodeRole) -> Result<Ap
         return Ok(ApiError::new(ErrorKind::AlreadyExists, message));
     }
 
-    let can_be_removed = role != NodeRole::Control && state.supports(Feature::NodeRemoval)?;
-    let step = if can_be_removed {
+    let step = if role != NodeRole::Control {
         format!("`cinnabar node remove {name}`, and restart this node")
     } else {
         // Advise removing a control node first, because a voter cannot be revoked.
-        let first =
-            if role == NodeRole::Control { format!("`cinnabar cluster remove {name}` and ") } else { String::new() };
         format!(
-            "{first}`cinnabar node revoke {name}`. That may also revoke this join token, so create a new one \
-             afterwards and restart this node with it"
+            "`cinnabar cluster remove {name}` and `cinnabar node revoke {name}`. That may also revoke this join \
+             token, so create a new one afterwards and restart this node with it"
         )
     };
 

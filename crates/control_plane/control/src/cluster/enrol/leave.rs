@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use runtime::listen::Peer;
-use state::{CommandBody, Feature, Principal, State, record::NodeRole};
+use state::{CommandBody, Principal, State, record::NodeRole};
 use types::NodeName;
 use wire::{ErrorKind, internal::LeaveReply};
 
@@ -56,7 +56,7 @@ pub(super) async fn remove_predecessor(
     // because a pod token can claim only the name of its own machine.
     let matches_terms =
         (proof.is_pod_token() || record.labels == terms.labels) && state.domains_of_node(node)? == terms.domains;
-    if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge) || !state.supports(Feature::NodeRemoval)? {
+    if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge) {
         return Ok(());
     }
     if !matches_terms {

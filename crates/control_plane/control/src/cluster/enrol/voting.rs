@@ -15,7 +15,6 @@ use runtime::{
     jobs::{Job, JobResult, Outcome, step},
     listen::Peer,
 };
-use state::Feature;
 use types::Backoff;
 use wire::{
     ErrorKind, PublicError,
@@ -102,11 +101,6 @@ pub(crate) async fn admit(
 
     if state.signer_set()?.is_none_or(|set| set.key_of(node).is_none()) {
         return reject("this node was removed from the cluster, or is not a control node");
-    }
-    if !state.supports(Feature::JoinAsVoter)? {
-        return reject(
-            "`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`",
-        );
     }
 
     let members = core.consensus.membership();

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use state::{CommandBody, Feature, State, record::LastBackupRecord};
+use state::{CommandBody, State, record::LastBackupRecord};
 use types::{LogIndex, UnixMillis, to_millis};
 use wire::v1;
 
@@ -18,9 +18,6 @@ const SCHEDULED_AGE_MIN: Duration = Duration::from_secs(60);
 /// Records that this node has saved the state at `index`, and replicates that to the other control nodes.
 pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
     core.backups.remember(LastBackupRecord { index, saved: core.now() });
-    if !core.consensus.local_state().supports(Feature::BackupTracking).unwrap_or(false) {
-        return;
-    }
 
     let noting = core.clone();
     core.spawn("note an archive", async move {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Feature, GrantScope, MemberRef, Right, State,
+    CommandBody, CommandKind, GrantScope, MemberRef, Right, State,
     record::{FileIdentity, FileObject, ListingRecord},
 };
 use types::{AccountId, ConsumerRef};
@@ -66,7 +66,6 @@ async fn list_files(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
-    write::require_feature(state, Feature::AccessFiles, "recording access files")?;
 
     let is_visible = |listing: &ListingRecord| match &listing.object {
         FileObject::Member(member) => caller.may(Right::ReadTokens, member.home()),

@@ -13,7 +13,7 @@ mod variables;
 use std::{collections::BTreeSet, sync::Arc};
 
 use seams::Entropy;
-use state::{CommandBody, Feature, GrantScope, Principal, Rehearsal, Right, State};
+use state::{CommandBody, GrantScope, Principal, Rehearsal, Right, State};
 use types::UnixMillis;
 use wire::{
     ErrorKind,
@@ -66,7 +66,6 @@ async fn preview(
     let (caller, before) = core.identify_on_newest(&call).await?;
     let account = resolve::account(&before, &caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
-    write::require_feature(&before, Feature::Previews, "previewing changes")?;
     let Principal::Operator { token } = caller.principal() else {
         return Err(ApiError::new(ErrorKind::Denied, "a preview needs an operator token"));
     };

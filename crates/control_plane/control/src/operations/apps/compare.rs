@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use state::{BoundSecret, Feature, Right, State};
+use state::{BoundSecret, Right, State};
 use types::variables::{Source, Status};
 use wire::{
     parse::ConsumerTarget,
@@ -25,7 +25,6 @@ use crate::{
         lists::run_scan,
         resolve::parse_required,
         secrets::{comparison::Comparer, promotion::compare_values},
-        write::require_feature,
     },
 };
 
@@ -40,7 +39,6 @@ async fn compare(
     let source: ConsumerTarget = parse_required("source", message.source)?;
     let target: ConsumerTarget = parse_required("target", message.target)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
-    require_feature(&state, Feature::Apps, "comparing apps")?;
     let (source, target) = resolve_pair(&state, &caller, &source, &target)?;
 
     run_scan(move || compare_variables(&core, &state, &caller, [&source, &target])).await

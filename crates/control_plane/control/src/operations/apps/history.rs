@@ -9,7 +9,7 @@ use std::{
 };
 
 use state::{
-    CommandBody, CommandKind, Feature, Principal, Reason, Right, State,
+    CommandBody, CommandKind, Principal, Reason, Right, State,
     limits::ITEMS_MAX,
     record::{BindingTarget, ChangeCause, ChangeRecord, ChangedSecret},
 };
@@ -32,7 +32,7 @@ use crate::{
             changes::ChangeView,
             plans::{self, Base, Draft},
         },
-        write::{commit_confirmed, require_feature},
+        write::commit_confirmed,
     },
 };
 
@@ -48,7 +48,6 @@ async fn list(
 ) -> Result<v1::ListAppHistoryReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
-    require_feature(&state, Feature::StoreHistory, "an app's history")?;
     let app = resolve::app(&state, &caller, &target)?;
 
     let before = message.before.map(Position::from);
@@ -243,7 +242,6 @@ impl Undo {
         position: Option<Position>,
         expected_base: &str,
     ) -> Result<Self, ApiError> {
-        require_feature(state, Feature::StoreHistory, "reverting a change")?;
         let app = resolve::app(state, caller, target)?;
         caller.require(app.reach())?;
 

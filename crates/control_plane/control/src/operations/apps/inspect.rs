@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use state::{BoundSecret, Feature, GrantScope, RecordError, Right, State, limits::PAGE_MAX, record::BindingTarget};
+use state::{BoundSecret, GrantScope, RecordError, Right, State, limits::PAGE_MAX, record::BindingTarget};
 use types::{
     SecretId, StoreId,
     variables::{Source, Status, Variable, name_variable},
@@ -28,7 +28,6 @@ use crate::{
         lists::run_scan,
         resolve::{self, parse_required},
         secrets::ingredients::show_outdated,
-        write::require_feature,
     },
 };
 
@@ -41,7 +40,6 @@ pub(crate) static SHOW: Operation<v1::ShowAppRequest, v1::ShowAppReply> =
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowAppRequest) -> Result<v1::ShowAppReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
-    require_feature(&state, Feature::Apps, "showing an app")?;
     let app = resolve::app(&state, &caller, &target)?;
 
     let show = move || {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{Feature, GrantScope, RecordError, Right, State, VariableSurvey, record::AppRecord};
+use state::{GrantScope, RecordError, Right, State, VariableSurvey, record::AppRecord};
 use types::{AccountId, ConsumerRef};
 use wire::{
     internal::{self, find_apps_request::By},
@@ -24,7 +24,6 @@ use crate::{
         lists::run_scan,
         page_token, parse_page,
         resolve::{self, parse_required},
-        write::require_feature,
     },
 };
 
@@ -38,7 +37,6 @@ async fn open_account(core: &Core, call: &Call, account: String) -> Result<(Call
     let account = AccountTarget::parse_optional("account", account)?;
     let (caller, state) = core.identify_on_newest(call).await?;
     let account = resolve::account(&state, &caller, account.as_ref())?;
-    require_feature(&state, Feature::Apps, "listing apps")?;
     Ok((caller, state, account))
 }
 

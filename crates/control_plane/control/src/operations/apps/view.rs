@@ -1,6 +1,6 @@
 //! Decides how much of an app or consumer a caller may see.
 
-use state::{BoundSecret, Feature, GrantScope, RecordError, Right, State, record::AppRecord};
+use state::{BoundSecret, GrantScope, RecordError, Right, State, record::AppRecord};
 use types::{
     ConsumerRef, StoreId,
     variables::{Origin, Source},
@@ -98,9 +98,7 @@ impl SourceView<'_> {
             shown.written_ms = record.version(version).map_or(0, |entry| entry.created.get());
             shown.author =
                 self.state.authors(*id)?.find_run(version).map(|(_, name)| name.to_string()).unwrap_or_default();
-            if self.state.supports(Feature::Etags)? {
-                shown.etag = self.state.compute_etag(*id, record.stamp()).to_string();
-            }
+            shown.etag = self.state.compute_etag(*id, record.stamp()).to_string();
         }
         Ok(shown)
     }

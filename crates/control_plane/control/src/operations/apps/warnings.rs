@@ -9,7 +9,7 @@ mod changed_names;
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use state::{
-    BoundSecret, CommandBody, Feature, NewValue, RecordError, State,
+    BoundSecret, CommandBody, NewValue, RecordError, State,
     record::{AppRecord, BindingTarget, BoundTo},
     target::{SecretEffect, StoreEffect, Target},
 };
@@ -109,7 +109,7 @@ impl VariableChange {
             | Target::Reseal(_) => return None,
         };
         let before = (!only_replaces_values(body)).then(|| state.clone());
-        state.supports(Feature::Apps).ok()?.then_some(Self { before, subject, limit_for_new_values: FEW_CONSUMERS })
+        Some(Self { before, subject, limit_for_new_values: FEW_CONSUMERS })
     }
 
     /// A dry run exists for its warnings, so it checks new values as widely as other changes.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Feature, KeyEdit, State,
+    CommandBody, CommandKind, KeyEdit, State,
     limits::DOMAINS_MAX,
     record::{KekEpochRecord, KekRotationRecord, KekState, ResealRecord},
 };
@@ -28,15 +28,14 @@ use crate::{
 pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, ApiError> {
     let settings = state.key_settings()?;
     let epochs = keys::all_epochs(state)?;
-    let is_available = state.supports(Feature::KekRotation)?;
     let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min();
     let reseals = state.reseals()?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
 
     Ok(v1::RotationStatus {
-        available: is_available,
+        available: true,
         kek_every_ms: settings.kek_every_ms.unwrap_or(0),
         reseal_after_rotation: settings.reseal_after_rotation,
-        next_rotation_ms: if is_available { next.map_or(0, UnixMillis::get) } else { 0 },
+        next_rotation_ms: next.map_or(0, UnixMillis::get),
         in_progress: state.kek_rotation()?.map(|rotation| show_rotation(state, &epochs, &rotation)).transpose()?,
         reseals: reseals.collect::<Result<_, _>>()?,
     })

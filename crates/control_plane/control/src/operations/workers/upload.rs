@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use state::{
-    BindingSource, CommandBody, CommandKind, Feature, GrantScope, Modifier, NewBinding, ReplyBody, State, WorkerCode,
+    BindingSource, CommandBody, CommandKind, GrantScope, Modifier, NewBinding, ReplyBody, State, WorkerCode,
     WorkerUpload,
     limits::{WORKER_BINDINGS_MAX, WORKER_VERSION_BYTES_MAX},
     record::{BindingKind, ModuleKind, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerModule, WorkerTarget},
@@ -35,7 +35,6 @@ use crate::{
     error::{ApiError, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
-        legacy,
         resolve::{self, parse_required},
         secrets::value_ids,
         write,
@@ -43,14 +42,14 @@ use crate::{
 };
 
 /// A parsed request. Its values are wiped when it is dropped.
-pub(crate) struct Upload {
-    pub(crate) target: NamedWorker,
-    pub(crate) bindings: Vec<(String, RequestedBinding)>,
+struct Upload {
+    target: NamedWorker,
+    bindings: Vec<(String, RequestedBinding)>,
     /// The command, still without its bindings.
     template: WorkerUpload,
 }
 
-pub(crate) enum RequestedBinding {
+enum RequestedBinding {
     Value(Zeroizing<Vec<u8>>),
     Other(Option<Target>),
 }
@@ -76,12 +75,8 @@ async fn upload(
 ) -> Result<v1::UploadWorkerReply, ApiError> {
     let (upload, contents) = parse_upload(&core, message)?;
 
-    let (_, state) = core.identify_on_newest(&call).await?;
-    let is_one_command = state.supports(Feature::AtomicWorkerChanges)?;
-    drop(state);
-    if !is_one_command {
-        return legacy::worker_uploads::upload(&core, &call, upload, contents).await;
-    }
+    // The plan builds on the newest version of the worker.
+    core.identify_on_newest(&call).await?;
 
     let plan = |state: &State, caller: &Caller| {
         let (account, planned) = upload.plan(&core, state, caller)?;
@@ -108,7 +103,7 @@ async fn upload(
 }
 
 /// Returns the version that an upload created, if it still exists. It may be gone by the time of a late retry.
-pub(crate) async fn show_uploaded(
+async fn show_uploaded(
     core: &Core,
     call: &Call,
     target: &NamedWorker,
@@ -207,17 +202,12 @@ fn parse_module(index: usize, module: v1::WorkerModule) -> Result<(WorkerModule,
 }
 
 impl Upload {
-    pub(crate) fn deploys(&self) -> bool {
+    fn deploys(&self) -> bool {
         self.template.deploy.is_some()
     }
 
     /// Looks up the names in this state, and seals the values.
-    pub(crate) fn plan(
-        &self,
-        core: &Core,
-        state: &State,
-        caller: &Caller,
-    ) -> Result<(AccountId, WorkerUpload), ApiError> {
+    fn plan(&self, core: &Core, state: &State, caller: &Caller) -> Result<(AccountId, WorkerUpload), ApiError> {
         let account = resolve::account(state, caller, self.target.account.as_ref())?;
         let worker = &self.target.name;
         caller.require(GrantScope::Account(account))?;
@@ -386,7 +376,7 @@ impl Planner<'_> {
 
 /// Returns the name of an own secret in its store: `WORKER--BINDING`. If that is not a valid name, it is sanitised and
 /// made unique with a single `-` and a hash. Binding names contain no `-`, so the two forms never collide.
-pub(crate) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, ApiError> {
+fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, ApiError> {
     let plain = format!("{worker}--{}", BindingName::new(binding).map_err(invalid)?);
     SecretName::new(plain.clone()).or_else(|_| {
         let readable: String = plain.replace('$', "_").chars().take(230).collect();

@@ -111,19 +111,7 @@ pub(super) async fn disable_subdomain(request: RestRequest) -> JsonResult {
 }
 
 async fn set_private(request: &RestRequest, private: bool) -> JsonResult {
-    let worker =
-        match edit_worker(request, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
-            // Only warn if the feature level is too low. Wrangler sends this request before setting a Worker's routes,
-            // so an error would break the deploy.
-            Err(failure) if failure.kind() == ErrorKind::Level => {
-                tracing::warn!(
-                    worker = request.param("worker"),
-                    "this Worker is still reachable by name: `workers_dev = false` needs feature level 8"
-                );
-                read_worker(request).await?
-            }
-            edited => edited?,
-        };
+    let worker = edit_worker(request, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await?;
     Ok(json_response(render_subdomain(&worker)))
 }
 

@@ -157,6 +157,11 @@ fn check_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
             Some(reason) => format!("{seen}, after stopping with an error: {reason}"),
             None => seen,
         };
+        if is_edge && node.level < survey.level {
+            let levels = format!("up to {}, not {}", node.level, survey.level);
+            let seen = format!("{seen}, and last reported that it supports feature levels {levels}");
+            return cases.add(FindingKind::NodeTooOld, name, add_affected(seen));
+        }
         let kind = match node.role {
             ClusterRole::Edge if node.has_relay_role || affected > 0 => FindingKind::RelaySilent,
             ClusterRole::Edge => FindingKind::EdgeSilent,
