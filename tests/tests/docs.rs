@@ -181,7 +181,7 @@ fn commands_page() -> String {
         describe_command(noun, &format!("cinnabar {}", noun.get_name()), &mut page);
     }
 
-    page += "\n## Hidden commands\nThese keep working, and have their own `--help`.\n\n";
+    page += "\n## Hidden commands\nThe help omits these commands. Each has its own `--help`.\n\n";
     page += "| command | what it is |\n|---|---|\n";
     for (name, about) in list_hidden_commands(&cli_core::Cli::command(), "cinnabar") {
         writeln!(page, "| `{name}` | {about} |").unwrap();

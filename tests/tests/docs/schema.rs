@@ -180,7 +180,10 @@ impl Types {
         let mut section = Section { path, presence, is_repeated: false, meaning, keys: Vec::new() };
         let mut subsections = Vec::new();
 
-        for field in item.fields.iter().filter(|field| !has_serde_option(&field.attrs, "skip")) {
+        let is_key = |field: &&syn::Field| {
+            !has_serde_option(&field.attrs, "skip") && !has_serde_option(&field.attrs, "skip_serializing")
+        };
+        for field in item.fields.iter().filter(is_key) {
             let name = syn::ext::IdentExt::unraw(field.ident.as_ref().unwrap()).to_string();
             let doc = read_doc(&field.attrs);
             let path = section.qualify(&name);

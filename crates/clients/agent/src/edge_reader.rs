@@ -1,4 +1,4 @@
-//! Reads the secrets of one consumer from an edge, for `get`, `watch`, `exec` and `render`.
+//! Reads the secrets of one consumer from an edge, for `get`, `exec` and `render`.
 //!
 //! A token may be replaced while a command runs, so when the edge rejects it, the reader fetches the token again and
 //! retries. Long-running commands poll through [`Following`], which warns when reads start failing and when they

@@ -1,4 +1,4 @@
-//! Runs `get` and `watch`, which read secrets from an edge as a consumer does.
+//! Runs `get` and `get --watch`, which read secrets from an edge as a consumer does.
 
 use std::{io::IsTerminal, time::Duration};
 

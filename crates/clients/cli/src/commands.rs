@@ -57,8 +57,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Whoami => status::whoami(session).await,
         Command::Dashboard => dashboard::print_link(session).await,
         Command::Status(TreeArgs { tree: false, .. }) => status::status(session).await,
-        Command::Fleet(TreeArgs { tree: false, .. }) => fleet::run(session).await,
-        Command::Status(arguments) | Command::Fleet(arguments) => fleet::run_tree(session, arguments.all).await,
+        Command::Status(arguments) => fleet::run_tree(session, arguments.all).await,
         Command::Doctor { all } => doctor::run(session, all).await,
         Command::Account(command) => accounts::run(session, command).await,
         Command::App(command) => Box::pin(apps::run(session, command)).await,
@@ -93,7 +92,6 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         | Command::Join(_)
         | Command::Server(_)
         | Command::RejectClients
-        | Command::Completion { .. }
-        | Command::Moved(_) => Err(Failure::failed("this is not an operator command")),
+        | Command::Completion { .. } => Err(Failure::failed("this is not an operator command")),
     }
 }

@@ -12,8 +12,8 @@ use clap::{
 };
 
 use crate::{
-    Cli, ExecArgs, Failure, GetArgs, Global, LookupArgs, RenderArgs, ServerArgs, ServerCommand,
-    empty_arguments::reject_empty_arguments, overview::group_commands, secret_paths::respell_secret,
+    Cli, ExecArgs, Failure, GetArgs, Global, RenderArgs, ServerCommand, empty_arguments::reject_empty_arguments,
+    overview::group_commands, secret_paths::respell_secret,
 };
 
 /// Shown when the user may have passed a value as an argument.
@@ -31,10 +31,11 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["agent", "template"], "`cinnabar render` writes secrets to files; `cinnabar exec` passes them to a program"),
     ("", &["kv", "put", "set", "write", "list", "ls", "import"], "see `cinnabar secret --help`"),
     ("", &["export"], "`cinnabar app export APP` prints the variables of an app that you may read"),
-    ("", &["bindings"], "use `cinnabar consumer bindings`"),
-    ("", &["quotas", "limits"], "see `cinnabar account quota --help`"),
-    ("", &["snapshots"], "see `cinnabar backup --help`"),
-    ("", &["edges"], "`cinnabar status` lists all nodes"),
+    ("", &["bind", "unbind", "binding", "bindings"], "see `cinnabar consumer --help`"),
+    ("", &["watch"], "use `cinnabar get APP VAR --watch`"),
+    ("", &["quota", "quotas", "limits"], "see `cinnabar account quota --help`"),
+    ("", &["snapshot", "snapshots"], "see `cinnabar backup --help`"),
+    ("", &["edges", "fleet"], "`cinnabar status` lists all nodes"),
     ("", &["read"], "values are read as a consumer: see `cinnabar get` and `cinnabar render`"),
     ("", &["rotate"], "`cinnabar secret set` rotates a secret; `cinnabar key rotate` rotates encryption keys"),
     ("", &["policy", "rbac", "user", "member"], "see `cinnabar role --help`"),
@@ -44,10 +45,11 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
         "`cinnabar login` signs you in; `cinnabar issuer` configures SSO and workload identity",
     ),
     ("", &["offboard"], "use `cinnabar access offboard PERSON`"),
-    ("", &["unseal"], "nodes unseal automatically: see `cinnabar server keeper --help`"),
+    ("", &["keeper", "unseal"], "nodes unseal automatically: see `cinnabar server keeper --help`"),
     ("", &["health"], "`cinnabar doctor` checks the cluster's health"),
     ("", &["upgrade"], "install the new version and restart each node, then see `cinnabar cluster level`"),
     ("", &["version"], "use `cinnabar --version`"),
+    ("cluster", &["members"], "use `cinnabar cluster status`"),
     ("backup", &["create", "take"], "use `cinnabar backup save FILE`"),
     ("secret", &["get", "read"], "operators cannot read values. Read it as a consumer: `cinnabar get KIND/NAME VAR`"),
     (
@@ -86,12 +88,10 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 /// The commands that read a secret value or a token. An unexpected argument to one of them is likely to be that secret.
 const TAKES_VALUE: [&str; 5] = ["secret", "secret create", "secret set", "login", "context add"];
 type AddArguments = fn(Command) -> Command;
-const SERVER_COMMANDS: [(&str, AddArguments); 6] = [
+const SERVER_COMMANDS: [(&str, AddArguments); 4] = [
     ("exec", ExecArgs::augment_args),
     ("get", GetArgs::augment_args),
-    ("watch", LookupArgs::augment_args),
     ("render", RenderArgs::augment_args),
-    ("edge", ServerArgs::augment_args),
     ("server", ServerCommand::augment_subcommands),
 ];
 /// A longer word in the place of a subcommand may be a passphrase.
@@ -109,6 +109,7 @@ impl Cli {
     /// Tries ever larger grammars, because building one takes longer than all else that `exec` does, and its memory
     /// stays with the process. Only help and errors need the largest.
     pub fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
+        let arguments = &respell_unit_command(arguments);
         let parsed = Self::parse_with(build_small_grammar(arguments), arguments)
             .or_else(|_| Self::parse_with(Self::command(), arguments))
             .or_else(|_| Self::parse_with(group_commands(Self::command()), arguments))
@@ -131,12 +132,21 @@ impl Cli {
         let mut matches = grammar.try_get_matches_from_mut(arguments)?;
         reject_empty_arguments(&grammar, &matches)?;
 
-        let mut cli = Self::from_arg_matches_mut(&mut matches)?;
-        if let crate::Command::Moved(moved) = cli.command {
-            cli.command = moved.into_current();
-        }
-        Ok(cli)
+        Self::from_arg_matches_mut(&mut matches)
     }
+}
+
+/// Translates the four commands in the units and manifests of 0.4.0, because users run their own copies of those files.
+fn respell_unit_command(arguments: &[OsString]) -> Vec<OsString> {
+    let mut arguments = arguments.to_vec();
+    let word = |index: usize| arguments.get(index).and_then(|word| word.to_str());
+
+    match (word(1), word(2)) {
+        (Some("control" | "edge"), _) | (Some("config"), Some("check")) => arguments.insert(1, "server".into()),
+        (Some("gateway"), Some("run")) => arguments[1..3].clone_from_slice(&["server".into(), "gateway".into()]),
+        _ => {}
+    }
+    arguments
 }
 
 /// Builds a grammar with only the commands that run on every server, and only those that `arguments` may name.
@@ -389,9 +399,8 @@ mod tests {
             "exec shop -- npm start --help",
             "-a get exec shop --on-change restart --timeout 3s -- render edge",
             "get worker/web KEY --raw --format json",
-            "-q watch shop KEY",
+            "-q get --watch shop KEY",
             "render files.toml",
-            "edge --config edge.toml",
             "server edge --config edge.toml",
         ] {
             let arguments = split(line);
@@ -404,6 +413,24 @@ mod tests {
             let arguments = split(line);
             let parsed = Cli::parse_from_arguments(&arguments).unwrap();
             assert_eq!(format!("{parsed:?}"), format!("{:?}", Cli::parse_from(&arguments)), "{line}");
+        }
+    }
+
+    #[test]
+    fn commands_in_the_units_of_0_4_0_run_the_servers() {
+        let parse = |line: String| {
+            let arguments = Vec::from_iter(line.split(' ').map(OsString::from));
+            format!("{:?}", Cli::parse_from_arguments(&arguments).unwrap())
+        };
+
+        for (released, current, options) in [
+            ("control", "control", "--config control.toml"),
+            ("edge", "edge", "--config edge.toml"),
+            ("gateway run", "gateway", "--config gateway.toml"),
+            ("config check", "config check", "--role edge edge.toml"),
+        ] {
+            let expected = parse(format!("cinnabar server {current} {options}"));
+            assert_eq!(parse(format!("cinnabar {released} {options}")), expected);
         }
     }
 
@@ -429,7 +456,6 @@ mod tests {
     fn typo_suggests_only_visible_commands() {
         let message = rejection(&["secrets"]);
         assert!(message.contains("'secret'") && !message.contains("secrets-store"), "{message}");
-        assert!(!rejection(&["cluster", "member"]).contains("'members'"));
     }
 
     #[test]
@@ -486,10 +512,6 @@ mod tests {
 
     #[test]
     fn commonly_guessed_commands_get_a_hint() {
-        for arguments in [&["cinnabar", "backup", "save", "a.cbsnap"][..], &["cinnabar", "ui"]] {
-            assert!(Cli::try_parse_from(arguments).is_ok(), "{arguments:?}");
-        }
-
         for (guess, hint) in [
             ("run -- npm start", "cinnabar exec"),
             ("setup", "cinnabar init"),

@@ -15,7 +15,6 @@ mod issuers;
 mod keeper;
 mod key;
 mod level;
-mod moved;
 mod nodes;
 mod roles;
 mod rollout;
@@ -51,7 +50,6 @@ pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCom
 pub use keeper::{KeeperCommand, KeeperPkcs11};
 pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
-pub use moved::MovedCommand;
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
@@ -186,11 +184,10 @@ pub enum Command {
     },
     /// Show your identity, roles and accounts
     Whoami,
-    /// Print a sign-in link for the web dashboard (alias: ui).
+    /// Print a sign-in link for the web dashboard.
     ///
     /// The link works once and expires after a minute. The session has your token's permissions and lasts up to 8
     /// hours.
-    #[command(alias = "ui")]
     Dashboard,
     /// Manage accounts, which own stores and consumers, and their quotas
     #[command(subcommand)]
@@ -225,9 +222,6 @@ pub enum Command {
     /// Reports one control node's local view, which stays available for 60 s (the lease) after it loses quorum. SEEN is
     /// the node's last contact with any control node.
     Status(TreeArgs),
-    /// The nodes of `status`, without its summary
-    #[command(hide = true)]
-    Fleet(TreeArgs),
     /// Check the cluster's health and suggest fixes.
     ///
     /// Exits with 1 if it finds a fault, and with 0 if it finds only warnings. Also works without quorum.
@@ -257,14 +251,10 @@ pub enum Command {
     /// Print a shell completion script.
     ///
     /// For bash, add `source <(cinnabar completion bash)` to `~/.bashrc`.
-    #[command(alias = "completions")]
     Completion {
         /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
-    // `Cli::parse_from_arguments` replaces these.
-    #[command(flatten)]
-    Moved(MovedCommand),
 }
 
 #[derive(Debug, Args)]

@@ -136,24 +136,15 @@ impl<W: std::io::Write + AsFd> std::io::Write for LossyWriter<W> {
     }
 }
 
-/// Maps log targets of earlier releases to their current names, so that existing log filters keep working. Some
-/// messages of `control` and `edge` now come from the job runner.
-const RENAMED_TARGETS: &[(&str, &str)] = &[
-    ("doors", "lookup_server"),
-    ("launch", "startup"),
-    ("control", "runtime::jobs"),
-    ("edge", "runtime::jobs"),
-    ("control::node::lookups::doors", "control::node::lookups::listeners"),
-    ("edge::glue", "edge::publish"),
-    ("feed::outlet", "feed::fanout"),
-];
+/// The modules whose periodic jobs log through the job runner. A filter for one of them covers those messages too.
+const MODULES_WITH_JOBS: [&str; 2] = ["control", "edge"];
 
 pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, TelemetryError> {
     let mut directives = Vec::new();
     for directive in filter.split(',').map(str::trim) {
-        directives.extend(
-            RENAMED_TARGETS.iter().filter_map(|(old, new)| Some(format!("{new}{}", directive.strip_prefix(old)?))),
-        );
+        if let Some(rest) = MODULES_WITH_JOBS.iter().find_map(|module| directive.strip_prefix(module)) {
+            directives.push(format!("runtime::jobs{rest}"));
+        }
 
         // A filter matches targets by prefix, so `lookup` would also match `lookup_server`. Rewrite it to `lookup::`.
         let is_lookup = directive.split(['=', '[']).next() == Some("lookup");
@@ -216,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn old_log_targets_map_to_renamed_modules() {
+    fn log_filter_matches_whole_crates_and_their_jobs() {
         let logged = |filter| {
             let log = tempfile::NamedTempFile::new().unwrap();
             let subscriber = tracing_subscriber::fmt()
@@ -236,15 +227,7 @@ mod tests {
                 .collect::<String>()
         };
 
-        let filters = [
-            "warn,doors=info",
-            "doors::bind",
-            "info,lookup=off",
-            "info,launch=off",
-            "feed::outlet=info",
-            "lookup_server",
-        ];
-        assert_eq!(filters.map(logged), ["1", "1", "1345", "1245", "4", "1"]);
+        assert_eq!(["info,lookup=off", "lookup_server", "feed::fanout=info"].map(logged), ["1345", "1", "4"]);
         assert_eq!(["control=info", "edge", "control::keys"].map(logged), ["5", "5", ""]);
     }
 }

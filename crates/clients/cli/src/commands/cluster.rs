@@ -1,4 +1,4 @@
-//! Runs `cluster status|members|add|promote|remove|transfer`, which show and change Raft membership and leadership.
+//! Runs `cluster status|add|promote|remove|transfer`, which show and change Raft membership and leadership.
 
 use std::time::{Duration, Instant};
 
@@ -38,13 +38,6 @@ impl MemberRow {
         let role = if self.leader { format!("{} (leader)", self.role) } else { self.role.to_owned() };
         vec![or_dash(&self.node), self.node_id.to_string(), role, or_dash(&self.address)]
     }
-}
-
-/// The JSON output of `cluster members`.
-#[derive(Serialize)]
-struct MembersReport {
-    members: Vec<MemberRow>,
-    change_unfinished: bool,
 }
 
 /// A member in the output of `cluster status`, with its progress.
@@ -106,7 +99,6 @@ const UNFINISHED: &str = "a membership change is in progress or was interrupted;
 pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failure> {
     match command {
         ClusterCommand::Status => return print_status(session).await,
-        ClusterCommand::Members => return print_members(session).await,
         ClusterCommand::Transfer { node } => return transfer(session, node).await,
         ClusterCommand::Add { node, address } => add(session, node, address).await?,
         ClusterCommand::Promote { node } => promote(session, node).await?,
@@ -119,7 +111,7 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
 
     // The members have changed, so update the context. Ignore a failure, because the change itself has succeeded.
     if let Ok(reply) = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await {
-        remember_members(session, &reply.members);
+        session.remember_members(reply.members.into_iter().map(|member| member.address));
     }
     Ok(())
 }
@@ -143,25 +135,6 @@ async fn reset_time(session: &Session) -> Result<(), Failure> {
             .line(&format!("nothing changed: cluster time ({}) is not ahead of the control nodes' clocks", report.to)),
         _ => session.out.line(&format!("moved cluster time back from {} to {}", report.from, report.to)),
     }
-}
-
-fn remember_members(session: &Session, members: &[v1::Member]) {
-    session.remember_members(members.iter().map(|member| member.address.clone()));
-}
-
-async fn print_members(session: &Session) -> Result<(), Failure> {
-    let reply = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await?;
-    remember_members(session, &reply.members);
-
-    let members: Vec<MemberRow> = reply.members.into_iter().map(MemberRow::from).collect();
-    if session.out.is_json() {
-        return session.out.json(&MembersReport { members, change_unfinished: reply.joint });
-    }
-
-    if reply.joint {
-        session.out.say(UNFINISHED);
-    }
-    session.out.rows(&["node", "id", "role", "address"], &members, MemberRow::cells)
 }
 
 async fn print_status(session: &Session) -> Result<(), Failure> {

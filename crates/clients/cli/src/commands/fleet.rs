@@ -1,4 +1,4 @@
-//! Lists the nodes with their replication lag, for `status` and `fleet`.
+//! Lists the nodes with their replication lag, for `status`.
 
 mod tree;
 
@@ -120,10 +120,6 @@ pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure
     }
 
     session.out.rows(&tree::HEADERS, &tree::draw(&branches, all), |line| line.to_vec())
-}
-
-pub(super) async fn run(session: &Session) -> Result<(), Failure> {
-    print_rows(session, &fetch_rows(session, &session.control()?).await?)
 }
 
 pub(super) async fn fetch_rows(session: &Session, client: &Client) -> Result<Vec<FleetRow>, Failure> {

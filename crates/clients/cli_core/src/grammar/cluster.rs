@@ -20,9 +20,6 @@ pub enum ClusterCommand {
     ///
     /// If there is no leader, shows how long there has been none and reports the contacted node's local view.
     Status,
-    /// The first four columns of `cluster status`
-    #[command(hide = true)]
-    Members,
     /// Add a control node as a learner (a non-voting member).
     ///
     /// The node must have joined already. It then starts replicating the log. For an existing member, this updates its

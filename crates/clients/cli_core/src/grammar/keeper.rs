@@ -1,4 +1,4 @@
-//! The grammar of `keeper`.
+//! The grammar of `server keeper`.
 
 use std::path::PathBuf;
 
@@ -17,8 +17,8 @@ pub enum KeeperCommand {
     },
     /// Store a node's keys on disk in plaintext, and remove the encrypted key file.
     ///
-    /// Use this before downgrading to a version without keepers. Stop the node first, and run the command as the node's
-    /// user. Then remove the keepers from the configuration, or the node encrypts its keys again at startup.
+    /// Stop the node first, and run the command as the node's user. Then remove the keepers from the configuration, or
+    /// the node encrypts its keys again at startup.
     Unlock {
         /// The node's configuration file (control node or edge)
         #[arg(long, value_name = "FILE")]

@@ -432,6 +432,6 @@ pub struct UsageArgs {
     #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
     pub exact: Option<u64>,
     /// Show recently denied lookups instead. Requires permission to read the audit log
-    #[arg(long, alias = "refused", conflicts_with_all = ["holders", "exact"])]
+    #[arg(long, conflicts_with_all = ["holders", "exact"])]
     pub denied: bool,
 }

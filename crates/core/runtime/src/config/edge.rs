@@ -155,14 +155,15 @@ pub struct EdgeLimits {
     pub log_segment_bytes: ByteSize,
     /// When the log exceeds this size, the edge writes a snapshot and truncates the log.
     pub log_bytes_max: ByteSize,
-    /// Has no effect. `index_bytes_max` sets the size of the cache.
-    pub table_cache_bytes: ByteSize,
     /// Maximum number of decrypted data keys cached in memory.
     pub deks_cached_max: usize,
     /// Maximum number of bindings in one `GetMany`, and of concurrent lookups on one stream.
     pub lookups_pipelined_max: usize,
     /// Maximum number of open watches.
     pub watches_max: usize,
+    // Ignored. The sample `edge.toml` of 0.4.0 sets this key, and a copy of that file must still load.
+    #[serde(skip_serializing)]
+    table_cache_bytes: Option<ByteSize>,
 }
 
 /// The default limit on lookups per batch or stream. This many take about a millisecond.
@@ -281,7 +282,7 @@ impl Default for EdgeKeys {
 impl Default for EdgeLimits {
     fn default() -> Self {
         Self {
-            // Up to 0.3.0, an edge without this key held that much in memory, and served it without its disk.
+            // Large enough that an edge without this key can serve its whole replica while its disk hangs.
             index_bytes_max: ByteSize::from_mib(1024),
             // Enough for about 20,000 distinct lookups.
             lookup_cache_bytes: ByteSize::from_mib(16),
@@ -292,12 +293,11 @@ impl Default for EdgeLimits {
             log_segment_bytes: ByteSize::from_mib(16),
             // Replaying this much at startup takes a few seconds at most.
             log_bytes_max: ByteSize::from_mib(256),
-            // A small cache is enough, because pages are cached in front of it.
-            table_cache_bytes: ByteSize::from_mib(1),
             // Enough for thousands of accounts, each of which has one or two data keys.
             deks_cached_max: 10_000,
             lookups_pipelined_max: LOOKUPS_PIPELINED_MAX,
             watches_max: WATCHES_MAX,
+            table_cache_bytes: None,
         }
     }
 }
@@ -441,7 +441,6 @@ impl EdgeConfig {
             ));
         }
 
-        check_range("limits.table_cache_bytes", limits.table_cache_bytes, mib, tib)?;
         check_range("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
         check_range("limits.lookups_pipelined_max", limits.lookups_pipelined_max, 1, 1 << 16)?;
         check_range("limits.watches_max", limits.watches_max, 1, 1 << 20)

@@ -125,6 +125,12 @@ fn rendered_config_round_trips() {
 }
 
 #[test]
+fn unused_key_in_the_sample_of_0_4_0_loads_and_is_not_shown() {
+    let edge: EdgeConfig = parsed("[limits]\ntable_cache_bytes = \"1MiB\"\n").unwrap();
+    assert_eq!(render(&edge).unwrap(), render(&EdgeConfig::default()).unwrap());
+}
+
+#[test]
 fn empty_config_equals_defaults() {
     assert_eq!(parsed::<ControlConfig>("").unwrap(), ControlConfig::default());
     assert_eq!(parsed::<EdgeConfig>("").unwrap(), EdgeConfig::default());
