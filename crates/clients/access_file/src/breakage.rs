@@ -49,7 +49,7 @@ fn explain_other_files(file: &AccessFile, cluster: &Cluster, member: &v1::Member
         ObjectId::Member(_) => false,
     };
 
-    let listings = cluster.listings.iter().flatten();
+    let listings = cluster.listings.iter();
     let others = listings.filter(|(object, other)| other.name != file.identity.name && gives_access(object));
     let names = Vec::from_iter(BTreeSet::from_iter(others.map(|(_, other)| format!("{:?}", other.name))));
     if names.is_empty() {

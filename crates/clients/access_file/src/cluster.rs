@@ -79,8 +79,8 @@ pub(crate) struct Cluster {
     pub(crate) foreign_rules: BTreeSet<RuleId>,
     /// The consumers for which each member has a read grant, whoever owns them.
     pub(crate) granted: BTreeMap<MemberId, BTreeSet<ConsumerId>>,
-    /// The file that has listed each object. `None` if the cluster is too old to record that.
-    pub(crate) listings: Option<BTreeMap<ObjectId, v1::FileIdentity>>,
+    /// The file that has listed each object.
+    pub(crate) listings: BTreeMap<ObjectId, v1::FileIdentity>,
     /// The operations that the caller may run in the whole account.
     allowed: Vec<String>,
     presence: BTreeMap<MemberId, Presence>,
@@ -93,7 +93,7 @@ impl Cluster {
         let mut cluster = Self {
             sight: find_sight(&allowed)?,
             granted: BTreeMap::new(),
-            listings: None,
+            listings: BTreeMap::new(),
             allowed,
             account,
             access: Access::default(),
@@ -116,19 +116,12 @@ impl Cluster {
         if cluster.sight == Sight::Everything {
             cluster.fetch_rules(client).await?;
         }
-        if cluster.checks_consumers() {
-            cluster.fetch_listings(client).await?;
-        }
+        cluster.fetch_listings(client).await?;
         Ok(cluster)
     }
 
     fn may(&self, operation: &str) -> bool {
         self.allowed.iter().any(|name| name == operation)
-    }
-
-    /// Whether the control node's preview says what becomes of consumers. The same release added this call.
-    pub(crate) fn checks_consumers(&self) -> bool {
-        self.may("access.list_files")
     }
 
     pub(crate) fn may_record(&self, object: &ObjectId) -> bool {
@@ -150,13 +143,8 @@ impl Cluster {
             let request = v1::ListFilesRequest { account: self.account.id.clone(), page: Some(page) };
             async { client.list_files(request).await.map(|reply| (reply.listings, reply.next_page)) }
         });
-        let fetched = match fetched.await {
-            Err(error) if error.kind() == ErrorKind::Level => return Ok(()),
-            fetched => fetched?,
-        };
 
-        let mut listings = BTreeMap::new();
-        for listing in fetched {
+        for listing in fetched.await? {
             let object = match listing.object.and_then(|object| object.object) {
                 Some(Object::Store(name)) => ObjectId::Store(read_name(&name)?),
                 Some(Object::Consumer(consumer)) => ObjectId::Consumer(read_consumer(consumer.kind, &consumer.name)?),
@@ -166,9 +154,8 @@ impl Cluster {
                 }
                 None => continue,
             };
-            listings.insert(object, listing.file.unwrap_or_default());
+            self.listings.insert(object, listing.file.unwrap_or_default());
         }
-        self.listings = Some(listings);
         Ok(())
     }
 
@@ -400,8 +387,6 @@ fn find_sight(allowed: &[String]) -> Result<Sight, Failure> {
     if !may("consumers.list") {
         let message = "`apply` needs a role for the whole account, such as reporter, besides any roles in its stores";
         Err(Failure::with_kind(ErrorKind::Denied, message))
-    } else if !may("access.preview") {
-        Err(Failure::with_kind(ErrorKind::Unsupported, "the control node is too old for `apply`: upgrade the cluster"))
     } else if may("issuers.list_rules") {
         Ok(Sight::Everything)
     } else if may("members.show") {

@@ -61,7 +61,7 @@ pub(crate) fn write_file(cluster: &Cluster, account: &str, owns: &Patterns) -> S
 /// Returns the name of the one file that has exactly these patterns, unless that is the default.
 fn find_own_name<'a>(cluster: &'a Cluster, owns: &Patterns) -> Option<&'a str> {
     let unnamed = identify_file(None, owns);
-    let files = cluster.listings.iter().flatten().map(|(_, file)| file);
+    let files = cluster.listings.values();
     let names: BTreeSet<&str> =
         files.filter(|file| file.patterns_tag == unnamed.patterns_tag).map(|file| file.name.as_str()).collect();
     names.first().copied().filter(|name| names.len() == 1 && *name != unnamed.name)
@@ -70,8 +70,7 @@ fn find_own_name<'a>(cluster: &'a Cluster, owns: &Patterns) -> Option<&'a str> {
 /// Names the other files whose objects the export lists. It cannot be applied without taking them.
 pub(crate) fn name_other_files(cluster: &Cluster, owns: &Patterns) -> Option<String> {
     let own = identify_file(find_own_name(cluster, owns), owns);
-    let listings =
-        cluster.listings.iter().flatten().filter(|(object, file)| owns.own_object(object) && file.name != own.name);
+    let listings = cluster.listings.iter().filter(|(object, file)| owns.own_object(object) && file.name != own.name);
     let names = Vec::from_iter(BTreeSet::from_iter(listings.map(|(_, file)| format!("{:?}", file.name))));
     (!names.is_empty()).then(|| names.join(", "))
 }

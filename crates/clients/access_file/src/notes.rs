@@ -42,9 +42,6 @@ pub(crate) fn list_unmanaged(file: &AccessFile, cluster: &Cluster) -> Vec<String
         }
     }
 
-    if !cluster.checks_consumers() {
-        notes.push("not checked: whether apps keep working, and who else reads. Upgrade the cluster".to_owned());
-    }
     notes.extend(cluster.sight.describe_limit().map(|limit| format!("not compared: {limit}")));
     notes
 }

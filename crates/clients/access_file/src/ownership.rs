@@ -41,8 +41,7 @@ pub(crate) fn identify_file(name: Option<&str>, owns: &Patterns) -> v1::FileIden
 
 /// Whether `--prune` removes an object, given that the file does not list it.
 pub(crate) fn is_prunable(file: &AccessFile, cluster: &Cluster, object: &ObjectId) -> bool {
-    file.owns.own_object(object)
-        && cluster.listings.as_ref().is_none_or(|listings| listings.get(object) == Some(&file.identity))
+    file.owns.own_object(object) && cluster.listings.get(object) == Some(&file.identity)
 }
 
 /// An unlisted object that the file's patterns match, but that it is not known to have listed.
@@ -66,7 +65,7 @@ impl Ownership {
     /// Fails if the file lists an object of another file that is not in `take_from`.
     pub(crate) fn compare(file: &AccessFile, cluster: &Cluster, take_from: &[String]) -> Result<Self, Failure> {
         let mut ownership = Self::default();
-        let Some(listings) = &cluster.listings else { return Ok(ownership) };
+        let listings = &cluster.listings;
 
         let mut problems = Vec::new();
         for (object, line) in file.access.list_objects() {

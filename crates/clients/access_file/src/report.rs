@@ -199,10 +199,6 @@ fn list_notes(file: &AccessFile, plan: &Plan) -> Vec<String> {
         notes
             .push(format!("the {object} is not in the file, but stays because {cause}: list it, or delete it by hand"));
     }
-    if plan.cluster.listings.is_none() && plan.steps.iter().any(|step| step.action == Action::Remove) {
-        notes
-            .push("below feature level 11, --prune also removes what other files list if `owns` matches it".to_owned());
-    }
 
     notes.extend(list_unmanaged(file, &plan.cluster));
 

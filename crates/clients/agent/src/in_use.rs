@@ -111,9 +111,10 @@ impl InUse {
             if let Some(report) = report {
                 let reply = self.send(edge, v1::ReportUseRequest { following: true, ..report }).await;
 
-                // Warn only about the first of several consecutive rejections.
+                // Warn only about the first of several consecutive rejections. An edge that is down needs no
+                // warning, because reading the secrets already gives one.
                 match &reply {
-                    Err(failure) if is_rejection(failure) => {
+                    Err(failure) if !failure.is_transient() => {
                         if !was_rejected {
                             out.warn(&format!("cannot report which values are in use; retrying: {failure}"));
                         }
@@ -152,13 +153,7 @@ impl InUse {
     }
 }
 
-/// Whether a failed usage report deserves a warning. An edge that is down needs none, because reading the secrets
-/// already warns about it. Nor does an edge that is too old to support reports.
-fn is_rejection(failure: &cli_core::Failure) -> bool {
-    !failure.is_transient() && failure.kind() != Some(wire::ErrorKind::Unsupported)
-}
-
-/// Sends this process's final usage report. Errors are ignored, because older edges do not support usage reports.
+/// Sends this process's final usage report. Errors are ignored, because the values have already been delivered.
 pub(crate) async fn report_once(edge: &EdgeReader, report: v1::ReportUseRequest) {
     let _ = timeout(SEND_TIMEOUT, Box::pin(edge.report_use(report))).await;
 }

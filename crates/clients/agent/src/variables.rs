@@ -132,7 +132,7 @@ pub(crate) fn list_conflicts(listed: &v1::ListBoundReply) -> Vec<String> {
         .collect()
 }
 
-/// Decides the consumer's variables. An older edge reports no app, so all its stores count as shared.
+/// Decides the consumer's variables. If it is not an app, all its stores count as shared.
 fn resolve(listed: &v1::ListBoundReply) -> BTreeMap<String, Resolved<'_>> {
     let app = listed.app.clone().unwrap_or_default();
     let sources = listed.bound.iter().map(|entry| {
@@ -277,7 +277,7 @@ impl<'a> Chooser<'a> {
         let name = &variable.name;
         let held = self.held.get(name.as_str()).copied();
         if variable.rivals.is_empty() {
-            return Ok(self.keep_through_upgrade(variable).unwrap_or(variable.source.secret));
+            return Ok(self.keep_from_before_app(variable).unwrap_or(variable.source.secret));
         }
 
         let conflict = describe_conflict(variable);
@@ -292,8 +292,8 @@ impl<'a> Chooser<'a> {
     }
 
     /// Returns the shared secret that the running command has used since before it was an app, if the app's own store
-    /// now hides it. Raising the feature level must not restart a command with another value.
-    fn keep_through_upgrade<'b>(&mut self, variable: &Resolved<'b>) -> Option<&'b v1::Bound> {
+    /// now hides it. Turning a consumer into an app must not restart its command with another value.
+    fn keep_from_before_app<'b>(&mut self, variable: &Resolved<'b>) -> Option<&'b v1::Bound> {
         let held = self.held.get(variable.name.as_str())?;
         if !held.predates_app || variable.source.origin != Origin::OwnStore {
             return None;

@@ -60,13 +60,10 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
     });
 
     // Group the nodes by their upstream.
-    let ids: BTreeMap<&str, u64> = nodes.iter().map(|node| (node.node_name.as_str(), node.node_id)).collect();
     let known: BTreeSet<u64> = nodes.iter().map(|node| node.node_id).collect();
-    let find_upstream = |node: &FleetNode| match node.upstream_id {
-        _ if node.role() == NodeRole::Control => None,
-        // Older control nodes report only the upstream's name.
-        0 => ids.get(node.connected_to.as_str()).copied(),
-        id => known.get(&id).copied(),
+    let find_upstream = |node: &FleetNode| match node.role() {
+        NodeRole::Control => None,
+        _ => known.get(&node.upstream_id).copied(),
     };
     let mut followers = BTreeMap::<Option<u64>, Vec<&FleetNode>>::new();
     for &node in &sorted {

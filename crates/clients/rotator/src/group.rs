@@ -356,7 +356,7 @@ impl<'a> Rotator<'a> {
         for warning in &warnings {
             self.out.warn(&self.label(format!("warning: {warning}")));
         }
-        // This always fails below feature level 11, so it must not stop the rotation.
+        // The new user exists already, so a failure here must not stop the rotation.
         if warnings != record.warnings
             && let Err(error) = self.send(Step::Warnings(v1::RecipeWarnings { lines: warnings })).await
         {

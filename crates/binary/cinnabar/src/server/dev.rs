@@ -20,7 +20,7 @@ use runtime::{
 };
 use seams::Clock;
 use types::Position;
-use wire::{ErrorKind as CallErrorKind, v1};
+use wire::v1;
 
 use super::{
     nodes::start_telemetry,
@@ -185,9 +185,6 @@ async fn describe_sign_in(cluster: &Cluster) -> String {
 
     match created {
         Ok(created) => format!("Dashboard (single-use sign-in link, valid for one minute):\n  {}", created.url),
-        Err(error) if error.kind() == CallErrorKind::Level => {
-            format!("The dashboard needs a newer feature level: run `{} cluster level raise`", command_prefix(false))
-        }
         Err(error) => format!("Cannot create a dashboard link: {error}"),
     }
 }

@@ -22,7 +22,7 @@ struct AccountRow {
 
 impl From<v1::Account> for AccountRow {
     fn from(account: v1::Account) -> Self {
-        let default_domain = domains::or_global(account.default_domain);
+        let default_domain = account.default_domain;
         let vault_mounts = account.vault_mounts.into_iter().map(|mount| (mount.path, mount.kv_version)).collect();
         Self {
             id: account.id,

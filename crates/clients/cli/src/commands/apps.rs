@@ -8,12 +8,10 @@ mod promote;
 mod show;
 
 use cli_core::{AppAccess, AppCommand, Failure, Session};
-use client::ClientError;
 use types::Position;
 use wire::v1;
 
 use self::local_edge::LocalEdge;
-use super::fetch;
 
 pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Failure> {
     let names = list_named_apps(&command);
@@ -90,17 +88,13 @@ async fn change_variables(
     let names = access.variable.join(", ");
 
     if access.dry_run {
-        client.show_app(v1::ShowAppRequest { consumer }).await.map_err(explain_old_node)?;
+        client.show_app(v1::ShowAppRequest { consumer }).await?;
         session.out.say(&format!("would be {outcome} in {}: {names}", access.app));
         return Ok(());
     }
 
-    let reply = client.change_app(v1::ChangeAppRequest { consumer, ..request }).await.map_err(explain_old_node)?;
+    let reply = client.change_app(v1::ChangeAppRequest { consumer, ..request }).await?;
     session.out.say(&format!("{outcome} in the own store of {}, from its next start: {names}", access.app));
     create::wait_briefly(session, &client, &access.app, reply.receipt).await;
     Ok(())
-}
-
-fn explain_old_node(error: ClientError) -> Failure {
-    fetch::explain_old_node(error, "manage apps")
 }

@@ -136,13 +136,7 @@ async fn fetch_bundle(
     let config = session.with_retries_until_timeout(config.control_only(), "the control node".to_owned());
     let client = Client::new(config.trust_seen(Default::default())).map_err(cli_core::misused)?;
 
-    match client.show_trust(v1::ShowTrustRequest {}).await {
-        // Version 0.2 lists its CAs only after a login, which then updates the context.
-        Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Unauthenticated) => {
-            Ok(trusted.to_owned())
-        }
-        reply => Ok(merge_authorities(trusted, &reply?)),
-    }
+    Ok(merge_authorities(trusted, &client.show_trust(v1::ShowTrustRequest {}).await?))
 }
 
 /// Whether two PEM bundles have a certificate in common. Text outside the certificates is ignored.

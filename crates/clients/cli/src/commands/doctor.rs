@@ -15,8 +15,6 @@ use serde::Serialize;
 use types::{escape_invisible, join_first, roughly};
 use wire::{ErrorKind, reason, v1};
 
-use super::fetch;
-
 /// How long to wait for a control node's diagnosis. A node needs up to 3 s to detect that it has no quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The maximum number of occurrences listed for each finding, unless `--all` is given.
@@ -175,7 +173,7 @@ fn diagnose_from_errors(errors: BTreeMap<String, ClientError>) -> Result<Diagnos
             }
             ErrorKind::DeadlineExceeded => unreachable.push(case("did not respond in time".to_owned())),
             ErrorKind::Unavailable => rejecting.push(case(format!("is running but returned: {}", public.message))),
-            _ => return Err(fetch::explain_old_node(error, "run health checks")),
+            _ => return Err(error.into()),
         }
     }
 

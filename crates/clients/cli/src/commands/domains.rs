@@ -6,7 +6,7 @@ use display::format_time;
 use serde::Serialize;
 use wire::v1;
 
-/// The domain that every cluster has. Older control nodes support no other, and leave the domain field empty.
+/// The domain that every cluster has.
 const GLOBAL: &str = "global";
 
 #[derive(Serialize)]
@@ -49,10 +49,6 @@ async fn fetch_rows(client: &Client) -> Result<Vec<DomainRow>, Failure> {
         created: format_time(created_ms),
     };
     Ok(client.list_domains(v1::ListDomainsRequest {}).await?.domains.into_iter().map(to_row).collect())
-}
-
-pub(super) fn or_global(domain: String) -> String {
-    if domain.is_empty() { GLOBAL.to_owned() } else { domain }
 }
 
 pub(super) fn are_global(domains: &[String]) -> bool {

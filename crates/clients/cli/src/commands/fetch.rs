@@ -36,10 +36,7 @@ pub(super) async fn named_secrets(
             take: NAMES_PER_CALL,
             ..Default::default()
         };
-        match client.browse_secrets(request).await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => return secrets(client, store).await,
-            reply => found.extend(reply?.secrets),
-        }
+        found.extend(client.browse_secrets(request).await?.secrets);
     }
     Ok(found)
 }

@@ -446,8 +446,7 @@ async fn warn_of_lost_scopes(
         let secret =
             v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret: current.id.clone() };
         warnings.extend(
-            usage::describe_import_loss(session, client, secret, v1::ScopeList { scopes: to_request_scopes(scopes) })
-                .await,
+            usage::describe_import_loss(client, secret, v1::ScopeList { scopes: to_request_scopes(scopes) }).await,
         );
     }
 

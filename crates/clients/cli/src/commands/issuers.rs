@@ -115,7 +115,7 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
         IssuerCommand::Create(arguments) => create_issuer(session, &client, arguments).await,
         IssuerCommand::Edit { name, urls, options, no_client_secret } => {
             let request = v1::EditIssuerRequest {
-                urls: urls.clone(),
+                urls,
                 remove_client_secret: no_client_secret,
                 ..read_options(session, name, options)?
             };
@@ -124,11 +124,6 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
             }
 
             let issuer = client.edit_issuer(request).await?.issuer.unwrap_or_default();
-            // An older control node ignores the URLs.
-            if !urls.iter().all(|url| *url == issuer.url || issuer.other_urls.contains(url)) {
-                let message = "the URL was not changed: upgrade the control nodes, and raise the feature level to 10";
-                return Err(Failure::with_kind(ErrorKind::Unsupported, message));
-            }
             print_issuer(session, issuer)
         }
         IssuerCommand::Show { name } => {

@@ -65,11 +65,8 @@ async fn read_given_token(
 }
 
 async fn has_sso(session: &Session) -> Result<bool, Failure> {
-    match session.control_as(None)?.describe_login(v1::DescribeLoginRequest {}).await {
-        // An old control node lacks this call.
-        Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Unauthenticated) => Ok(false),
-        description => Ok(!description?.providers.is_empty()),
-    }
+    let description = session.control_as(None)?.describe_login(v1::DescribeLoginRequest {}).await?;
+    Ok(!description.providers.is_empty())
 }
 
 /// Runs `logout`. If the cluster cannot revoke the token, the token stays in the context, so that the user can retry.

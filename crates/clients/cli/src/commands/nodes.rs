@@ -10,7 +10,7 @@ use wire::v1;
 
 use super::{
     domains::{self, DomainColumn},
-    fetch, snapshots,
+    snapshots,
 };
 
 /// How many of the most recently joined nodes are listed for each join token.
@@ -111,8 +111,7 @@ pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), F
         NodeCommand::Label { node, labels, remove } => {
             let set = parse_labels("`node label`", &labels)?;
             let labelled =
-                session.control()?.label_node(v1::LabelNodeRequest { node, set, remove, ..Default::default() }).await;
-            let labelled = labelled.map_err(|error| fetch::explain_old_node(error, "change labels"))?;
+                session.control()?.label_node(v1::LabelNodeRequest { node, set, remove, ..Default::default() }).await?;
             print_nodes(session, labelled.node.into_iter().collect())
         }
         NodeCommand::Token(command) => run_token(session, command).await,
@@ -127,11 +126,7 @@ async fn list(session: &Session, former: bool) -> Result<(), Failure> {
         let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former }).await?;
         Ok((reply.nodes, reply.next_page))
     });
-    let mut nodes = nodes.await?;
-
-    // An older control node ignores `former` and lists all registered nodes.
-    nodes.retain(|node| !former || node.revoked_ms != 0);
-    print_nodes(session, nodes)
+    print_nodes(session, nodes.await?)
 }
 
 fn print_nodes(session: &Session, nodes: Vec<v1::Node>) -> Result<(), Failure> {
@@ -158,11 +153,6 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
     match command {
         JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, remove_after, out } => {
             let labels = parse_labels("--label", &label)?;
-            if !domains::are_global(&domains) {
-                // This call only checks that the control node supports key domains. An older node would ignore the
-                // token's domains and hand out the keys of `global`.
-                client.list_domains(v1::ListDomainsRequest {}).await?;
-            }
 
             let request = v1::CreateJoinTokenRequest {
                 role: match role {
@@ -202,27 +192,14 @@ async fn create_token(
     // Open the file first, to avoid creating a token that cannot be saved.
     let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
     let file = destination.as_ref().map(Destination::open).transpose()?;
-    let remove_after_ms = request.remove_after_ms;
     let reply = client.create_join_token(request).await?;
-    // An older control node ignores the field.
-    if reply.remove_after_ms != remove_after_ms {
-        client.revoke_join_token(v1::RevokeJoinTokenRequest { token_id: reply.token_id, ..Default::default() }).await?;
-        let message = "--remove-after needs feature level 10: upgrade the control nodes first";
-        return Err(Failure::with_kind(wire::ErrorKind::Unsupported, message));
-    }
     session.out.relay_warning(&reply.warning);
 
     // The join token lists the control nodes. Save their addresses in the context, so that the CLI can fail over to
     // them.
-    if reply.token.contains('@') {
-        session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
-    }
+    session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
 
-    let advice = if reply.token.contains('@') {
-        "pass it to `cinnabar join` on the new machine"
-    } else {
-        "use it as the new node's `[join] token_file`"
-    };
+    let advice = "pass it to `cinnabar join` on the new machine";
 
     let mut created =
         NewJoinToken { token_id: reply.token_id, token: Some(reply.token), expires: format_time(reply.expires_ms) };

@@ -1,4 +1,4 @@
-//! Runs `quota`.
+//! Runs `account quota`.
 
 use cli_core::{Failure, QuotaCommand, QuotaSet, Session};
 use client::Client;
@@ -10,7 +10,7 @@ use types::{
 };
 use wire::v1;
 
-use super::{deletion, fetch};
+use super::deletion;
 
 #[derive(Serialize)]
 struct QuotaRow {
@@ -26,12 +26,11 @@ struct QuotaRow {
     undelete_secrets_max: u64,
     deleted_bytes: u64,
     undelete_bytes_max: u64,
-    // The rest is `None` below feature level 10.
-    bytes: Option<u64>,
-    bytes_max: Option<u64>,
-    cluster_bytes: Option<u64>,
-    cluster_bytes_max: Option<u64>,
-    store_versions_max: Option<u64>,
+    bytes: u64,
+    bytes_max: u64,
+    cluster_bytes: u64,
+    cluster_bytes_max: u64,
+    store_versions_max: u64,
 }
 
 pub(super) async fn run(session: &Session, command: QuotaCommand) -> Result<(), Failure> {
@@ -57,9 +56,6 @@ async fn set_quota(session: &Session, client: &Client, arguments: &QuotaSet) -> 
         store_versions_max: arguments.store_versions,
         ..Default::default()
     };
-    if arguments.bytes.or(arguments.store_versions).or(arguments.cluster_bytes).is_some() {
-        fetch::require_recent_node(client, "limit bytes or versions").await?;
-    }
 
     // The cluster's limit alone needs no account.
     let is_cluster_only = arguments.cluster_bytes.is_some() && request == v1::SetQuotaRequest::default();
@@ -96,6 +92,7 @@ async fn set_quota(session: &Session, client: &Client, arguments: &QuotaSet) -> 
 }
 
 fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
+    let storage = quota.storage.unwrap_or_default();
     let row = QuotaRow {
         secrets: quota.secrets,
         secrets_max: quota.secrets_max,
@@ -109,11 +106,11 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         undelete_secrets_max: quota.undelete_secrets_max,
         deleted_bytes: quota.deleted_bytes,
         undelete_bytes_max: quota.undelete_bytes_max,
-        bytes: quota.storage.map(|storage| storage.bytes),
-        bytes_max: quota.storage.map(|storage| storage.bytes_max),
-        cluster_bytes: quota.storage.map(|storage| storage.cluster_bytes),
-        cluster_bytes_max: quota.storage.map(|storage| storage.cluster_bytes_max),
-        store_versions_max: quota.storage.map(|storage| storage.store_versions_max),
+        bytes: storage.bytes,
+        bytes_max: storage.bytes_max,
+        cluster_bytes: storage.cluster_bytes,
+        cluster_bytes_max: storage.cluster_bytes_max,
+        store_versions_max: storage.store_versions_max,
     };
 
     let window = if row.undelete_window_ms == 0 {
@@ -121,7 +118,7 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
     } else {
         format!("for {}", format_duration(row.undelete_window_ms))
     };
-    let mut fields = vec![
+    let fields = [
         ("secrets", format!("{} of {}", row.secrets, row.secrets_max)),
         ("stores", format!("{} of {}", row.stores, row.stores_max)),
         ("value bytes", format!("at most {}", row.value_bytes_max)),
@@ -129,12 +126,10 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         ("undelete", window),
         ("deleted secrets", describe_deleted(row.deleted_secrets, row.undelete_secrets_max)),
         ("deleted bytes", format!("{} of {}", row.deleted_bytes, row.undelete_bytes_max)),
+        ("bytes", describe_use(storage.bytes, storage.bytes_max)),
+        ("store versions", format!("{} in new stores", storage.store_versions_max)),
+        ("cluster bytes", describe_use(storage.cluster_bytes, storage.cluster_bytes_max)),
     ];
-    let Some(storage) = quota.storage else { return session.out.record(&row, &fields) };
-
-    fields.push(("bytes", describe_use(storage.bytes, storage.bytes_max)));
-    fields.push(("store versions", format!("{} in new stores", storage.store_versions_max)));
-    fields.push(("cluster bytes", describe_use(storage.cluster_bytes, storage.cluster_bytes_max)));
     session.out.record(&row, &fields)?;
 
     for (what, bytes, max, option) in [

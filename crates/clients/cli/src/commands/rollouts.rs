@@ -140,8 +140,7 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
 
 async fn list(session: &Session, client: &Client, running: bool) -> Result<(), Failure> {
     let request = v1::ListRolloutsRequest { account: session.account()?, only_running: running };
-    let listed =
-        client.list_rollouts(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+    let listed = client.list_rollouts(request).await?;
     if listed.left_out > 0 {
         session.out.warn(&format!(
             "{} older rollouts are not shown: use `cinnabar rollout show STORE/NAME` to see one",
@@ -157,10 +156,7 @@ async fn list(session: &Session, client: &Client, running: bool) -> Result<(), F
 
 async fn show(session: &Session, client: &Client, secret: &str, wait: bool) -> Result<(), Failure> {
     let request = v1::ShowRolloutRequest { secret: Some(session.secret(secret)?), id: None };
-    let rollout = client
-        .show_rollout(request.clone())
-        .await
-        .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+    let rollout = client.show_rollout(request.clone()).await?;
     let rollout = if wait {
         follow(session, client, v1::ShowRolloutRequest { id: rollout.id, ..request }).await?
     } else {
@@ -180,7 +176,6 @@ async fn retry(
     wait: bool,
 ) -> Result<(), Failure> {
     let found = fetch::secret(client, session.secret(secret)?).await?;
-    require_plan_support(client, plan).await?;
     let plan = (!plan.stages.is_empty()).then(|| build_plan(plan));
     let secret = session.secret_by_id(&found)?;
     if found.staged_version != 0 && exact.is_some() {
@@ -189,8 +184,7 @@ async fn retry(
 
     let request =
         v1::RetryRolloutRequest { secret: Some(secret), version: exact.unwrap_or(0), plan, ..Default::default() };
-    let reply =
-        client.retry_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "retry rollouts"))?;
+    let reply = client.retry_rollout(request).await?;
 
     let rollout = reply.rollout.unwrap_or_default();
     print_rollout(session, rollout.clone())?;
@@ -216,13 +210,12 @@ async fn set_default_plan(
     plan: &PlanArgs,
     none: bool,
 ) -> Result<(), Failure> {
-    require_plan_support(client, plan).await?;
     let request = v1::SetDefaultPlanRequest {
         store: Some(session.store(store)?),
         plan: Some(build_plan(plan)),
         ..Default::default()
     };
-    client.set_default_plan(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+    client.set_default_plan(request).await?;
 
     let how = if none { "take effect everywhere immediately" } else { "are rolled out in stages; `--now` skips them" };
     session.out.say(&format!("new values in {store} {how}"));
@@ -233,8 +226,7 @@ async fn steer(session: &Session, client: &Client, action: RolloutAction, argume
     let secret = Some(session.secret(&arguments.secret)?);
     let request =
         v1::SteerRolloutRequest { secret, action: action.into(), reason: arguments.reason, ..Default::default() };
-    let reply =
-        client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+    let reply = client.steer_rollout(request).await?;
 
     // If the request was a retry of one that had succeeded, the response contains a receipt but no rollout.
     let Some(rollout) = reply.rollout else { return session.wait_if(arguments.wait, client, reply.receipt).await };
@@ -359,8 +351,8 @@ pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, st
         Err(_) => true,
     };
 
-    // Mention only transient errors. A permanent one, such as a missing permission or an older cluster, would print the
-    // notice on every write.
+    // Mention only transient errors. A permanent one, such as a missing permission, would print the notice on every
+    // write.
     if failed_transiently {
         session.out.say("cannot check whether this change ends a rollout: see `cinnabar rollout list`");
     }

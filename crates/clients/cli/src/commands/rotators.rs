@@ -14,8 +14,6 @@ use wire::{
     v1::{UserState, change_rotator_request::Change},
 };
 
-use super::fetch::{explain_old_node, reject_old_node};
-
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum time to wait once a rotator has started to create a database user. Testing the new user's login can take
 /// two minutes.
@@ -90,8 +88,8 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
             let listed = session
                 .control()?
                 .list_rotators(v1::ListRotatorsRequest { account: session.account()?, secret: None })
-                .await;
-            print_groups(session, listed.map_err(|error| explain_old_node(error, "rotate secrets"))?.rotators)
+                .await?;
+            print_groups(session, listed.rotators)
         }
         RotatorCommand::Enable { secrets, every, overlap, quiet_period, window, deadline } => {
             let schedule = v1::RotatorSchedule {
@@ -128,15 +126,10 @@ async fn enable(session: &Session, names: &[String], schedule: v1::RotatorSchedu
         .filter(|(first, others)| others.iter().all(|other| other.store == first.store))
         .ok_or_else(|| Failure::usage("secrets that rotate together must be in one store"))?;
 
-    let has_options = schedule.quiet_period_ms > Some(0) || !schedule.window.is_empty();
     let others = others.iter().map(|other| other.secret.clone()).collect();
     change(&client, first, Change::Enable(v1::EnableRotator { others, schedule: Some(schedule) })).await?;
 
-    // A control node of version 0.2 ignores these options.
     let (group, _) = fetch_group(&client, first).await?;
-    if has_options && group.quiet_period_ms == 0 {
-        return Err(reject_old_node("apply `--quiet-period` or `--window`, so rotation is enabled without them"));
-    }
     if first_rotation::is_next(&group) {
         first_rotation::warn_in_advance(session);
     }
@@ -145,25 +138,13 @@ async fn enable(session: &Session, names: &[String], schedule: v1::RotatorSchedu
 
 async fn set_paused(session: &Session, secret: &v1::SecretRef, is_paused: bool) -> Result<(), Failure> {
     let client = session.control()?;
-    require_level(&client, secret, "rotator pause").await?;
     change(&client, secret, Change::Paused(is_paused)).await?;
     print_groups(session, vec![fetch_group(&client, secret).await?.0])
-}
-
-/// A control node of version 0.2 would only report a missing field.
-async fn require_level(client: &Client, secret: &v1::SecretRef, command: &str) -> Result<(), Failure> {
-    let (group, _) = fetch_group(client, secret).await?;
-    if !group.secrets.is_empty() && group.quiet_period_ms == 0 {
-        let message = format!("`{command}` needs feature level 10: see `cinnabar cluster level`");
-        return Err(Failure::with_kind(ErrorKind::Level, message));
-    }
-    Ok(())
 }
 
 /// Returns only when the user can log in again.
 async fn keep(session: &Session, secret: &v1::SecretRef, name: &str) -> Result<(), Failure> {
     let client = session.control()?;
-    require_level(&client, secret, "rotator keep").await?;
     change(&client, secret, Change::Keep(name.to_owned())).await?;
 
     let mut waited = Duration::ZERO;
@@ -344,16 +325,15 @@ async fn wait_for_rotation(
 /// Fetches the group of secrets that rotate together with `secret`. Returns an empty group if rotation is not enabled,
 /// because the caller's next request reports that error.
 async fn fetch_group(client: &Client, secret: &v1::SecretRef) -> Result<(v1::Rotator, Option<v1::Receipt>), Failure> {
-    let listed =
-        client.list_rotators(v1::ListRotatorsRequest { secret: Some(secret.clone()), ..Default::default() }).await;
-    listed
-        .map(|mut reply| (reply.rotators.pop().unwrap_or_default(), reply.receipt))
-        .map_err(|error| explain_old_node(error, "rotate secrets"))
+    let request = v1::ListRotatorsRequest { secret: Some(secret.clone()), ..Default::default() };
+    let mut reply = client.list_rotators(request).await?;
+    Ok((reply.rotators.pop().unwrap_or_default(), reply.receipt))
 }
 
 async fn change(client: &Client, secret: &v1::SecretRef, change: Change) -> Result<(), Failure> {
     let request = v1::ChangeRotatorRequest { secret: Some(secret.clone()), change: Some(change), ..Default::default() };
-    client.change_rotator(request).await.map(drop).map_err(|error| explain_old_node(error, "rotate secrets"))
+    client.change_rotator(request).await?;
+    Ok(())
 }
 
 fn warn_of_other_users(session: &Session, group: &v1::Rotator) {

@@ -202,8 +202,8 @@ pub(super) async fn add_values(session: &Session, client: &Client, rows: &mut [S
     Ok(())
 }
 
-/// Searches all stores in one call. Returns `None` if they must be listed one by one: for other filters, for more than
-/// one page of results, or at an older node.
+/// Searches all stores in one call. Returns `None` if they must be listed one by one: for other filters, or for more
+/// than one page of results.
 async fn search_account(session: &Session, client: &Client, filter: &v1::SecretFilter) -> Option<Vec<v1::Secret>> {
     if filter.search.is_empty() || filter.unused_for_ms.is_some() {
         return None;
@@ -245,12 +245,6 @@ async fn fetch_matching(
             true => client.list_deleted_secrets(v1::ListDeletedSecretsRequest { store, page, filter: sent }).await?,
             false => client.list_secrets(v1::ListSecretsRequest { store, page, filter: sent }).await?,
         };
-
-        // Check on every page that the filter was applied, because any page may come from an older node that ignores
-        // filters.
-        if reply.filter.unwrap_or_default() != *filter {
-            return Err(fetch::reject_old_node("search secrets"));
-        }
 
         secrets.extend(reply.secrets);
         if let Some(more) = reply.unknown_use {

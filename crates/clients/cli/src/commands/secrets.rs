@@ -526,7 +526,7 @@ async fn delete_secret(
     // Describe who still uses the secret.
     let last_read = readers::describe_last_read(&readers::fetch_reads(client, &session.secret_by_id(&found)?).await);
     let missing = if last_read.is_some() { readers::describe_disconnected_edges(client).await } else { None };
-    let consumers = usage::name_dependents(session, preview.as_ref());
+    let consumers = usage::name_dependents(preview.as_ref());
     let is_bound =
         preview.as_ref().and_then(|preview| preview.dependents.as_ref()).is_some_and(|dependents| dependents.bound);
     let running = usage::holders::describe_running(client, session.secret_by_id(&found)?).await;

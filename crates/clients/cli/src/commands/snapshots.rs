@@ -51,11 +51,8 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     }
     file.finish()?;
 
-    // Confirm to the server that the backup was saved. An older server sends index 0 and expects no confirmation. A
-    // failed confirmation is only a warning, because the file is still valid.
-    if end.index != 0
-        && let Err(error) = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: end.index }).await
-    {
+    // A failed confirmation is only a warning, because the file is still valid.
+    if let Err(error) = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: end.index }).await {
         session.out.warn(&format!("the backup was saved, but may not appear in `cinnabar status`: {error}"));
     }
 

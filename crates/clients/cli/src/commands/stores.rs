@@ -22,8 +22,6 @@ use super::{
 const EDGES_SHOWN: usize = 5;
 /// The largest page that a node returns.
 const COMPARE_PAGE_SIZE: u32 = 1000;
-/// The version limit of every store up to version 0.2, which does not report it.
-const VERSIONS_OF_OLD_NODES: u64 = 64;
 const DOMAIN_COLUMN: DomainColumn<StoreRow> = DomainColumn { header: "domain", domains: StoreRow::domains };
 
 #[derive(Serialize)]
@@ -59,9 +57,9 @@ impl From<v1::Store> for StoreRow {
             name: store.name,
             account_id: store.account_id,
             scopes: store.scopes,
-            domain: domains::or_global(store.domain),
+            domain: store.domain,
             default_plan: store.default_plan.map(PlanRow::from),
-            versions_max: if store.versions_max == 0 { VERSIONS_OF_OLD_NODES } else { store.versions_max },
+            versions_max: store.versions_max,
             secrets: store.secrets,
             created: format_time(store.created_ms),
             modified: format_time(store.modified_ms),
@@ -162,17 +160,13 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             session.wait_if(wait, &client, reply.receipt).await?;
 
             let name = &restored.name;
-            let still_deleted = format!(
-                "its secrets are still deleted: `cinnabar secret list {name} --deleted`, `cinnabar secret \
-                 undelete {name}/SECRET`"
-            );
             match reply.secrets_lost {
                 Some(0) => session.out.say("its secrets are back too"),
                 Some(lost) => return Err(Failure::failed(deletion::describe_lost_secrets(name, lost))),
-                None if secrets => {
-                    return Err(Failure::failed(format!("the control node is too old, so {still_deleted}")));
-                }
-                None => session.out.say(&still_deleted),
+                None => session.out.say(&format!(
+                    "its secrets are still deleted: `cinnabar secret list {name} --deleted`, `cinnabar secret \
+                 undelete {name}/SECRET`"
+                )),
             }
             Ok(())
         }
@@ -291,24 +285,14 @@ async fn create_store(
     let request = v1::CreateStoreRequest {
         account: session.account()?,
         name,
-        domain: domain.clone().unwrap_or_default(),
+        domain: domain.unwrap_or_default(),
         ..Default::default()
     };
     let mut store = client.create_store(request).await?.store.unwrap_or_default();
     if let Some(versions) = versions {
         store = version_limit::set_for_new_store(session, client, &store, versions).await?;
     }
-    let created = StoreRow::from(store);
-    created.print(session)?;
-
-    match domain {
-        // Check the result, because an older control node ignores the requested key domain.
-        Some(domain) if domain != created.domain => Err(Failure::failed(format!(
-            "the store was created in key domain {} instead of {domain}: delete or move it",
-            created.domain
-        ))),
-        _ => Ok(()),
-    }
+    StoreRow::from(store).print(session)
 }
 
 async fn move_store(
@@ -363,7 +347,7 @@ async fn delete_store(
 ) -> Result<(), Failure> {
     let reference = session.store(store)?;
     let preview = deletion::preview(client, &reference, Vec::new()).await;
-    let dependents = usage::name_dependents(session, preview.as_ref());
+    let dependents = usage::name_dependents(preview.as_ref());
 
     if !yes && !force && (dependents.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
         // The cluster would reject the deletion, so do not prompt for confirmation.

@@ -120,7 +120,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 expires_in_ms: expires_in.map_or(0, to_millis),
                 ..Default::default()
             };
-            roll(session, &client, request, out.as_deref()).await
+            deliver_new_token(session, out.as_deref(), async { Ok(client.roll_token(request).await?) }).await
         }
         TokenCommand::Recover { .. } => Err(Failure::failed("this is not an operator command")),
         TokenCommand::Revoke { token } if types::prefixes::contains_token(&token) => {
@@ -141,36 +141,13 @@ async fn create(
     client: &Client,
     request: v1::CreateTokenRequest,
 ) -> Result<v1::TokenReply, Failure> {
-    let use_read_grants = request.use_read_grants;
     let reply = client.create_token(request).await?;
 
     if let Some(details) = &reply.details {
         let roles: Vec<_> = details.grants.iter().map(|grant| roles::describe_grant(session.out, grant)).collect();
         session.out.say(&format!("roles: {}", escape_invisible(&or_dash(&roles.join(", ")))));
-    } else if use_read_grants {
-        session
-            .out
-            .warn("warning: this control node is too old for --use-read-grants, so the token cannot read values");
     }
     Ok(reply)
-}
-
-async fn roll(
-    session: &Session,
-    client: &Client,
-    request: v1::RollTokenRequest,
-    out: Option<&Path>,
-) -> Result<(), Failure> {
-    let take_over = request.take_over;
-    let mut taken_over = false;
-    let rolled = async { Ok(client.roll_token(request).await.inspect(|reply| taken_over = reply.taken_over)?) };
-    deliver_new_token(session, out, rolled).await?;
-
-    if take_over && !taken_over {
-        let message = "the token was rolled, but this control node is too old to take it over: upgrade the cluster";
-        return Err(Failure::with_kind(wire::ErrorKind::Unsupported, message));
-    }
-    Ok(())
 }
 
 async fn revoke_by_text(session: &Session, client: &Client) -> Result<(), Failure> {

@@ -9,18 +9,9 @@ use cli_core::{Failure, Session, UsageArgs, fetch_all_pages};
 use client::{Client, ClientError};
 use display::{format_consumer, or_dash, some_or_dash};
 use serde::Serialize;
-use wire::{
-    ErrorKind,
-    v1::{self, secret_edit::Edit},
-};
+use wire::v1::{self, secret_edit::Edit};
 
-use super::{
-    fetch,
-    readers::{describe_disconnected_edges, format_day},
-};
-
-/// Printed when no preview is available, because silence would suggest that no consumer loses access.
-const NO_PREVIEW: &str = "warning: the control node is too old to report which consumers will lose access";
+use super::readers::{describe_disconnected_edges, format_day};
 
 #[derive(Serialize)]
 struct UsageRow {
@@ -81,8 +72,7 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
         let request = v1::ListUsageRequest { secret: Some(reference.clone()), page: Some(page) };
         async { client.list_usage(request).await.map(|reply| (reply.uses, reply.next_page)) }
     });
-    let uses = uses.await.map_err(|error| fetch::explain_old_node(error, "report secret usage"))?;
-    let rows: Vec<UsageRow> = uses.into_iter().map(UsageRow::from).collect();
+    let rows: Vec<UsageRow> = uses.await?.into_iter().map(UsageRow::from).collect();
 
     if rows.is_empty() && !session.out.is_json() {
         session.out.say(&format!(
@@ -111,13 +101,10 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
 
 /// Names the consumers that would lose access through a deletion. Returns `None` if there are none, or if they are not
 /// known.
-pub(super) fn name_dependents(session: &Session, preview: Option<&v1::PreviewDeleteReply>) -> Option<String> {
+pub(super) fn name_dependents(preview: Option<&v1::PreviewDeleteReply>) -> Option<String> {
     const NAMES_SHOWN_MAX: usize = 3;
 
-    let Some(v1::Dependents { count, first, .. }) = &preview?.dependents else {
-        session.out.say(NO_PREVIEW);
-        return None;
-    };
+    let v1::Dependents { count, first, .. } = preview?.dependents.as_ref()?;
 
     let named: Vec<_> =
         first.iter().take(NAMES_SHOWN_MAX).map(|consumer| format_consumer(consumer.kind, &consumer.name)).collect();
@@ -171,13 +158,12 @@ pub(super) async fn warn_of_store(
 
 /// Describes the consumers that would lose access if an import replaced a secret's scopes.
 pub(super) async fn describe_import_loss(
-    session: &Session,
     client: &Client,
     secret: v1::SecretRef,
     scopes: v1::ScopeList,
 ) -> Option<String> {
     let request = v1::PreviewSecretChangeRequest { secret: Some(secret), edits: vec![Edit::Scopes(scopes).into()] };
-    describe_loss(session, client, client.preview_secret_change(request).await).await
+    describe_loss(client, client.preview_secret_change(request).await).await
 }
 
 async fn warn_or_prompt(
@@ -185,7 +171,7 @@ async fn warn_or_prompt(
     client: &Client,
     preview: Result<v1::LostAccess, ClientError>,
 ) -> Result<(), Failure> {
-    match describe_loss(session, client, preview).await {
+    match describe_loss(client, preview).await {
         Some(warning) => confirm_loss(session, &warning, false),
         None => Ok(()),
     }
@@ -201,15 +187,7 @@ pub(super) fn confirm_loss(session: &Session, warning: &str, is_confirmed: bool)
 }
 
 /// Names the first consumer that would lose access, with its secret, and counts the others.
-async fn describe_loss(
-    session: &Session,
-    client: &Client,
-    preview: Result<v1::LostAccess, ClientError>,
-) -> Option<String> {
-    if preview.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
-        session.out.say(NO_PREVIEW);
-    }
-
+async fn describe_loss(client: &Client, preview: Result<v1::LostAccess, ClientError>) -> Option<String> {
     // Ignore a rejected preview, because the write itself will then be rejected and report the reason.
     let v1::LostAccess { count, first, .. } = preview.unwrap_or_default();
     let first = first.first()?;

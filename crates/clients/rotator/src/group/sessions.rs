@@ -107,8 +107,8 @@ impl Rotator<'_> {
         }
     }
 
-    /// Tells the cluster what the listing has left out. A cluster below feature level 11 learns of an unwatched server
-    /// as the error of this round.
+    /// Tells the cluster what the listing has left out. If that fails, an unwatched server becomes the error of this
+    /// round.
     pub(super) async fn report_gaps(&self, record: &v1::Rotator, listing: &Listing) {
         let reason = listing.unwatched.clone();
         // The cluster shortens a long reason.

@@ -10,7 +10,7 @@ mod values;
 
 use maud::{Markup, html};
 pub(super) use wire::internal::find_apps_request::By;
-use wire::{ErrorKind, internal::FindAppsRequest, rpc::Rpc, v1};
+use wire::{internal::FindAppsRequest, v1};
 
 use crate::{
     problem::Problem,
@@ -25,17 +25,9 @@ use crate::{
 /// The command template for the inputs that `render_label_fields` renders.
 const LABELS: &str = "[ --project {project}][ --environment {environment}]";
 
-/// A cluster below feature level 10 has no apps.
-async fn call_or_default<M: Rpc<Reply: Default>>(request: &PageRequest, message: M) -> Result<M::Reply, Problem> {
-    match request.call(message).await {
-        Err(problem) if problem.kind == ErrorKind::Level => Ok(M::Reply::default()),
-        reply => reply,
-    }
-}
-
 /// Returns the matching apps that the user may see, without the counts of their variables.
 async fn find(request: &PageRequest, by: By) -> Result<Vec<v1::App>, Problem> {
-    Ok(call_or_default(request, FindAppsRequest { account: request.account_id(), by: Some(by) }).await?.apps)
+    Ok(request.call(FindAppsRequest { account: request.account_id(), by: Some(by) }).await?.apps)
 }
 
 /// Names an app among those of its project: by its environment, if that tells it from the others.

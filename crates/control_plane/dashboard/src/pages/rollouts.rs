@@ -63,10 +63,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Result<Markup, Problem> {
     let rollout = match request.api.call(v1::ShowRolloutRequest { secret: Some(request.secret()), id: None }).await {
         Ok(rollout) => rollout,
-        // Render nothing if there is no rollout, or if the node's release is too old to support rollouts.
-        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Unsupported) => {
-            return Ok(Markup::default());
-        }
+        Err(error) if error.kind == ErrorKind::NotFound => return Ok(Markup::default()),
         Err(error) => return Err(error.into()),
     };
 

@@ -101,11 +101,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
 async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
     let message = v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() };
-    let reply = match request.api.call(message).await {
-        // Omit the section if the node's release is too old to list holders.
-        Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
-        reply => reply?,
-    };
+    let reply = request.api.call(message).await?;
 
     let rows = html! {
         @for holder in &reply.holders {

@@ -105,9 +105,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         }
         // Show a rejected filter within the page, so that the user can choose another. For example, "unused for 90
         // days" needs 90 days of recorded reads.
-        Err(problem)
-            if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) =>
-        {
+        Err(problem) if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition) => {
             ui::empty("This list is not available", problem.message(), html! {})
         }
         Err(problem) => return Err(problem),

@@ -13,7 +13,7 @@ use serde::Serialize;
 use types::{Position, escape_invisible};
 use wire::v1::{self, ChangeAction, ChangeCause};
 
-use crate::commands::{deletion, fetch};
+use crate::commands::deletion;
 
 /// Two such values fit one row of a table.
 const CHARACTERS_SHOWN: usize = 24;
@@ -97,8 +97,7 @@ pub(super) async fn list(session: &Session, app: &str) -> Result<(), Failure> {
 
     let mut changes = Vec::new();
     let is_incomplete = loop {
-        let page = client.list_app_history(request.clone()).await;
-        let page = page.map_err(|error| fetch::explain_old_node(error, "keep the history of apps"))?;
+        let page = client.list_app_history(request.clone()).await?;
         changes.extend(page.changes);
         request.before = changes.last().and_then(|change| change.id);
         if !page.more {
@@ -207,8 +206,7 @@ pub(super) async fn roll_back(session: &Session, arguments: &AppRollback) -> Res
     let client = session.control()?;
     let consumer = Some(session.consumer(app)?);
     let request = v1::RollBackAppRequest { consumer, change: change.map(Into::into), ..Default::default() };
-    let planned = client.roll_back_app(v1::RollBackAppRequest { dry_run: true, ..request.clone() }).await;
-    let planned = planned.map_err(|error| fetch::explain_old_node(error, "revert a change"))?;
+    let planned = client.roll_back_app(v1::RollBackAppRequest { dry_run: true, ..request.clone() }).await?;
 
     let reverted = planned.reverted.unwrap_or_default();
     let plan = planned.plan.unwrap_or_default();

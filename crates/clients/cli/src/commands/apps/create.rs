@@ -12,7 +12,7 @@ use types::{
 };
 use wire::{ErrorKind, v1};
 
-use super::{LocalEdge, explain_old_node};
+use super::LocalEdge;
 use crate::{
     commands::{fetch, imports},
     import,
@@ -62,9 +62,8 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     // A dry run reports what already exists.
     let consumer = session.consumer(&format!("{kind}/{name}"))?;
     let request = v1::CreateAppRequest { consumer: Some(consumer.clone()), dry_run: true, reuse: false };
-    let found = client.create_app(request).await.map_err(|error| fetch::explain_old_node(error, "create apps"))?;
+    let found = client.create_app(request).await?;
     let creation = Creation { session, client: &client, arguments, consumer, import: &import, found };
-    creation.check_settings_are_supported().await?;
 
     // Only missing secrets are imported, and they must fit the quota.
     let store = session.store(&name)?;
@@ -131,15 +130,6 @@ impl Creation<'_> {
         project.is_some() || environment.is_some() || !access.variable.is_empty()
     }
 
-    /// Fails before the first write if the cluster is too old for `--project`, `--environment` or `--variable`.
-    async fn check_settings_are_supported(&self) -> Result<(), Failure> {
-        if self.has_settings() && !self.found.can_create_with_values {
-            let request = v1::ShowAppRequest { consumer: Some(self.consumer.clone()) };
-            self.client.show_app(request).await.map_err(explain_old_node)?;
-        }
-        Ok(())
-    }
-
     /// Lists the names to allow. A name whose secret already exists is not among them, because someone else has chosen
     /// that value.
     fn list_names_to_allow(&self, new: &[Entry]) -> Vec<String> {
@@ -190,7 +180,7 @@ impl Creation<'_> {
             return self.create_with_values(new).await;
         }
 
-        // The app exists, or the cluster is too old to create it in one change.
+        // The app exists, so add only what is missing.
         let consumer = Some(self.consumer.clone());
         let request =
             v1::CreateAppRequest { consumer: consumer.clone(), dry_run: false, reuse: self.found.name_in_use };
@@ -206,9 +196,6 @@ impl Creation<'_> {
                 ..Default::default()
             };
             receipt = self.client.change_app(request).await?.receipt;
-        } else if self.client.show_app(v1::ShowAppRequest { consumer }).await.is_err() {
-            // A cluster without apps sends no warnings.
-            self.warn_of_withheld(&new, &[]);
         }
 
         if new.is_empty() {

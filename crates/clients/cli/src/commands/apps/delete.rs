@@ -4,7 +4,7 @@ use cli_core::{AppDelete, Failure, Session};
 use types::join_first;
 use wire::v1;
 
-use super::{explain_old_node, local_edge};
+use super::local_edge;
 use crate::commands::deletion;
 
 const NAMED_MAX: usize = 20;
@@ -13,7 +13,7 @@ pub(super) async fn run(session: &Session, arguments: &AppDelete) -> Result<(), 
     let client = session.control()?;
     let name = &arguments.app;
     let consumer = Some(session.consumer(name)?);
-    let shown = client.show_app(v1::ShowAppRequest { consumer: consumer.clone() }).await.map_err(explain_old_node)?;
+    let shown = client.show_app(v1::ShowAppRequest { consumer: consumer.clone() }).await?;
     let app = shown.app.clone().unwrap_or_default();
     let store = &app.store_name;
 
@@ -71,7 +71,7 @@ pub(super) async fn undo(session: &Session, arguments: &AppDelete) -> Result<(),
     let client = session.control()?;
     let name = &arguments.app;
     let request = v1::UndeleteAppRequest { consumer: Some(session.consumer(name)?) };
-    let reply = client.undelete_app(request).await.map_err(explain_old_node)?;
+    let reply = client.undelete_app(request).await?;
 
     let out = session.out;
     out.say(&format!("restored {name}. Create its tokens, read grants and issuer rules again, if it had any"));

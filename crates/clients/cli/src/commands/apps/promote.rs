@@ -81,7 +81,7 @@ pub(super) async fn run(session: &Session, arguments: &AppPromote) -> Result<(),
 /// Suggests similar names if the source lacks a variable.
 async fn explain_failure(client: &Client, request: &v1::PromoteAppRequest, error: client::ClientError) -> Failure {
     let missing = error.error.argument("secret").map(str::to_owned);
-    let failure = fetch::explain_old_node(error, "promote variables");
+    let failure = Failure::from(error);
     let (Some(name), Some(wire::ErrorKind::NotFound)) = (missing, failure.kind()) else { return failure };
 
     let shown = client.show_app(v1::ShowAppRequest { consumer: request.source.clone() }).await.unwrap_or_default();
@@ -91,7 +91,7 @@ async fn explain_failure(client: &Client, request: &v1::PromoteAppRequest, error
 async fn compare(session: &Session, client: &Client, source: &str, target: &str) -> Result<(), Failure> {
     let request =
         v1::CompareAppsRequest { source: Some(session.consumer(source)?), target: Some(session.consumer(target)?) };
-    let reply = client.compare_apps(request).await.map_err(|error| fetch::explain_old_node(error, "compare apps"))?;
+    let reply = client.compare_apps(request).await?;
 
     let make_row = |variable: v1::ComparedVariable| ComparedRow {
         relation: name_relation(variable.relation()),

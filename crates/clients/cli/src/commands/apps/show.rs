@@ -12,7 +12,6 @@ use wire::{
     v1::{self, list_access_request::Target},
 };
 
-use super::explain_old_node;
 use crate::commands::{access, usage::holders::OutdatedValueRow};
 
 #[derive(Serialize)]
@@ -102,7 +101,7 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
         async { client.list_apps(request).await.map(|reply| (reply.apps, reply.next_page)) }
     });
 
-    let mut rows: Vec<AppRow> = apps.await.map_err(explain_old_node)?.into_iter().map(AppRow::from).collect();
+    let mut rows: Vec<AppRow> = apps.await?.into_iter().map(AppRow::from).collect();
     rows.sort_by_key(|row| (row.project.is_none(), row.project.clone()));
     session.out.rows(&["app", "project", "environment", "variables", "note"], &rows, |row| {
         let note = match row.not_passed {
@@ -118,8 +117,7 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
 pub(super) async fn show(session: &Session, app: &str) -> Result<(), Failure> {
     let client = session.control()?;
     let consumer = session.consumer(app)?;
-    let reply =
-        client.show_app(v1::ShowAppRequest { consumer: Some(consumer.clone()) }).await.map_err(explain_old_node)?;
+    let reply = client.show_app(v1::ShowAppRequest { consumer: Some(consumer.clone()) }).await?;
     let app = reply.app.clone().unwrap_or_default();
     let review = fetch_readers(&client, consumer, &app).await?;
 

@@ -124,12 +124,6 @@ impl Follower<'_> {
         let mut written = 0;
         while let Some(part) = parts.next().await? {
             match part {
-                // An older node ignores `after`, and starts at its first entry. It cannot detect a gap.
-                Part::Begin(begin) if self.cursor.is_some() && begin.held_from > 0 => {
-                    return Err(
-                        Failure::failed(format!("{} is too old for --follow: upgrade it", begin.node_name)).into()
-                    );
-                }
                 Part::Begin(begin) => is_whole = begin.whole,
                 Part::Entry(entry) => {
                     self.write_entry(entry, is_whole)?;

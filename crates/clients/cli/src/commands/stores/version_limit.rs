@@ -6,7 +6,7 @@ use cli_core::{Failure, Session};
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use super::{StoreRow, fetch};
+use super::StoreRow;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -24,7 +24,7 @@ pub(super) async fn change(
         session.prompt_to_continue(&format!("this permanently removes {excess} old versions from {store}"), yes)?;
     }
 
-    let reply = send(client, request.clone()).await?;
+    let reply = client.set_version_limit(request.clone()).await?;
     StoreRow::from(reply.store.unwrap_or_default()).print(session)?;
 
     let receipt = if reply.trimming { wait_until_trimmed(session, client, &request).await? } else { reply.receipt };
@@ -42,18 +42,14 @@ pub(super) async fn set_for_new_store(
 ) -> Result<v1::Store, Failure> {
     let request =
         v1::SetVersionLimitRequest { store: Some(session.store(&store.id)?), versions_max, ..Default::default() };
-    let reply = send(client, request).await.inspect_err(|_| {
+    let reply = client.set_version_limit(request).await.inspect_err(|_| {
         session.out.warn(&format!("{} was created, but without its version limit", store.name));
     })?;
     Ok(reply.store.unwrap_or_default())
 }
 
-async fn send(client: &Client, request: v1::SetVersionLimitRequest) -> Result<v1::SetVersionLimitReply, Failure> {
-    client.set_version_limit(request).await.map_err(|error| fetch::explain_old_node(error, "limit versions"))
-}
-
 async fn preview(client: &Client, request: &v1::SetVersionLimitRequest) -> Result<v1::SetVersionLimitReply, Failure> {
-    send(client, v1::SetVersionLimitRequest { dry_run: true, ..request.clone() }).await
+    Ok(client.set_version_limit(v1::SetVersionLimitRequest { dry_run: true, ..request.clone() }).await?)
 }
 
 /// Waits for the job that removes the versions of a large store. Returns a receipt that covers all of its steps.

@@ -6,9 +6,7 @@ use cli_core::{Failure, Session, UsageArgs};
 use client::Client;
 use display::{format_time, non_empty, or_dash};
 use serde::Serialize;
-use wire::{ErrorKind, v1};
-
-use crate::commands::fetch;
+use wire::v1;
 
 const RUNNING_SHOWN: usize = 5;
 
@@ -58,7 +56,7 @@ struct UnreportedRow {
 }
 
 /// Prints the secret's holders or denied lookups. `follows_bindings` means that the bindings table was printed just
-/// before. In that case, a control node that is too old for this query causes a warning instead of an error.
+/// before.
 pub(super) async fn print(
     session: &Session,
     client: &Client,
@@ -68,13 +66,7 @@ pub(super) async fn print(
     let secret = Some(session.secret(&arguments.secret)?);
     let version = arguments.exact.unwrap_or(0);
     let denied = arguments.denied;
-    let reply = match client.list_holders(v1::ListHoldersRequest { secret, version, denied }).await {
-        Err(error) if follows_bindings && error.kind() == ErrorKind::Unsupported => {
-            session.out.warn("the control node is too old to report who holds the secret");
-            return Ok(());
-        }
-        reply => reply.map_err(|error| fetch::explain_old_node(error, "report who holds a secret"))?,
-    };
+    let reply = client.list_holders(v1::ListHoldersRequest { secret, version, denied }).await?;
 
     let gaps = display::holders::describe_missing_holders(&reply);
     let failing = reply.holders.iter().filter(|holder| holder.is_failing());

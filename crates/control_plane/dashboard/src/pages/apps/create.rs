@@ -61,14 +61,12 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
 
     // The preview has chosen the method, so that a retry repeats the same request.
     let receipt = if form.has("in_one_change") {
-        create_with_values(request, consumer.clone(), entries).await?
+        create_with_values(request, consumer, entries).await?
     } else {
-        create_then_import(request, consumer.clone(), entries).await?
+        create_then_import(request, consumer, entries).await?
     };
 
-    let is_app = request.call(v1::ShowAppRequest { consumer: Some(consumer) }).await.is_ok();
-    let section = if is_app { "apps" } else { "consumers" };
-    finish(&request.account_url(&format!("/{section}/{}/{}", encode(&kind), encode(&name))), "app-created", receipt)
+    finish(&request.account_url(&format!("/apps/{}/{}", encode(&kind), encode(&name))), "app-created", receipt)
 }
 
 async fn preview(request: &PageRequest, consumer: v1::ConsumerRef, entries: &[Entry]) -> PageResult {
@@ -109,7 +107,7 @@ async fn create_with_values(
     Ok(request.call(message).await?.receipt)
 }
 
-/// Completes an app that exists, or creates one in a cluster below feature level 10.
+/// Completes an app that exists.
 async fn create_then_import(
     request: &PageRequest,
     consumer: v1::ConsumerRef,

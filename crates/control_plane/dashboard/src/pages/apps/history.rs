@@ -6,7 +6,7 @@ use display::{
 };
 use maud::{Markup, html};
 use types::Position;
-use wire::{ErrorKind, v1};
+use wire::v1;
 
 use super::{make_url, render_views, review};
 use crate::{
@@ -21,13 +21,8 @@ const ROWS_UNFOLDED: usize = 10;
 
 pub(super) async fn render_card(request: &PageRequest, may_write: bool) -> Result<Markup, Problem> {
     let before = request.query.text("after").parse::<Position>().ok().map(Into::into);
-    let body =
-        match request.call(v1::ListAppHistoryRequest { consumer: consumers::consumer_ref(request)?, before }).await {
-            Err(problem) if problem.kind == ErrorKind::Level => {
-                ui::empty("No history yet", "Changes are recorded from feature level 11.", html! {})
-            }
-            reply => render_list(request, &reply?, may_write),
-        };
+    let message = v1::ListAppHistoryRequest { consumer: consumers::consumer_ref(request)?, before };
+    let body = render_list(request, &request.call(message).await?, may_write);
     Ok(html! { section.card { div.toolbar { (render_views(request)) } (body) } })
 }
 

@@ -10,7 +10,7 @@ use wire::{
     v1::{self, VariableStatus},
 };
 
-use super::{By, begin_page, call_or_default, find, label_in_project, name_of, render_status, url_of};
+use super::{By, begin_page, find, label_in_project, name_of, render_status, url_of};
 use crate::{
     pages::stores,
     problem::Problem,
@@ -28,7 +28,7 @@ const CONCURRENT_CALLS: usize = 8;
 /// Redirects to the account's apps, or to its secrets if it has no app.
 pub(crate) async fn open(request: &PageRequest) -> PageResult {
     let count = ListProjectsRequest { account: request.account_id(), ..Default::default() };
-    if call_or_default(request, count).await?.total == 0 {
+    if request.call(count).await?.total == 0 {
         return stores::open(request).await;
     }
     Ok(Redirect::to(&request.account_url("/apps")).into_response())
@@ -44,7 +44,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let search = request.query.text("search");
     let is_search = !search.is_empty();
     let page = ListProjectsRequest { account: request.account_id(), search, skip: request.row_offset(), take: ROWS };
-    let listed = call_or_default(request, page).await?;
+    let listed = request.call(page).await?;
     let rows = html! { @for project in &listed.projects { (render_row(request, project)) } };
 
     let may_create = request.may::<v1::CreateAppRequest>() && request.may::<v1::SetValuesRequest>();

@@ -42,20 +42,12 @@ pub(super) async fn render_card(
     let shown = all.iter().filter(|variable| !is_cut || variable.name.to_ascii_uppercase().contains(&search));
     let shown: Vec<_> = shown.take(ROWS_MAX).collect();
 
-    // Only a cluster below feature level 11 has no etags.
-    let lacks_etag = |source: &v1::VariableSource| !source.secret_id.is_empty() && source.etag.is_empty();
-    let needs_level = may_write && all.iter().flat_map(|variable| &variable.sources).any(lacks_etag);
-    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write: may_write && !needs_level };
+    let table = Table { request, plain: fetch_plain(request, &shown).await?, may_write };
     let store_url = |rest| request.account_url(&format!("/stores/{}{rest}", encode(&app.store_name)));
 
     Ok(html! {
         @for variable in all.iter().filter(|variable| variable.status() != VariableStatus::Passed).take(ROWS as usize) {
             (render_problem(request, app, variable))
-        }
-        @if needs_level {
-            (ui::callout(Tone::Plain, html! {
-                p { "Drafts need feature level 11. Until then, change values in " a href=(store_url("")) { "the store" } "." }
-            }))
         }
         section.card data-editor {
             div.toolbar {

@@ -6,10 +6,7 @@ use display::changes::REWRITE_NOTE;
 use import_file::Entry;
 use maud::{Markup, html};
 use types::{join_first, variables::name_variable};
-use wire::{
-    ErrorKind,
-    v1::{self, ChangeAction},
-};
+use wire::v1::{self, ChangeAction};
 
 use super::{read_previewed, replaces_existing, to_request_scopes};
 use crate::{
@@ -31,7 +28,7 @@ pub(super) struct ImportPlan {
 }
 
 impl ImportPlan {
-    /// Returns `None` if there is nothing to write, or the cluster is below feature level 11.
+    /// Returns `None` if there is nothing to write.
     pub(super) async fn fetch<'a>(
         request: &PageRequest,
         entries: impl Iterator<Item = &'a Entry>,
@@ -49,10 +46,7 @@ impl ImportPlan {
         if message.put.is_empty() {
             return Ok(None);
         }
-        let plan = match request.call(message).await {
-            Err(problem) if problem.kind == ErrorKind::Level => return Ok(None),
-            reply => reply?.plan.unwrap_or_default(),
-        };
+        let plan = request.call(message).await?.plan.unwrap_or_default();
 
         let (unchanged, changing): (Vec<_>, Vec<_>) =
             plan.changes.iter().partition(|row| row.action() == ChangeAction::Unchanged);
