@@ -189,7 +189,7 @@ part_tools() {
     local built
     built=$(target_folder)/debug
     cargo build --locked --workspace --bins &&
-        run_nextest default --workspace -E 'package(bench_compare)' &&
+        run_nextest default --workspace -E 'package(bench)' &&
         count "$built/bench-api" --writers 1 --seconds 1 --secrets 10 &&
         count "$built/bench-dashboard" --secrets 10 --nodes 2 --rounds 1
 }

@@ -39,13 +39,13 @@ mod server;
 mod wait;
 mod workload;
 
-pub use bench::launcher::Ports;
 pub use binary::binary;
 pub use clients::{CONSUMER, Operator, Reader, STORE, consumer_ref};
 pub use clock::WallClock;
 pub use cluster::Cluster;
 pub use command::{Cli, Run, run, run_within};
 pub use fleet::{Disks, Fleet, FleetOptions, Role, Tier};
+pub use launcher::Ports;
 pub use namespaces::{LinkFault, Namespaces, reexec_in_network_namespace};
 pub use net::{LinkConditions, Net};
 pub use power::{Lost, Power};

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bench::launcher::Namespace;
+use launcher::Namespace;
 
 /// A script that mounts a tmpfs, which can fill up but cannot simulate a disk failure.
 const MOUNT_TMPFS: &str = r#"mount -t tmpfs -o "size=$2,mode=0700" none "$1.disk""#;

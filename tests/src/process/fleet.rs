@@ -17,8 +17,8 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::{EdgeTopology, JoinConfig, NodeConfig};
 use client::{Client, ClientError, Config, Retries, Tls, Token};
+use launcher::{EdgeTopology, JoinConfig, NodeConfig};
 use tempfile::TempDir;
 use wire::v1;
 

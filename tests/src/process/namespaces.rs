@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-pub use bench::launcher::{LinkFault, Namespaces};
+pub use launcher::{LinkFault, Namespaces};
 
 /// Set in the child process that runs inside the namespace.
 const NETWORK_VARIABLE: &str = "CINNABAR_TEST_NETWORK";

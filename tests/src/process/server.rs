@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::{Process, fetch_page};
+use launcher::{Process, fetch_page};
 use rustix::process::Signal;
 
 use super::{binary, until};

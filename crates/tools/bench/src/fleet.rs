@@ -19,6 +19,7 @@ use anyhow::{Context, Result, bail};
 use client::{Client, Config, Tls, Token};
 use futures::future::try_join_all;
 use indicatif::ProgressBar;
+use launcher::{EdgeTopology, JoinConfig, Namespaces, NodeConfig, Ports};
 use runtime::{OsEntropy, RealClock};
 use seams::{Clock, Entropy};
 use tempfile::TempDir;
@@ -28,7 +29,6 @@ use zeroize::Zeroizing;
 
 use crate::{
     join_endpoint::JoinEndpoint,
-    launcher::{EdgeTopology, JoinConfig, Namespaces, NodeConfig, Ports},
     node::{self, Process},
 };
 

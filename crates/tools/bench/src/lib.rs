@@ -13,7 +13,6 @@ mod disk;
 mod environment;
 mod fleet;
 mod join_endpoint;
-pub mod launcher;
 mod lookup;
 mod machine;
 mod milestones;

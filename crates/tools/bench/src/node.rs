@@ -14,8 +14,6 @@ use runtime::RealClock;
 use rustix::process::{Pid, Signal, setpriority_process};
 use seams::Clock;
 
-use crate::launcher;
-
 const METRIC_PREFIX: &str = "cinnabar";
 /// The readiness poll interval, which limits the precision of startup times.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -3,7 +3,7 @@
 
 use std::{process::Command, time::Duration};
 
-use bench::launcher::Process;
+use launcher::Process;
 use runtime::RealClock;
 use seams::Clock;
 use tests::{

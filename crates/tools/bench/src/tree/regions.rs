@@ -11,6 +11,7 @@ use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use client::Client;
 use indicatif::ProgressBar;
+use launcher::EdgeTopology;
 use parking_lot::Mutex;
 use runtime::RealClock;
 use seams::Clock;
@@ -21,7 +22,6 @@ use wire::v1;
 use super::setup::{FilledCluster, Run, edge_name, relay_name, rotate};
 use crate::{
     fleet::Fleet,
-    launcher::EdgeTopology,
     proxy::Proxy,
     records::Records,
     report::{Latencies, Measurement, Report},

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 use anyhow::Result;
+use launcher::EdgeTopology;
 use runtime::RealClock;
 use seams::Clock;
 use types::Position;
@@ -10,7 +11,6 @@ use types::Position;
 use crate::{
     environment::Environment,
     fleet::Fleet,
-    launcher::EdgeTopology,
     records::Records,
     report::{Measurement, median},
     usage::Usage,

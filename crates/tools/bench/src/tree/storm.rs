@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use enrol::Layout;
+use launcher::EdgeTopology;
 use runtime::{
     RealClock,
     config::{self, EdgeConfig},
@@ -15,7 +16,6 @@ use wire::v1;
 use super::setup::{Run, edge_name, rotate, to_us};
 use crate::{
     fleet::Fleet,
-    launcher::EdgeTopology,
     proxy::Proxy,
     report::{Latencies, Measurement, Report},
     usage::Usage,

@@ -26,7 +26,7 @@ impl Namespace {
         Self::create("--mount", script, arguments)
     }
 
-    pub(super) fn with_network() -> Result<Self> {
+    pub(crate) fn with_network() -> Result<Self> {
         Self::create("--net", "ip link set lo up", &[])
     }
 
@@ -74,7 +74,7 @@ impl Drop for Namespace {
     }
 }
 
-pub(super) fn run_command<'a>(words: impl Iterator<Item = &'a str>) -> Result<()> {
+pub(crate) fn run_command<'a>(words: impl Iterator<Item = &'a str>) -> Result<()> {
     let words: Vec<_> = words.collect();
     let (program, arguments) = words.split_first().context("the command is empty")?;
     let output = Command::new(program).args(arguments).output().with_context(|| format!("cannot run `{program}`"))?;

@@ -127,7 +127,7 @@ fn main() -> ExitCode {
     }
 
     if arguments.own_network {
-        bench::launcher::Namespaces::enable_routing().expect("routing can be enabled");
+        launcher::Namespaces::enable_routing().expect("routing can be enabled");
     }
 
     let mut plan = Plan {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, net::Ipv4Addr, path::Path, process::Command
 
 use anyhow::{Context, Result};
 
-use super::namespace::{Namespace, run_command};
+use crate::namespace::{Namespace, run_command};
 
 /// A fault in one direction of a link.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bench::launcher::Ports;
+use launcher::Ports;
 use serde_json::{Value, json};
 
 use crate::{

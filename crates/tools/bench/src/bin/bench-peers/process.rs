@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::Process;
+use launcher::Process;
 use runtime::RealClock;
 use seams::Clock;
 

@@ -9,8 +9,9 @@
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
-use bench::{coarse_cpu_time, launcher::Ports};
+use bench::coarse_cpu_time;
 use indicatif::ProgressBar;
+use launcher::Ports;
 use serde::Deserialize;
 use wire::v1;
 

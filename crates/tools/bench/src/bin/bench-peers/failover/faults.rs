@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bench::launcher::{LinkFault, Namespaces};
+use launcher::{LinkFault, Namespaces};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::process::{Peer, wait_until};

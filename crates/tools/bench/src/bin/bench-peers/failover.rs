@@ -7,8 +7,8 @@ mod faults;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use bench::launcher::Namespaces;
 use indicatif::ProgressBar;
+use launcher::Namespaces;
 use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 

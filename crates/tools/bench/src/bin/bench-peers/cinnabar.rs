@@ -2,13 +2,14 @@
 
 use std::{path::Path, sync::Arc};
 
-use bench::{Fleet, Records, launcher::Namespaces};
+use bench::{Fleet, Records};
 use bytes::Bytes;
 use client::{Client, Config, Frames, Replies, Requests};
 use http_body_util::{BodyExt, Empty};
 use hyper::{Request, client::conn::http1, header::HOST};
 use hyper_util::rt::TokioIo;
 use indicatif::ProgressBar;
+use launcher::Namespaces;
 use tokio::net::UnixStream;
 use wire::v1;
 

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::{Namespaces, Ports};
 use hyper_util::rt::TokioIo;
+use launcher::{Namespaces, Ports};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
