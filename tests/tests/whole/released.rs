@@ -5,6 +5,7 @@
 //! release adds its own.
 
 mod cluster;
+mod requirements;
 mod responses;
 mod surface;
 mod workers;

@@ -3,23 +3,18 @@
 use std::time::Duration;
 
 use tonic::Streaming;
-use wire::{ErrorKind, PublicError, v1, v1::audit_client::AuditClient};
+use wire::{ErrorKind, PublicError, v1};
 
-use crate::{Client, ClientError, connect::Route, error::to_public_error};
+use crate::{Client, ClientError, calls::start_stream, connect::Route, error::to_public_error};
 
 /// The longest wait between two parts. The server may have to scan a gibibyte of entries that the filter excludes.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum size of a part. An entry lists at most a few thousand secrets.
-const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Client {
     /// Starts an audit log export. A broken stream is not resumed, because parts from different attempts cannot be
     /// combined.
     pub async fn export_audit(&self, request: v1::ExportAuditRequest) -> Result<AuditParts, ClientError> {
-        let opened = self.open_at_any("audit.export", request, |channel, request| async move {
-            AuditClient::new(channel).max_decoding_message_size(PART_BYTES_MAX).export(request).await
-        });
-        let (stream, route) = opened.await?;
+        let (stream, route) = self.open_at_any("audit.export", request, start_stream).await?;
         Ok(AuditParts { stream, route, ended: false })
     }
 }

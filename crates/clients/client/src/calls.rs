@@ -10,11 +10,12 @@ use std::{pin::Pin, time::Duration};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use tokio::time::Instant;
-use tonic::{Status, client::Grpc};
+use tonic::{Request, Response, Status, Streaming, client::Grpc, transport::Channel};
 use types::{Position, to_millis};
 use wire::{
     LOOKUP_REPLY_BYTES_MAX, PublicError, internal,
-    rpc::{ByteCodec, Payload, Rpc},
+    requirement::Requirement,
+    rpc::{ByteCodec, FieldLimitCodec, Payload, Rpc},
     v1,
 };
 
@@ -81,6 +82,43 @@ fn choose_read_policy(call: &str) -> CallPolicy {
     if SLOW_CALLS.contains(&call) { CallPolicy::slow() } else { CallPolicy::read() }
 }
 
+/// The RPC to call, and the release that a node needs for the request.
+#[derive(Clone, Copy)]
+struct Target {
+    path: &'static str,
+    requirement: Option<&'static Requirement>,
+}
+
+impl Target {
+    fn choose_path(self) -> PathAndQuery {
+        PathAndQuery::from_static(self.requirement.map_or(self.path, |requirement| requirement.path))
+    }
+
+    fn explain_status(self, status: Status) -> Status {
+        match self.requirement {
+            Some(requirement) => requirement.explain_status(status),
+            None => status,
+        }
+    }
+}
+
+async fn prepare(channel: Channel) -> Result<Grpc<Channel>, Status> {
+    let mut grpc = Grpc::new(channel);
+    grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+    Ok(grpc)
+}
+
+/// Makes one attempt to open a stream at a control node. A part may have up to 4 MiB, which is tonic's default.
+pub(crate) async fn start_stream<M: Rpc>(
+    channel: Channel,
+    request: Request<M>,
+) -> Result<Response<Streaming<M::Reply>>, Status> {
+    let target = Target { path: M::PATH, requirement: Requirement::find(M::OPERATION, &request.get_ref().to_vec()) };
+    let response =
+        prepare(channel).await?.server_streaming(request, target.choose_path(), FieldLimitCodec::default()).await;
+    response.map_err(|status| target.explain_status(status))
+}
+
 type Sending<'a> = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + 'a>>;
 
 impl Client {
@@ -96,10 +134,10 @@ impl Client {
         policy: CallPolicy,
         request: Vec<u8>,
     ) -> Sending<'_> {
+        let target = Target { path, requirement: Requirement::find(call, &request) };
         let send = move |channel, request| async move {
-            let mut grpc = Grpc::new(channel);
-            grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
-            grpc.unary(request, PathAndQuery::from_static(path), ByteCodec).await
+            let response = prepare(channel).await?.unary(request, target.choose_path(), ByteCodec).await;
+            response.map_err(|status| target.explain_status(status))
         };
         Box::pin(self.call(call, policy.for_size(request.len()), Bytes::from(request), send))
     }

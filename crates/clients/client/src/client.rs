@@ -3,6 +3,7 @@
 mod failover;
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{
         Arc,
@@ -65,6 +66,12 @@ pub(crate) struct CallPolicy {
     is_dry_run: bool,
     failover: Failover,
     is_upload: bool,
+}
+
+/// A failed attempt of a call.
+struct Attempt {
+    server: String,
+    error: PublicError,
 }
 
 /// When to abandon an unresponsive attempt for another server.
@@ -250,6 +257,9 @@ impl Client {
         let mut attempts = 0;
         // A frozen server gets at most half of the time, so that another one can respond.
         let mut silence_limit = SILENCE_MAX.min(self.timeout / 2);
+        let mut old_servers = BTreeSet::new();
+        // The error of the last attempt that may have been executed.
+        let mut uncertain = None;
 
         loop {
             // Choose a server and a deadline for this attempt.
@@ -316,15 +326,31 @@ impl Client {
             };
             trace(error.kind.name());
 
+            // A node that is too old has executed nothing, so asking the next one is no retry.
+            let is_too_old = error.reason == wire::reason::NODE_TOO_OLD;
+            if is_too_old && self.leave_old_server(server, &mut old_servers) && !left.is_zero() {
+                attempts -= 1;
+                continue;
+            }
+
             // Switch servers for the next attempt or call.
             if error.kind.retryable() && !self.should_retry_same_edge(&error, attempts, unsent) {
                 self.fail_over_from(server);
             }
-            let error = ClientError {
+            let describe = |server: &str, error| ClientError {
                 attempts,
                 is_change: policy.is_change(),
-                ..ClientError::new(call, &route.server, error).or_request_id(&policy.id)
+                ..ClientError::new(call, server, error).or_request_id(&policy.id)
             };
+
+            // "Nothing was changed" is not true of a call that a newer node may have executed.
+            if is_too_old && let Some(Attempt { server, error }) = uncertain {
+                return Err(describe(&server, error));
+            }
+            if !unsent {
+                uncertain = Some(Attempt { server: route.server.to_string(), error: error.clone() });
+            }
+            let error = describe(&route.server, error);
 
             // Retry only if the call cannot take effect twice.
             if !policy.repeatable && !unsent {
@@ -340,6 +366,13 @@ impl Client {
                 return Err(error);
             }
         }
+    }
+
+    /// Fails over from a server that is too old for a request. Returns whether any other server may be new enough.
+    fn leave_old_server(&self, server: usize, old_servers: &mut BTreeSet<usize>) -> bool {
+        old_servers.insert(server % self.shared.servers);
+        self.fail_over_from(server);
+        old_servers.len() < self.shared.servers
     }
 
     fn relay_warnings<A>(&self, response: &Response<A>) {
@@ -371,6 +404,7 @@ impl Client {
         let policy = CallPolicy::read();
         let deadline = Instant::now() + self.timeout;
         let mut attempts = 0;
+        let mut old_servers = BTreeSet::new();
 
         loop {
             let (server, route) = self.pick_route();
@@ -391,6 +425,9 @@ impl Client {
             };
 
             if self.should_retry_same_edge(&error, attempts, unsent) {
+                continue;
+            }
+            if error.reason == wire::reason::NODE_TOO_OLD && self.leave_old_server(server, &mut old_servers) {
                 continue;
             }
             if error.kind.retryable() {

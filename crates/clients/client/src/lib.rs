@@ -27,6 +27,8 @@
 //!    writes by request id.
 //! 3. The client sends nothing after a call's deadline.
 //! 4. An error preserves the kind and request id returned by the server.
+//! 5. A control node never executes a request with a field that its release does not know. The call goes to a newer
+//!    node, or fails with the reason `node_too_old`.
 //!
 //! **Concurrency**: a [`Client`] is cheap to clone, and tasks may share it. Dropping a call's future discards the
 //! response, but the server may still apply the change. To get the outcome, retry with the same request id.

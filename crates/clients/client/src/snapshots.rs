@@ -3,9 +3,9 @@
 use std::{error::Error, time::Duration};
 
 use tonic::{Status, Streaming};
-use wire::{ErrorKind, PublicError, v1, v1::snapshots_client::SnapshotsClient};
+use wire::{ErrorKind, PublicError, v1};
 
-use crate::{Client, ClientError, connect::Route, error::to_public_error};
+use crate::{Client, ClientError, calls::start_stream, connect::Route, error::to_public_error};
 
 /// The longest wait between two parts. The server seals a part in milliseconds, but hashes the whole state before the
 /// first one.
@@ -25,10 +25,7 @@ impl Client {
     }
 
     async fn open_snapshot(&self, request: v1::SaveSnapshotRequest) -> Result<SavedParts, ClientError> {
-        let opened = self.open_at_any("snapshots.save", request, |channel, request| async move {
-            SnapshotsClient::new(channel).save(request).await
-        });
-        let (stream, route) = opened.await?;
+        let (stream, route) = self.open_at_any("snapshots.save", request, start_stream).await?;
         Ok(SavedParts { stream, route, ended: false })
     }
 }

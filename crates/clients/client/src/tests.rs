@@ -443,6 +443,62 @@ async fn call_fails_over_to_next_server() {
     }
 }
 
+fn write(candidate: bool) -> v1::WriteSecretsRequest {
+    let put = v1::SecretPut { name: "A".into(), value: "value".into(), candidate, ..Default::default() };
+    v1::WriteSecretsRequest { put: vec![put], ..Default::default() }
+}
+
+/// Starts a server for each script. Returns the scripts, and a client for all the servers.
+async fn start_servers<const N: usize>(scripts: [Script; N], retries: Retries) -> ([Script; N], Client) {
+    let authority = Authority::new();
+    let mut addresses = Vec::new();
+    for script in &scripts {
+        addresses.push(Server::tls(&authority, script.clone()).await.address);
+    }
+
+    let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
+    (scripts, Client::new(Config::tls(addresses, tls).retries(retries)).unwrap())
+}
+
+#[tokio::test]
+async fn old_node_gets_only_requests_without_new_fields() {
+    let (scripts, client) = start_servers([Script::default(), Script::default()], QUICK).await;
+
+    let error = client.write_secrets(write(true)).await.unwrap_err().error;
+    assert_eq!((error.kind, error.reason.as_str()), (ErrorKind::Unsupported, wire::reason::NODE_TOO_OLD));
+    assert!(error.message.contains("`put.candidate` requires Cinnabar 0.5"), "{error}");
+    assert!(scripts.iter().all(|script| script.seen().is_empty()));
+
+    client.write_secrets(write(false)).await.unwrap();
+}
+
+#[tokio::test]
+async fn new_field_finds_the_upgraded_node_without_a_retry() {
+    let scripts = [Script::default(), Script::default(), Script::default().upgraded()];
+    let (scripts, client) = start_servers(scripts, Retries::NONE).await;
+
+    client.write_secrets(write(true)).await.unwrap();
+    assert_eq!(scripts.map(|script| script.seen().len()), [0, 0, 1]);
+}
+
+#[tokio::test]
+async fn retry_with_new_field_skips_old_nodes() {
+    let scripts = [Script::failing([unavailable(), unavailable()]).upgraded(), Script::default()];
+    let (scripts, client) = start_servers(scripts, QUICK).await;
+
+    client.write_secrets(write(true)).await.unwrap();
+    assert_eq!(scripts.map(|script| script.seen().len()), [3, 0]);
+}
+
+#[tokio::test]
+async fn rollback_between_attempts_leaves_the_outcome_unknown() {
+    let script = Script::failing([unavailable(), Status::unimplemented("")]).upgraded();
+    let (_, client) = start_servers([script], QUICK).await;
+
+    let error = client.write_secrets(write(true)).await.unwrap_err();
+    assert_eq!((error.kind(), error.attempts), (ErrorKind::Unavailable, 2));
+}
+
 #[tokio::test]
 async fn stream_fails_over_to_next_server() {
     let authority = Authority::new();

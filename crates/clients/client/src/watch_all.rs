@@ -6,10 +6,10 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 use wire::{
     ErrorKind, PublicError,
-    v1::{self, lookup_client::LookupClient, secrets_client::SecretsClient},
+    v1::{self, lookup_client::LookupClient},
 };
 
-use crate::{Client, ClientError, connect::Route, error::to_public_error, retry};
+use crate::{Client, ClientError, calls::start_stream, connect::Route, error::to_public_error, retry};
 
 /// A healthy stream has a message every five seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -109,8 +109,7 @@ impl StoreWatch {
     /// # Errors
     /// See [`WatchAll::next`].
     pub async fn next(&mut self) -> Result<Vec<v1::WatchSecretsReply>, ClientError> {
-        let open = |channel, request| async move { SecretsClient::new(channel).watch(request).await };
-        let parts = self.link.receive_update(&self.request, open, |part| part.complete).await?;
+        let parts = self.link.receive_update(&self.request, start_stream, |part| part.complete).await?;
         self.request.after = parts.last().and_then(|last| last.position);
         self.request.history = parts.last().map_or(0, |last| last.history);
         Ok(parts)

@@ -8,6 +8,7 @@
 
 #![allow(clippy::print_stdout, reason = "cargo reads build instructions from stdout")]
 
+mod requirements;
 mod services;
 
 use std::{error::Error, fs, io, path::PathBuf};
@@ -76,6 +77,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
     fs::write(out.join("cinnabar.descriptors"), compiler.encode_file_descriptor_set())?;
     fs::write(out.join("services.rs"), services::generate(&descriptors)?)?;
+    fs::write(out.join("requirements.rs"), requirements::generate(&descriptors)?)?;
 
     let mut builder = tonic_prost_build::configure().codec_path("crate::codec::FieldLimitCodec");
     builder = builder.btree_map(".cinnabar.v1.ErrorDetail").btree_map(".cinnabar.v1.AuditEntry");

@@ -7,7 +7,7 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto}
 use crate::CARRIERS;
 
 /// The one service that the generated table omits, because edges serve it and it has no control plane operations.
-const LOOKUP: &str = "Lookup";
+pub(crate) const LOOKUP: &str = "Lookup";
 
 /// The client methods whose names do not follow from their request type, as (derived name, actual name). They are
 /// public API, so they cannot be renamed.
@@ -112,7 +112,7 @@ fn short_name(full: &str) -> &str {
     full.rsplit('.').next().unwrap_or(full)
 }
 
-fn snake_case(name: &str) -> String {
+pub(crate) fn snake_case(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {
         if letter.is_ascii_uppercase() && !snake.is_empty() {

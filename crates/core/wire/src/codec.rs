@@ -27,7 +27,7 @@ const BUFFER_BYTES: usize = 2 << 10;
 const SEND_BYTES: usize = 32 << 10;
 
 /// The codec of the generated stubs, as configured in the build script.
-pub(crate) struct FieldLimitCodec<T, U>(PhantomData<(T, U)>);
+pub struct FieldLimitCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for FieldLimitCodec<T, U> {
     fn default() -> Self {
@@ -55,7 +55,7 @@ where
 }
 
 /// Counts the fields of a message, and then decodes it.
-pub(crate) struct FieldLimitDecoder<D>(D);
+pub struct FieldLimitDecoder<D>(D);
 
 impl<D: Decoder<Error = Status>> Decoder for FieldLimitDecoder<D> {
     type Item = D::Item;

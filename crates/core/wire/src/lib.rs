@@ -30,6 +30,8 @@ pub mod reason;
 mod redact;
 mod reply;
 #[doc(hidden)]
+pub mod requirement;
+#[doc(hidden)]
 pub mod rpc;
 mod timeout;
 mod writes;

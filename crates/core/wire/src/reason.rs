@@ -26,6 +26,8 @@ reasons! {
     SCOPE_NEEDED = "scope_needed" [store, secret, scope] "The secret lacks the scope that the consumer needs.";
     CHANGE_IS_SHARED = "change_is_shared" [] "The change to revert was made in another store than the app's own.";
     LEVEL_NEEDED = "level_needed" [needed] "The request needs a higher feature level.";
+    NODE_TOO_OLD = "node_too_old" [needed] "The control node runs an earlier release than the request needs.";
+    UNKNOWN_CALL = "unknown_call" [] "The control node's release does not have this call.";
     UNKNOWN_MEMBER = "unknown_member" [] "No member has this name.";
     UNKNOWN_NODE = "unknown_node" [] "No node has this id or name.";
     UNKNOWN_TOKEN = "unknown_token" [] "No token has this id or name.";

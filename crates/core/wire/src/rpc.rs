@@ -10,10 +10,11 @@ use tonic::{
     codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
+pub use crate::codec::{FieldLimitCodec, FieldLimitDecoder};
 use crate::codec::{buffer_settings, check_field_count};
 
 /// A request or a reply. Unlike those of [`Message`], these methods are not generic, so only this crate compiles them.
-pub trait Payload: Message + Sized + 'static {
+pub trait Payload: Message + Default + Sized + 'static {
     /// Appends the encoded message. Reserve room first, or a reallocation may leave a copy of a value in memory.
     fn append_to(&self, buffer: &mut Vec<u8>);
 

@@ -218,6 +218,8 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&[reason::NODE_IS_MEMBER], "Run `cinnabar cluster remove {node}` first."),
     (&[reason::NODE_NEVER_HAD_AUTHORITY], "Revoke it without `--keep-authority`."),
     (&[reason::DEVELOPMENT_AUTHORITY], "Start `cinnabar dev` with a new directory (--data)."),
+    (&[reason::NODE_TOO_OLD], "Upgrade the control nodes to {needed} or later, and try again."),
+    (&[reason::UNKNOWN_CALL], "Install the CLI of the same release as the control nodes."),
     (&[reason::ALL_LOCKED], "`cinnabar status` shows whether a node is unlocked."),
     (&[reason::AUDIT_ENTRIES_MISSING], "Use --since to set the export's start time."),
     (

@@ -49,6 +49,8 @@ pub(super) struct Script {
     seen: watch::Sender<Vec<Seen>>,
     silent: bool,
     pub(super) has_shown_token: bool,
+    /// If true, the server has the calls that name release 0.5. Otherwise it has the plain ones, as release 0.4 does.
+    is_upgraded: bool,
     /// Each call takes this long.
     delay: Duration,
     /// Health probes fail with this error.
@@ -71,6 +73,10 @@ impl Script {
 
     pub(super) fn slow(delay: Duration) -> Self {
         Self { delay, ..Self::default() }
+    }
+
+    pub(super) fn upgraded(self) -> Self {
+        Self { is_upgraded: true, ..self }
     }
 
     pub(super) fn without_quorum(self) -> Self {
@@ -248,6 +254,7 @@ where
     let mut routes = Routes::new(lookups.max_encoding_message_size(wire::LOOKUP_REPLY_BYTES_MAX));
     routes = add_rpc(routes, &script, Script::create_store);
     routes = add_rpc(routes, &script, Script::show_store);
+    routes = add_rpc(routes, &script, Script::write_secrets);
     routes = add_rpc(routes, &script, Script::create_consumer_token);
     routes = add_rpc(routes, &script, Script::show_authority);
     routes = add_rpc(routes, &script, Script::wait_live);
@@ -261,6 +268,7 @@ fn add_rpc<M: Rpc, F>(routes: Routes, script: &Script, handle: fn(Script, Reques
 where
     F: Future<Output = RpcResult<M::Reply>> + Send + 'static,
 {
+    let path = if script.is_upgraded { format!("{}@0.5", M::PATH) } else { M::PATH.to_owned() };
     let script = script.clone();
     let unary = tower::service_fn(move |request: Request<bytes::Bytes>| {
         let reply = handle(script.clone(), request.map(|message| M::from_bytes(message).unwrap()));
@@ -270,7 +278,7 @@ where
         let unary = unary.clone();
         async move { Ok(tonic::server::Grpc::new(ByteCodec).unary(unary, request).await) }
     });
-    routes.into_axum_router().route_service(M::PATH, service).into()
+    routes.into_axum_router().route_service(&path, service).into()
 }
 
 /// Whether the client presented a certificate.
@@ -366,6 +374,11 @@ impl Script {
         self.record(&request, &request.get_ref().request_id, None).await?;
         let store = v1::Store { name: request.into_inner().name, ..Default::default() };
         self.with_bundle_version(v1::CreateStoreReply { store: Some(store), receipt: None })
+    }
+
+    async fn write_secrets(self, request: Request<v1::WriteSecretsRequest>) -> RpcResult<v1::WriteSecretsReply> {
+        self.record(&request, &request.get_ref().request_id, None).await?;
+        Ok(Response::new(v1::WriteSecretsReply::default()))
     }
 
     async fn show_store(self, request: Request<v1::ShowStoreRequest>) -> RpcResult<v1::Store> {

@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use prost::Message;
-use wire::internal::{HandOverReply, HandOverRequest, hand_over_reply::Outcome};
+use wire::{
+    internal::{HandOverReply, HandOverRequest, hand_over_reply::Outcome},
+    requirement::accept_call,
+};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -40,7 +43,8 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
 
     // The encoded message is wiped once it is decoded. The operation that seals the value wipes the decoded one.
     let message = Bytes::from_owner(Zeroizing::new(request.message));
-    let operation = find_operation(&request.operation).filter(|operation| operation.accepts_hand_over());
+    let operation =
+        accept_call(&request.operation).ok().and_then(find_operation).filter(|operation| operation.accepts_hand_over());
     let running = operation.and_then(|operation| operation.run_encoded(core, call, message).ok());
 
     let outcome = match running.ok_or_else(unknown_hand_over)?.await {

@@ -13,7 +13,7 @@ use http_body_util::Limited;
 use seams::timeout;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
-use wire::{ErrorKind, REQUEST_BYTES_MAX};
+use wire::{ErrorKind, REQUEST_BYTES_MAX, requirement::accept_call};
 
 use crate::{
     api::{call::Call, caller::Caller},
@@ -51,7 +51,7 @@ fn may_deploy(core: &Core, call: &Call) -> bool {
 /// message is read, so permission to deploy in any account is enough here. All other calls and callers get the default
 /// size limit.
 pub(crate) async fn limit_grpc(State(core): State<Arc<Core>>, request: Request, next: Next) -> Response {
-    let is_allowed_upload = request.uri().path() == GRPC_UPLOAD
+    let is_allowed_upload = accept_call(request.uri().path()) == Ok(GRPC_UPLOAD)
         && request.extensions().get::<Call>().is_some_and(|call| may_deploy(&core, call));
     if !is_allowed_upload {
         return next.run(request.map(|body| Body::new(Limited::new(body, REQUEST_BYTES_MAX)))).await;

@@ -180,14 +180,21 @@ async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
     // Respond in the caller's protocol.
     let content_type = request.headers().get(http::header::CONTENT_TYPE);
     if content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        return tonic::Status::unimplemented("this control node does not implement this gRPC method")
-            .into_http::<axum::body::Body>();
+        return reject_grpc_path(request.uri().path()).into_http::<axum::body::Body>();
     }
 
     let path = request.uri().path();
     let rejection = missing::reject_path(path).unwrap_or_else(|| Failure::no_route(path));
     body::discard(&core, request.into_body()).await;
     rejection.into_response()
+}
+
+fn reject_grpc_path(path: &str) -> tonic::Status {
+    // No upgrade helps a caller who asks a control node for a lookup, or for another product's API.
+    if !path.starts_with("/cinnabar.v1.") || path.starts_with("/cinnabar.v1.Lookup/") {
+        return tonic::Status::unimplemented("this control node does not implement this gRPC method");
+    }
+    wire::requirement::accept_call(path).err().unwrap_or_else(wire::requirement::reject_unknown_call).into()
 }
 
 async fn no_method(State(core): State<Arc<Core>>, request: Request) -> Response {

@@ -12,6 +12,7 @@
 //! 2. If a node may have executed a request, another node is tried only if the request is idempotent. That holds for
 //!    requests with an id, which `apply` deduplicates, and for the removal of a node.
 //! 3. The copy of the request is wiped when the response arrives. Transport buffers are wiped when they are freed.
+//! 4. A node of an earlier release never executes a request with a field that it does not know: see [`Requirement`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,11 +20,13 @@ use bytes::Bytes;
 use consensus::PeerError;
 use prost::Message;
 use seams::timeout;
+use tonic::Code;
 use types::NodeId;
 use wire::{
     ErrorKind, PublicError, REQUEST_BYTES_MAX,
     internal::{HandOverRequest, hand_over_reply::Outcome, peers_client::PeersClient},
     reason,
+    requirement::Requirement,
     rpc::Payload,
     v1,
 };
@@ -48,6 +51,8 @@ enum HandOverError {
     Rejected(ApiError),
     /// The node's response was lost, so it may have executed the request.
     Lost(NodeId, String),
+    /// The node's release does not know the operation, or one of the request's fields.
+    TooOld(&'static Requirement),
     NotAccepted,
 }
 
@@ -88,6 +93,7 @@ async fn hand_over_encoded(
         }
         Err(HandOverError::Rejected(error)) => Err(error),
         Err(HandOverError::Lost(node, reason)) => Err(explain_lost_response(node, &reason)),
+        Err(HandOverError::TooOld(requirement)) => Err(requirement.reject_old_node().into()),
         Err(HandOverError::NotAccepted) => Err(ApiError::new(
             ErrorKind::Locked,
             "this node is locked and cannot reach an unlocked control node. If all are locked, install the root \
@@ -115,6 +121,7 @@ pub(crate) async fn hand_to_leader<M: Payload, R: Payload>(
     let reply = result.map_err(|failure| match failure {
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => explain_lost_response(node, &reason),
+        HandOverError::TooOld(requirement) => requirement.reject_old_node().into(),
         HandOverError::NotAccepted => {
             ApiError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed")
         }
@@ -159,6 +166,7 @@ pub(crate) async fn remove_this_node(
             );
             ApiError::new(ErrorKind::DeadlineExceeded, message)
         }
+        HandOverError::TooOld(requirement) => requirement.reject_old_node().into(),
         HandOverError::NotAccepted => {
             let message = "a node cannot remove itself, and this one cannot reach its peers: run the command against \
                  another control node";
@@ -183,6 +191,7 @@ async fn try_each_node(
     // Do not audit the request on this node, because the node that it is forwarded to writes the audit entry.
     call.lock_trace().audited_elsewhere = true;
 
+    let requirement = Requirement::find(operation, &content);
     let mut failure = HandOverError::NotAccepted;
     let deadline = core.clock.monotonic().saturating_add(call.time_left(core));
     for (nodes_left, (node, address)) in (1..=nodes.len() as u32).rev().zip(nodes) {
@@ -196,7 +205,7 @@ async fn try_each_node(
             cluster: core.cluster.as_bytes().to_vec(),
             from: core.node.get(),
             to: node.get(),
-            operation: operation.to_owned(),
+            operation: requirement.map_or_else(|| operation.to_owned(), Requirement::name_operation),
             message: content.to_vec(),
             token: token.to_vec(),
             peer: call.origin.peer.clone(),
@@ -206,13 +215,16 @@ async fn try_each_node(
             first_try: call.first_try && !matches!(failure, HandOverError::Lost(..)),
         };
 
-        match send_to_node(core, call, node, &address, request, attempt_timeout).await {
+        match send_to_node(core, call, node, &address, request, requirement, attempt_timeout).await {
             Ok(reply) => {
                 metrics::counter!("cinnabar_control_handed_over_total").increment(1);
                 return Ok(reply);
             }
             Err(HandOverError::Rejected(error)) if error.kind == ErrorKind::Locked => {}
             Err(HandOverError::NotAccepted) => {}
+            // After a lost response, the caller must not hear that nothing was changed.
+            Err(HandOverError::TooOld(_)) if matches!(failure, HandOverError::Lost(..)) => {}
+            Err(too_old @ HandOverError::TooOld(_)) => failure = too_old,
             Err(lost @ HandOverError::Lost(..)) if is_idempotent => failure = lost,
             Err(last) => return Err(last),
         }
@@ -242,12 +254,20 @@ async fn send_to_node(
     node: NodeId,
     address: &str,
     request: HandOverRequest,
+    requirement: Option<&'static Requirement>,
     attempt_timeout: Duration,
 ) -> Result<Bytes, HandOverError> {
     let channel = core.transport.channel(node, address).map_err(|_| HandOverError::NotAccepted)?;
     let mut client = PeersClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let timed_out = || HandOverError::Lost(node, format!("no response within {} ms", attempt_timeout.as_millis()));
     let response = timeout(&*core.clock, attempt_timeout, client.hand_over(request)).await.ok_or_else(timed_out)?;
+
+    // This is how a node rejects an operation that it does not know. The error of an operation comes inside a reply.
+    if let Some(requirement) = requirement
+        && response.as_ref().is_err_and(|status| status.code() == Code::InvalidArgument)
+    {
+        return Err(HandOverError::TooOld(requirement));
+    }
 
     let outcome = response.map(|response| {
         let reply = response.into_inner();

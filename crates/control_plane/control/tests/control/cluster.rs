@@ -6,6 +6,7 @@ mod clocks;
 mod members;
 mod quorum;
 mod receipts;
+mod releases;
 mod scopes;
 mod sessions;
 mod tokens;

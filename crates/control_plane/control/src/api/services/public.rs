@@ -11,7 +11,7 @@ use futures::{FutureExt, future::Either, stream::BoxStream};
 use http_body_util::Full;
 use tokio_stream::Once;
 use tonic::{Extensions, Request, Response, Status, server::Grpc};
-use wire::rpc::ByteCodec;
+use wire::{PublicError, requirement, rpc::ByteCodec};
 
 use super::{Labels, message, take_call};
 use crate::{
@@ -58,9 +58,16 @@ impl Service {
         Router::new().route_service(&path, tower::service_fn(move |request| service.clone().serve(request).map(Ok)))
     }
 
+    fn find_operation(&self, path: &str) -> Result<&'static dyn AnyOperation, PublicError> {
+        let method = requirement::accept_call(path.strip_prefix(&self.prefix).unwrap_or_default())?;
+        self.methods.get(method).copied().ok_or_else(requirement::reject_unknown_call)
+    }
+
     async fn serve(self: Arc<Self>, request: http::Request<Body>) -> http::Response<tonic::body::Body> {
-        let method = request.uri().path().strip_prefix(&self.prefix).unwrap_or_default();
-        let Some(&operation) = self.methods.get(method) else { return Status::unimplemented("").into_http() };
+        let operation = match self.find_operation(request.uri().path()) {
+            Ok(operation) => operation,
+            Err(error) => return Status::from(error).into_http(),
+        };
 
         let (head, body) = request.into_parts();
         let request = match message::receive_first(body, self.bytes_max).await {
