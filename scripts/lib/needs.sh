@@ -132,6 +132,13 @@ build_cinnabar() {
     run_cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --bin cinnabar >&2
 }
 
+# build_bench PROGRAM: builds a program of the crate `bench`, beside that binary. Selecting `cinnabar` too gives the libraries the same
+# features, so Cargo reuses them.
+build_bench() {
+    need_rust
+    cargo build --profile "${CINNABAR_PROFILE:-dev}" --locked --package cinnabar --package bench --bin "$1" >&2
+}
+
 # Prints the path of the client for CINNABAR_PROFILE. It has a build directory of its own, so that it never replaces the full binary.
 client_binary() {
     CARGO_TARGET_DIR=$(target_folder)/client-only cinnabar_binary

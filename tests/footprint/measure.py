@@ -201,13 +201,24 @@ def measure_https(builds: Builds) -> Iterator[Row]:
         yield Row("HTTPS lookups, 64 callers (baseline: nginx)", "a second", rates)
 
 
+def find_bench(binary: str) -> list[str]:
+    """Returns the command for a build's benchmarks. They run nodes in their own process, so they must be from the same build."""
+    if subprocess.run([binary, "server", "bench", "--help"], capture_output=True, check=False).returncode == 0:
+        return [binary, "server", "bench"]  # The binary of 0.4.0 contains them.
+
+    program = os.path.join(os.path.dirname(binary), "bench-nodes")
+    if not os.path.isfile(program):
+        raise SystemExit(f"{program} is missing: `scripts/bench/nodes --help` builds it")
+    return [program]
+
+
 def compare_bench(builds: Builds, arguments: str, works: dict[str, str]) -> Iterator[Row]:
-    """Runs `cinnabar bench` with each build in turn. `works` maps the names of its rows to ours."""
+    """Runs a benchmark of each build in turn. `works` maps the names of its rows to ours."""
     binaries = builds.list_all()
     all_reports: list[list[dict[str, float]]] = [[] for _ in binaries]
     for _ in range(ROUNDS):
         for binary, reports in zip(binaries, all_reports, strict=True):
-            command = [binary, "bench", *arguments.split(), "--rounds", "1", "--format", "json", "--quiet"]
+            command = [*find_bench(binary), *arguments.split(), "--rounds", "1", "--format", "json", "--quiet"]
             rows = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["rows"]
             reports.append({row["what"]: row["also"]["cpu us"] for row in rows if row["what"] in works})
 

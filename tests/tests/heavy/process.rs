@@ -1,6 +1,5 @@
 //! Tests with one or a few processes. Each file covers one guarantee or topic.
 
-mod benches;
 mod canary;
 mod client_only;
 mod holders;

@@ -75,6 +75,5 @@ async fn dispatch_server_command(
         ServerCommand::Keeper(command) => Box::pin(keepers::run(global, command)).await,
         ServerCommand::Config(command) => nodes::config(global, command),
         ServerCommand::Gateway(GatewayArgs { config, edge }) => gateway::run(global, &config, edge).await,
-        ServerCommand::Bench(command) => bench::run(global, command).await,
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
             Some("any Linux machine")
         }
         Command::Dev(_)
-        | Command::Server(ServerCommand::Bench(_) | ServerCommand::Gateway(_))
+        | Command::Server(ServerCommand::Gateway(_))
         | Command::Token(TokenCommand::Recover { .. })
         | Command::Audit(AuditCommand::Verify(_))
         | Command::Snapshot(SnapshotCommand::Verify(_)) => Some("any Linux machine"),

@@ -41,9 +41,7 @@ fn help_lists_key_topics_and_exit_codes() {
 
     assert_eq!(output.status.code(), Some(0));
     let help = text(&output.stdout);
-    for word in
-        ["cinnabar dev", "Exit codes", "secret", "status", "bench", "backup", "restore", "RBAC", "SSO", "auto-unseal"]
-    {
+    for word in ["cinnabar dev", "Exit codes", "secret", "status", "backup", "restore", "RBAC", "SSO", "auto-unseal"] {
         assert!(help.contains(word), "{word} is missing in\n{help}");
     }
 

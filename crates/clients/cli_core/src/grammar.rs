@@ -8,7 +8,6 @@ mod accounts;
 mod app;
 mod apply;
 mod audit;
-mod bench;
 mod cluster;
 mod exec;
 mod issuers;
@@ -43,7 +42,6 @@ pub use accounts::{
 pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, AppPromote, AppRollback, ReviewArgs};
 pub use apply::ApplyArgs;
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
-pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
@@ -242,7 +240,7 @@ pub enum Command {
     /// Save, verify and restore backups
     #[command(subcommand, name = "backup")]
     Snapshot(SnapshotCommand),
-    /// Run a node, gateway or benchmark, and test a configuration or auto-unseal
+    /// Run a node or gateway, and test a configuration or auto-unseal
     #[command(subcommand)]
     Server(ServerCommand),
     /// Reject the clients queued on the sockets that systemd passes. The unit `cinnabar-edge-reject` runs this

@@ -1,5 +1,5 @@
 //! The parts that all `cinnabar` commands share: argument parsing, contexts, sessions, output and exit codes. The
-//! commands themselves are in `cli`, `access_file`, `agent`, `rotator`, `node_admin`, `setup` and `bench`.
+//! commands themselves are in `cli`, `access_file`, `agent`, `rotator`, `node_admin` and `cinnabar`.
 //!
 //! [`Cli`] defines every command and option. The binary matches on [`Command`] and calls the crate that implements it.
 //! [`Output`] prints results to stdout and diagnostics to stderr. A command's [`Failure`] determines its exit code.
@@ -39,18 +39,17 @@ pub use failure::{Failure, failed, misused, rejects_caller};
 pub use grammar::{
     AccessCommand, AccessTarget, AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand,
     AppCreate, AppDelete, AppExport, AppPromote, AppRollback, ApplyArgs, AuditCommand, AuditExport, AuditFilters,
-    AuditList, AuditVerify, BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite,
-    BindArgs, BindingsArgs, CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand,
-    ConsumerGrantCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs,
-    ExecArgs, FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs, GetArgs, Global, ImportArgs, InitArgs,
-    IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand,
-    KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, NameArgs, NodeCommand, NodeKind,
-    OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs, ReviewArgs,
-    RoleCommand, RollbackTarget, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs,
-    RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand,
-    SnapshotCommand, SnapshotRecover, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs,
-    SteerArgs, StoreCommand, TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease,
-    WorkerRun,
+    AuditList, AuditVerify, BindArgs, BindingsArgs, CaCommand, Cli, ClusterCommand, ClusterInit, Command,
+    ConfigCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs,
+    DomainCommand, EdgeArgs, ExecArgs, FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs, GetArgs, Global,
+    ImportArgs, InitArgs, IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand,
+    KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, NameArgs,
+    NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs,
+    RenderArgs, ReviewArgs, RoleCommand, RollbackTarget, RolloutCommand, RotateCommand, RotateKek, RotateRoot,
+    RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand,
+    ServerArgs, ServerCommand, SnapshotCommand, SnapshotRecover, SnapshotRestore, SnapshotSave, SnapshotVerify,
+    SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs,
+    WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use near_names::suggest_near_names;

@@ -24,7 +24,11 @@ pub struct Output {
 
 impl Output {
     pub fn new(global: &Global) -> Self {
-        Self { format: global.format, quiet: global.quiet, is_diverted: false }
+        Self::with_format(global.format, global.quiet)
+    }
+
+    pub fn with_format(format: Format, quiet: bool) -> Self {
+        Self { format, quiet, is_diverted: false }
     }
 
     pub(crate) fn divert_to_stderr(self) -> Self {

@@ -185,3 +185,23 @@ pub fn name_user_state(user: &v1::RotatedUser) -> String {
         state => state.as_str_name().trim_start_matches("USER_STATE_").to_lowercase(),
     }
 }
+
+/// Formats microseconds in a unit that leaves about three significant digits.
+pub fn human_us(us: f64) -> String {
+    match us {
+        us if us < 1.0 => format!("{:.0} ns", us * 1000.0),
+        us if us < 1000.0 => format!("{us:.1} us"),
+        us if us < 1_000_000.0 => format!("{:.2} ms", us / 1000.0),
+        us => format!("{:.2} s", us / 1_000_000.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn microseconds_are_formatted_in_a_readable_unit() {
+        assert_eq!([0.5, 12.34, 1234.5, 2_500_000.0].map(human_us), ["500 ns", "12.3 us", "1.23 ms", "2.50 s"]);
+    }
+}

@@ -1,4 +1,4 @@
-//! An issuer whose key exists only in memory. `cinnabar server bench lookup` and the tests sign their tokens with it.
+//! An issuer whose key exists only in memory. The lookup benchmark and the tests sign their tokens with it.
 
 use aws_lc_rs::{
     rand::SystemRandom,

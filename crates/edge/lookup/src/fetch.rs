@@ -81,8 +81,8 @@ impl Lookup {
         self.get_in_view(self.serving().view().as_deref(), &Query { caller, wanted, freshness })
     }
 
-    /// Like [`Lookup::get`], but invokes a callback after each step of the lookup, so that `cinnabar server bench
-    /// lookup` can time the steps.
+    /// Like [`Lookup::get`], but invokes a callback after each step of the lookup, so that the lookup benchmark
+    /// can time the steps.
     pub fn get_staged(
         &self,
         caller: &Caller,

@@ -43,7 +43,7 @@ use crate::{
 /// The maximum number of watches that go through many names at once, as all do after a restart.
 const SCANS_MAX: usize = 4;
 
-/// The stages of a lookup, in order. `cinnabar server bench lookup` times each one.
+/// The stages of a lookup, in order. The lookup benchmark times each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LookupStage {
     /// Search the cache of prepared lookups.

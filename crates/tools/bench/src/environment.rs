@@ -4,7 +4,6 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use cli_core::{BenchCommon, Global};
 use client::Client;
 use dev_cluster::{
     cluster::{Cluster, Watchers},
@@ -18,6 +17,7 @@ use tempfile::TempDir;
 use crate::{
     disk::{self, CountingDisk},
     fleet::Fleet,
+    grammar::BenchCommon,
     machine,
     report::{Latencies, Report},
 };
@@ -38,7 +38,7 @@ pub(crate) struct Environment {
 
 impl Environment {
     /// Creates the temporary directory. Logging and metrics must already be initialised.
-    pub(crate) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
+    pub(crate) fn new(common: &BenchCommon, quiet: bool, metrics: Metrics) -> Result<Self> {
         let parent = common
             .data
             .canonicalize()
@@ -55,7 +55,7 @@ impl Environment {
             rounds: common.rounds,
             dir,
             metrics,
-            quiet: global.quiet,
+            quiet,
             callers: Callers::new()?,
         })
     }
@@ -101,10 +101,10 @@ impl Environment {
         cluster
     }
 
-    /// Starts a cluster in which each voter is a separate process of this binary.
+    /// Starts a cluster in which each voter is a separate process of `cinnabar`.
     pub(crate) async fn fleet(&self, voters: u8) -> Result<Fleet> {
         let bar = self.bar("starting voters", u64::from(voters));
-        let fleet = Fleet::start(&machine::own_program()?, self.dir.path(), voters).await;
+        let fleet = Fleet::start(&machine::find_cinnabar()?, self.dir.path(), voters).await;
         bar.finish_and_clear();
         fleet
     }

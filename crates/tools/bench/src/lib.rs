@@ -1,4 +1,5 @@
-//! Implements `cinnabar server bench`, which measures latency, throughput and resource use on this machine.
+//! The benchmarks of `scripts/bench/nodes`, which measure latency, throughput and resource use on this machine. The
+//! comparison with other systems, in `bin/bench-peers`, reuses their clusters and data.
 //!
 //! Each benchmark starts full nodes with real sockets, TLS and disks, in this process or as separate processes. It
 //! prints its setup and results, then removes its temporary data directory. Each benchmark's module explains its rows,
@@ -12,6 +13,7 @@ mod bare;
 mod disk;
 mod environment;
 mod fleet;
+mod grammar;
 mod join_endpoint;
 mod lookup;
 mod machine;
@@ -28,7 +30,7 @@ mod voters;
 mod watch;
 mod write;
 
-use cli_core::{BenchCommand, Failure, Global, Output};
+use cli_core::{Failure, Output};
 use futures::future::LocalBoxFuture;
 use runtime::{
     config::{LogConfig, LogFormat},
@@ -36,16 +38,17 @@ use runtime::{
 };
 
 pub use fleet::Fleet;
+pub use grammar::Arguments;
 pub use join_endpoint::JoinEndpoint;
 pub use machine::{cpu_time, file_system};
 pub use node::disk_bytes;
 pub use records::{Apps, Records};
-pub use report::human_us;
 pub use usage::{coarse_cpu_time, memory};
 
 use environment::Environment;
+use grammar::BenchCommand;
 
-pub fn run(global: &Global, command: BenchCommand) -> LocalBoxFuture<'_, Result<(), Failure>> {
+pub fn run(Arguments { command, format, quiet }: Arguments) -> LocalBoxFuture<'static, Result<(), Failure>> {
     Box::pin(async move {
         let failed = |error: &dyn std::error::Error| Failure::failed(types::with_causes(error));
         process::harden().map_err(|error| Failure::failed(format!("cannot harden the process: {error}")))?;
@@ -60,7 +63,7 @@ pub fn run(global: &Global, command: BenchCommand) -> LocalBoxFuture<'_, Result<
             BenchCommand::Propagate(arguments) => &arguments.common,
             BenchCommand::Scale(arguments) => &arguments.common,
         };
-        let environment = Environment::new(global, common, metrics).map_err(to_failure)?;
+        let environment = Environment::new(common, quiet, metrics).map_err(to_failure)?;
 
         let measured = async {
             match &command {
@@ -84,7 +87,7 @@ pub fn run(global: &Global, command: BenchCommand) -> LocalBoxFuture<'_, Result<
         };
         match measured {
             // This drops `environment`, which removes its directory.
-            Some(report) => report.map_err(to_failure)?.print(Output::new(global)),
+            Some(report) => report.map_err(to_failure)?.print(Output::with_format(format, quiet)),
             None => {
                 environment.abandon().await;
                 Err(Failure::failed("interrupted: no measurement was completed"))

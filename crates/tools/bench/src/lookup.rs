@@ -1,4 +1,4 @@
-//! Runs `cinnabar server bench lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
+//! Runs `scripts/bench/nodes lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
 //!
 //! Through the socket, it measures single lookups over gRPC, plain HTTP and the framed protocol, as well as pipelined
 //! streams and batch calls. Over HTTP, it also compares authentication by pod token and by consumer token. Inside the
@@ -11,7 +11,6 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use cli_core::BenchLookup;
 use client::{Client, Frames};
 use dev_cluster::cluster::{self, Watchers};
 use http_body_util::{BodyExt, Empty};
@@ -32,6 +31,7 @@ use wire::{
 
 use crate::{
     environment::{Environment, Span, Tally},
+    grammar::BenchLookup,
     records::Records,
     report::{Latencies, Measurement, Report},
     watch::Watches,

@@ -8,8 +8,14 @@ use std::{
 use anyhow::{Context, Result};
 use rustix::time::{ClockId, clock_gettime};
 
-pub(crate) fn own_program() -> Result<PathBuf> {
-    std::env::current_exe().context("cannot find the path of this binary")
+/// Returns the binary that runs the nodes which are separate processes: `CINNABAR_BINARY`, or the one beside this
+/// program.
+pub(crate) fn find_cinnabar() -> Result<PathBuf> {
+    let path = match std::env::var_os("CINNABAR_BINARY") {
+        Some(path) => PathBuf::from(path),
+        None => std::env::current_exe().context("cannot find the path of this program")?.with_file_name("cinnabar"),
+    };
+    path.canonicalize().with_context(|| format!("cannot find {}: build it, or set CINNABAR_BINARY", path.display()))
 }
 
 pub(crate) fn cpu_model() -> String {

@@ -1,4 +1,4 @@
-//! Runs `cinnabar server bench propagate`, which measures how long a write takes to reach every edge.
+//! Runs `scripts/bench/nodes propagate`, which measures how long a write takes to reach every edge.
 //!
 //! The edges run in this process, each with its own connection, log and table. They share the cores and the disk, which
 //! real edges do not. The times are taken where things happen: at the control node when a change is committed and
@@ -11,7 +11,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cli_core::BenchPropagate;
 use client::Client;
 use dev_cluster::cluster::Watchers;
 use seams::Clock;
@@ -19,6 +18,7 @@ use seams::Clock;
 use crate::{
     disk,
     environment::Environment,
+    grammar::BenchPropagate,
     machine,
     milestones::{Milestone, Milestones},
     records::Records,

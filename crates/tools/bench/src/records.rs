@@ -61,7 +61,7 @@ impl Records {
             store: STORE.into(),
             prefix: "SECRET",
             value_bytes,
-            comment: "made by cinnabar bench",
+            comment: "made by a benchmark",
             consumers: 1,
         };
 

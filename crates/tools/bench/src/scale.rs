@@ -1,4 +1,4 @@
-//! Runs `cinnabar server bench scale`, which measures what many secrets cost a control node and an edge: the time to
+//! Runs `scripts/bench/nodes scale`, which measures what many secrets cost a control node and an edge: the time to
 //! fill, start and bootstrap them, their memory and their disk.
 //!
 //! Every node is a separate process. With several voters, the benchmark measures and restarts a follower. A single
@@ -11,13 +11,13 @@
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use cli_core::BenchScale;
 use seams::Clock;
 use types::Position;
 
 use crate::{
     environment::Environment,
     fleet::Fleet,
+    grammar::BenchScale,
     node::disk_bytes,
     records::{self, Records, SECRETS_PER_CALL},
     report::{Latencies, Measurement, Report},

@@ -1,4 +1,4 @@
-//! Runs `cinnabar server bench propagate --rows`, which measures trees of relays and what a change costs each node.
+//! Runs `scripts/bench/nodes propagate --rows`, which measures trees of relays and what a change costs each node.
 //!
 //! Every node is a separate process, so its CPU time and memory can be measured in isolation. This also allows a
 //! comparison with another version in the same run (`--beside`). A *row* is one scenario. Each row uses its own
@@ -12,9 +12,13 @@ mod setup;
 mod storm;
 
 use anyhow::{Result, ensure};
-use cli_core::{BenchPropagate, BenchRow};
 
-use crate::{environment::Environment, machine, node, report::Report};
+use crate::{
+    environment::Environment,
+    grammar::{BenchPropagate, BenchRow},
+    machine, node,
+    report::Report,
+};
 use setup::{Run, Sizes};
 
 const ROWS: [(BenchRow, &str); 6] = [
@@ -27,7 +31,7 @@ const ROWS: [(BenchRow, &str); 6] = [
 ];
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -> Result<Report> {
-    let own = machine::own_program()?;
+    let own = machine::find_cinnabar()?;
     let beside = arguments.beside.as_deref();
     let mut report = environment.report([
         (

@@ -1,4 +1,4 @@
-//! Runs `cinnabar server bench write --voters N`, which measures writes to a cluster of separate processes. Each write
+//! Runs `scripts/bench/nodes write --voters N`, which measures writes to a cluster of separate processes. Each write
 //! is durable on a quorum before it is acknowledged.
 //!
 //! The writers run in this process. The nodes' figures come from their metrics, and their CPU time from the OS.
@@ -10,12 +10,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cli_core::BenchWrite;
 use seams::Clock;
 
 use crate::{
     environment::{Environment, Span},
     fleet::Fleet,
+    grammar::BenchWrite,
     records::{Apps, Records},
     report::{Measurement, Report},
     usage::coarse_cpu_time,

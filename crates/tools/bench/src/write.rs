@@ -1,4 +1,4 @@
-//! Runs `cinnabar server bench write`, which measures writes to one control node. Each write is durable before it is
+//! Runs `scripts/bench/nodes write`, which measures writes to one control node. Each write is durable before it is
 //! acknowledged.
 //!
 //! The full path includes gRPC over TLS, sealing, one voter with fdatasync, and the response with the secret's new
@@ -10,7 +10,6 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use cli_core::BenchWrite;
 use client::Client;
 use dev_cluster::cluster::Watchers;
 use indicatif::ProgressBar;
@@ -21,6 +20,7 @@ use crate::{
     bare::BareVoter,
     disk::{self, FilePurpose},
     environment::{Environment, Span, Tally},
+    grammar::BenchWrite,
     records::{Apps, Records},
     report::{Measurement, Report},
 };

@@ -5,13 +5,13 @@
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use bench::human_us;
 use cli_core::Output;
 use client::{Client, Retries};
 use dev_cluster::{
     cluster::{self, Cluster},
     voters::{Voter, Voters},
 };
+use display::human_us;
 use seams::Clock;
 use types::Position;
 use wire::{ErrorKind, v1};

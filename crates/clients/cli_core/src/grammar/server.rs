@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{BenchCommand, KeeperCommand};
+use super::KeeperCommand;
 
 #[derive(Debug, Subcommand)]
 pub enum ServerCommand {
@@ -20,9 +20,6 @@ pub enum ServerCommand {
     /// Test a node's auto-unseal providers (keepers), or decrypt its key file
     #[command(subcommand)]
     Keeper(KeeperCommand),
-    /// Benchmark lookups, writes and replication on this machine
-    #[command(subcommand)]
-    Bench(BenchCommand),
 }
 
 #[derive(Debug, Args)]

@@ -1,13 +1,26 @@
-//! The grammar of `server bench`.
+//! The command line of `scripts/bench/nodes`.
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use cli_core::{Format, option_values::parse_duration};
 
-use crate::option_values::parse_duration;
+/// Benchmark lookups, writes and replication on this machine
+#[derive(Debug, Parser)]
+#[command(name = "scripts/bench/nodes", bin_name = "scripts/bench/nodes")]
+pub struct Arguments {
+    #[command(subcommand)]
+    pub(crate) command: BenchCommand,
+    /// The output format
+    #[arg(long, global = true, value_enum, default_value_t = Format::Table)]
+    pub(crate) format: Format,
+    /// Print only results and errors
+    #[arg(short = 'q', long, global = true)]
+    pub(crate) quiet: bool,
+}
 
 #[derive(Debug, Subcommand)]
-pub enum BenchCommand {
+pub(crate) enum BenchCommand {
     /// Measure lookup latency and throughput on one edge, over its UNIX socket and in process
     Lookup(BenchLookup),
     /// Measure the latency and throughput of durable writes over TLS.
@@ -27,19 +40,19 @@ pub enum BenchCommand {
 
 /// Options that every benchmark accepts.
 #[derive(Debug, Clone, Args)]
-pub struct BenchCommon {
+pub(crate) struct BenchCommon {
     /// A directory on the disk to benchmark. Data goes into a temporary subdirectory, which is removed afterwards
     #[arg(long, default_value = ".", value_name = "DIR")]
-    pub data: PathBuf,
+    pub(crate) data: PathBuf,
     /// Repeat each measurement this many times, and show the medians
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=99))]
-    pub rounds: u32,
+    pub(crate) rounds: u32,
 }
 
 #[derive(Debug, Args)]
-pub struct BenchLookup {
+pub(crate) struct BenchLookup {
     #[command(flatten)]
-    pub common: BenchCommon,
+    pub(crate) common: BenchCommon,
     /// The number of concurrent callers. Pass a list to measure each
     #[arg(
         long,
@@ -48,40 +61,40 @@ pub struct BenchLookup {
         value_name = "N",
         value_parser = clap::value_parser!(u32).range(1..=4096)
     )]
-    pub callers: Vec<u32>,
+    pub(crate) callers: Vec<u32>,
     /// The number of secrets, at most 1,000 per consumer
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub secrets: u32,
+    pub(crate) secrets: u32,
     /// The number of consumers. Secrets are divided evenly among them
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub consumers: u32,
+    pub(crate) consumers: u32,
     /// The number of secrets to update per second during the measurement
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
-    pub changes: u32,
+    pub(crate) changes: u32,
     /// The size of each value
     #[arg(long, default_value_t = 64, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    pub value_bytes: u32,
+    pub(crate) value_bytes: u32,
     /// The number of versions per secret
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub versions: u32,
+    pub(crate) versions: u32,
     /// The duration of each measurement in a round
     #[arg(long, default_value = "3s", value_name = "D", value_parser = parse_duration)]
-    pub duration: Duration,
+    pub(crate) duration: Duration,
     /// The number of shared connections, at most one per caller
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub connections: u32,
+    pub(crate) connections: u32,
     /// The number of in-flight lookups on each caller's stream
     #[arg(long, default_value_t = 32, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
-    pub depth: u32,
+    pub(crate) depth: u32,
     /// The number of secrets per `GetMany` request
     #[arg(long, default_value_t = 64, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub batch: u32,
+    pub(crate) batch: u32,
 }
 
 #[derive(Debug, Args)]
-pub struct BenchWrite {
+pub(crate) struct BenchWrite {
     #[command(flatten)]
-    pub common: BenchCommon,
+    pub(crate) common: BenchCommon,
     /// The number of concurrent writers, each updating a different secret. Pass a list to measure each
     #[arg(
         long,
@@ -90,16 +103,16 @@ pub struct BenchWrite {
         value_name = "N",
         value_parser = clap::value_parser!(u32).range(1..=1000)
     )]
-    pub writers: Vec<u32>,
+    pub(crate) writers: Vec<u32>,
     /// The size of each value
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    pub value_bytes: u32,
+    pub(crate) value_bytes: u32,
     /// The duration of each measurement in a round
     #[arg(long, default_value = "3s", value_name = "D", value_parser = parse_duration)]
-    pub duration: Duration,
+    pub(crate) duration: Duration,
     /// The number of shared connections, at most one per writer
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub connections: u32,
+    pub(crate) connections: u32,
     /// The number of edges replicating during the measurement. Pass a list to measure each
     #[arg(
         long,
@@ -108,19 +121,19 @@ pub struct BenchWrite {
         value_name = "N",
         value_parser = clap::value_parser!(u16).range(0..=100)
     )]
-    pub edges: Vec<u16>,
+    pub(crate) edges: Vec<u16>,
     /// Run 1, 3 or 5 voters and the edges as separate processes. By default one control node runs in this process
     #[arg(long, value_name = "N", value_parser = parse_voters)]
-    pub voters: Option<u8>,
+    pub(crate) voters: Option<u8>,
     /// Spread the writers over all voters. By default all write to the leader
     #[arg(long, requires = "voters")]
-    pub spread: bool,
+    pub(crate) spread: bool,
 }
 
 #[derive(Debug, Args)]
-pub struct BenchPropagate {
+pub(crate) struct BenchPropagate {
     #[command(flatten)]
-    pub common: BenchCommon,
+    pub(crate) common: BenchCommon,
     /// The number of edges. Pass a list to measure each
     #[arg(
         long,
@@ -129,33 +142,33 @@ pub struct BenchPropagate {
         value_name = "N",
         value_parser = clap::value_parser!(u16).range(1..=500)
     )]
-    pub edges: Vec<u16>,
+    pub(crate) edges: Vec<u16>,
     /// The number of secrets
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub secrets: u32,
+    pub(crate) secrets: u32,
     /// The size of each value
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    pub value_bytes: u32,
+    pub(crate) value_bytes: u32,
     /// The number of writes per round
     #[arg(long, default_value_t = 200, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub writes: u32,
+    pub(crate) writes: u32,
     /// Send this many writes per second. By default each write waits until the previous one reaches every edge
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub rate: Option<u32>,
+    pub(crate) rate: Option<u32>,
     /// Run these scenarios, with each node in a separate process. Running all of them takes several minutes and 6 GiB
     /// of disk
     #[arg(long, value_delimiter = ',', value_name = "ROW", conflicts_with_all = ["edges", "writes", "rate"])]
-    pub rows: Vec<BenchRow>,
+    pub(crate) rows: Vec<BenchRow>,
     /// Also run the scenarios with this `cinnabar` binary, and show the ratios. It does not need to support relays
     #[arg(long, value_name = "PROGRAM", requires = "rows")]
-    pub beside: Option<PathBuf>,
+    pub(crate) beside: Option<PathBuf>,
     /// Run the scenarios briefly with few nodes, as a smoke test
     #[arg(long, requires = "rows")]
-    pub tiny: bool,
+    pub(crate) tiny: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum BenchRow {
+pub(crate) enum BenchRow {
     /// Every scenario
     All,
     /// Control plane CPU time per change and per receipt, with 1,000 edges behind 10 relays
@@ -173,9 +186,9 @@ pub enum BenchRow {
 }
 
 #[derive(Debug, Args)]
-pub struct BenchScale {
+pub(crate) struct BenchScale {
     #[command(flatten)]
-    pub common: BenchCommon,
+    pub(crate) common: BenchCommon,
     /// The number of secrets
     #[arg(
         long,
@@ -183,13 +196,13 @@ pub struct BenchScale {
         value_name = "N",
         value_parser = clap::value_parser!(u32).range(1..=1_000_000)
     )]
-    pub secrets: u32,
+    pub(crate) secrets: u32,
     /// The size of each value
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    pub value_bytes: u32,
+    pub(crate) value_bytes: u32,
     /// The number of voters: 1, 3 or 5
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = parse_voters)]
-    pub voters: u8,
+    pub(crate) voters: u8,
 }
 
 /// Rejects even numbers, which tolerate no more failures than the next lower odd number.
