@@ -80,18 +80,18 @@ static ROUTES: &[Route] = list_routes! {
     GET "/accounts/{account}/search" needs BrowseSecretsRequest => search::show;
     POST "/accounts/{account}/copy" needs CopySecretsRequest => selection::copy;
     GET "/accounts/{account}/stores/{store}/copy-selected" needs BindRequest => selection::show_copy;
-    GET "/accounts/{account}/stores/{store}/delete-selected" needs DeleteSecretsRequest => selection::show_delete;
-    POST "/accounts/{account}/stores/{store}/delete-selected" needs DeleteSecretsRequest => selection::delete;
+    GET "/accounts/{account}/stores/{store}/delete-selected" needs WriteSecretsRequest => selection::show_delete;
+    POST "/accounts/{account}/stores/{store}/delete-selected" needs WriteSecretsRequest => selection::delete;
     GET "/accounts/{account}/stores/{store}" needs BrowseSecretsRequest => secrets::list;
     POST "/accounts/{account}/stores/{store}/delete" needs DeleteStoreRequest => stores::delete;
-    GET "/accounts/{account}/stores/{store}/new" needs CreateSecretsRequest => secret_forms::show_create;
-    POST "/accounts/{account}/stores/{store}/new" needs CreateSecretsRequest => secret_forms::create;
-    GET "/accounts/{account}/stores/{store}/import" needs SetValuesRequest => import::show;
-    POST "/accounts/{account}/stores/{store}/import" needs SetValuesRequest takes IMPORT_BYTES_MAX => import::send;
+    GET "/accounts/{account}/stores/{store}/new" needs WriteSecretsRequest => secret_forms::show_create;
+    POST "/accounts/{account}/stores/{store}/new" needs WriteSecretsRequest => secret_forms::create;
+    GET "/accounts/{account}/stores/{store}/import" needs WriteSecretsRequest => import::show;
+    POST "/accounts/{account}/stores/{store}/import" needs WriteSecretsRequest takes IMPORT_BYTES_MAX => import::send;
     GET "/accounts/{account}/stores/{store}/secrets/{secret}" needs ShowSecretRequest => secret::show;
-    GET "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs SetValueRequest
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs WriteSecretsRequest
         => secret_forms::show_value;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs SetValueRequest
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs WriteSecretsRequest
         => secret_forms::set_value;
     GET "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs ChangeSecretRequest => secret_forms::show_edit;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs ChangeSecretRequest => secret_forms::edit;
@@ -99,8 +99,8 @@ static ROUTES: &[Route] = list_routes! {
         => secret::duplicate;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollback" needs MovePointerRequest
         => secret::roll_back;
-    GET "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs DeleteSecretsRequest => deletion::show;
-    POST "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs DeleteSecretsRequest => deletion::delete;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs WriteSecretsRequest => deletion::show;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs WriteSecretsRequest => deletion::delete;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/undelete" needs UndeleteSecretRequest
         => deletion::undelete;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/destroy" needs DestroySecretRequest => deletion::destroy;

@@ -34,7 +34,6 @@ pub mod requirement;
 #[doc(hidden)]
 pub mod rpc;
 mod timeout;
-mod writes;
 
 pub use error::{
     ERROR_METADATA, EXPECT_EFFECTS_METADATA, PublicError, REQUEST_ID_METADATA, TOKEN_EXPIRY_METADATA, TRUST_METADATA,

@@ -29,7 +29,7 @@ use state::{
     limits::{ITEMS_MAX, REQUEST_AGE},
     record::RequestRecord,
 };
-use types::{BindingName, RequestId, StoreId, UnixMillis, Version, to_millis};
+use types::{BindingName, RequestId, SecretId, StoreId, UnixMillis, Version, to_millis};
 use wire::{
     ErrorKind,
     parse::{self, ConsumerTarget, IdOrName, SecretTarget, StoreTarget},
@@ -208,6 +208,10 @@ impl Effect {
     }
 }
 
+fn is_staged(state: &State, secret: SecretId, version: Version) -> Result<bool, ApiError> {
+    Ok(state.staged(secret)?.is_some_and(|staged| staged.version == version))
+}
+
 fn recorded_at(record: &RequestRecord) -> UnixMillis {
     UnixMillis::new(record.expires.get().saturating_sub(to_millis(REQUEST_AGE)))
 }
@@ -239,7 +243,11 @@ fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> R
         }
         (ReplyBody::RolloutStarted { values, .. }, Evidence::Versions(Some((current, _)))) => {
             let Some((secret, version)) = values.first() else { return Ok(false) };
-            Ok(current == version || state.staged(*secret)?.is_some_and(|staged| staged.version == *version))
+            Ok(current == version || is_staged(state, *secret, *version)?)
+        }
+        (ReplyBody::SecretsWritten { secrets, .. }, Evidence::Versions(Some((current, _)))) => {
+            let Some(written) = secrets.first() else { return Ok(false) };
+            Ok(*current == written.version || is_staged(state, written.id, written.version)?)
         }
         (ReplyBody::SecretUndeleted { .. }, Evidence::Versions(now)) => Ok(now.is_some()),
         _ => Ok(false),

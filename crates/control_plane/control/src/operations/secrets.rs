@@ -195,7 +195,7 @@ pub(super) fn find_writable_secret(
 }
 
 /// Rejects an empty list, and one that is too long for a command, before any work is done for it.
-pub(super) fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldError> {
+pub(crate) fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldError> {
     match items {
         0 => Err(FieldError::new(field, when_empty)),
         1..=ITEMS_MAX => Ok(()),

@@ -99,7 +99,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     };
 
     let mut tabs = vec![("existing", "Existing secret", existing)];
-    if request.may_within::<v1::CreateSecretsRequest>() {
+    if request.may_within::<v1::WriteSecretsRequest>() {
         tabs.push(("new", "Create secret", new));
     }
     if !is_worker(request) {

@@ -113,7 +113,7 @@ async fn render_names(request: &PageRequest, stores: &[String], only_missing: bo
 }
 
 fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Markup {
-    let create = if request.may_within::<v1::CreateSecretsRequest>() {
+    let create = if request.may_within::<v1::WriteSecretsRequest>() {
         Some(request.account_url(&format!("/stores/{}/new?name={name}", encode(store))))
     } else {
         None

@@ -86,19 +86,15 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
 pub(super) async fn delete_as_previewed(
     request: &PageRequest,
     secrets: Vec<String>,
-) -> Result<v1::DeleteSecretsReply, Problem> {
-    let tag = request.form.number("seen")?.unwrap_or(0);
-    let request_id = request.form.request_id();
-    let deleted = request
-        .api
-        .call(v1::DeleteAsPreviewedRequest {
-            store: Some(request.store()),
-            secrets,
-            tag,
-            request_id,
-            etags: Vec::new(),
-        })
-        .await;
+) -> Result<v1::WriteSecretsReply, Problem> {
+    let message = v1::WriteSecretsRequest {
+        store: Some(request.store()),
+        delete: secrets.into_iter().map(|secret| v1::SecretDeletion { secret, ..Default::default() }).collect(),
+        lost_access_tag: Some(request.form.number("seen")?.unwrap_or(0)),
+        request_id: request.form.request_id(),
+        ..Default::default()
+    };
+    let deleted = request.api.call(message).await;
 
     deleted.map_err(|error| match error.reason.as_str() {
         "lost_access_not_expected" => Problem::invalid(

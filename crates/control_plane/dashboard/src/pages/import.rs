@@ -250,8 +250,7 @@ pub(super) async fn preview(
         .or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
     let masked =
         entries.iter().filter_map(|entry| Some(format!("{}: {}.", entry.name, locked::describe_mask(&entry.value)?)));
-    let seen: Vec<_> =
-        existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.version_to_replace())).collect();
+    let seen: Vec<_> = existing.iter().map(|(name, secret)| format!("{name}={}", secret.etag)).collect();
 
     let outcome = html! {
         div.preview data-preview {
@@ -294,32 +293,44 @@ async fn count_lost_bindings(request: &PageRequest, entry: &Entry) -> Result<u64
     Ok(request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?.count)
 }
 
-/// An existing secret as it was at the time of the preview.
-struct PreviewedSecret<'a> {
-    id: &'a str,
-    version: u64,
+/// Returns the etag of each secret that existed at the time of the preview, by name.
+fn read_previewed(request: &PageRequest) -> BTreeMap<String, String> {
+    let seen = request.form.text("seen");
+    let pairs = seen.split(' ').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, etag)| (name.to_owned(), etag.to_owned())).collect()
 }
 
-/// Parses `NAME=ID=VERSION`.
-fn read_previewed(text: &str) -> Option<(&str, PreviewedSecret<'_>)> {
-    let (name, rest) = text.split_once('=')?;
-    let (id, version) = rest.split_once('=')?;
-    Some((name, PreviewedSecret { id, version: version.parse().ok()? }))
+/// Builds the request that writes the entries which the preview has listed as new or replaced.
+fn make_confirmed_request(request: &PageRequest, entries: &[Entry]) -> v1::WriteSecretsRequest {
+    let existing = read_previewed(request);
+    let written =
+        entries.iter().filter(|entry| !existing.contains_key(&entry.name) || replaces_existing(request, entry));
+
+    let plain = request.form.all("plain");
+    let message = plan::make_request(request, written, |name| plain.contains(name));
+    v1::WriteSecretsRequest { request_id: request.form.request_id(), ..message }
 }
 
-/// Writes the secrets that the preview listed. If any of them was created or changed after the preview, the node
-/// rejects the whole import.
+/// Writes the secrets that a preview without a plan has listed. If any of them was created or changed after the
+/// preview, the node rejects the whole import.
 pub(super) async fn write(
     request: &PageRequest,
     store: v1::StoreRef,
     entries: Vec<Entry>,
-) -> Result<v1::SetValuesReply, Problem> {
-    let message = make_request(request, store, entries);
-    match request.form.all("plain") {
-        _ if message.create.is_empty() && message.values.is_empty() => Ok(v1::SetValuesReply::default()),
-        plain if plain.is_empty() => request.call(message).await,
-        plain => request.call(message.with_plain(plain)).await,
+) -> Result<v1::WriteSecretsReply, Problem> {
+    let mut message = make_confirmed_request(request, &entries);
+    if message.put.is_empty() {
+        return Ok(v1::WriteSecretsReply::default());
     }
+
+    let mut existing = read_previewed(request);
+    for put in &mut message.put {
+        match existing.remove(&put.name) {
+            Some(etag) => put.etag = etag,
+            None => put.must_not_exist = true,
+        }
+    }
+    request.call(v1::WriteSecretsRequest { store: Some(store), skip_unchanged: false, ..message }).await
 }
 
 /// Sends "no scopes" explicitly, because for a new secret an empty list means "inherit the store's scopes".
@@ -327,48 +338,17 @@ fn to_request_scopes(scopes: Vec<String>) -> Vec<String> {
     if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes }
 }
 
-pub(super) fn make_request(request: &PageRequest, store: v1::StoreRef, entries: Vec<Entry>) -> v1::SetValuesRequest {
-    let seen = request.form.text("seen");
-    let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_previewed).collect();
-
-    let mut message =
-        v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
-    for entry in entries {
-        let updates = replaces_existing(request, &entry);
-        let Entry { name, value, scopes, comment, built_from, .. } = entry;
-        let allow_empty = value.is_empty();
-        let scopes = scopes.map(to_request_scopes);
-        match seen.get(name.as_str()) {
-            None => {
-                let scopes = scopes.unwrap_or_default();
-                let comment = comment.unwrap_or_default();
-                message.create.push(v1::NewSecret {
-                    name,
-                    value: value.to_vec(),
-                    scopes,
-                    comment,
-                    allow_empty,
-                    built_from,
-                    ..Default::default()
-                });
-            }
-            Some(&PreviewedSecret { id, version }) if updates => {
-                let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
-                message.values.push(v1::NewValue {
-                    secret: id.to_owned(),
-                    value: value.to_vec(),
-                    expect_version: Some(version),
-                    comment,
-                    scopes,
-                    allow_empty,
-                    built_from,
-                    ..Default::default()
-                });
-            }
-            Some(_) => {}
-        }
-    }
-
-    message.protect_shared = !request.form.has("force_empty") && message.create.iter().any(|new| new.allow_empty);
-    message
+/// Converts the entries that the preview has listed as new.
+pub(super) fn list_new_secrets(request: &PageRequest, entries: Vec<Entry>) -> Vec<v1::NewSecret> {
+    let existing = read_previewed(request);
+    let convert = |entry: Entry| v1::NewSecret {
+        name: entry.name,
+        value: entry.value.to_vec(),
+        scopes: entry.scopes.map(to_request_scopes).unwrap_or_default(),
+        comment: entry.comment.unwrap_or_default(),
+        allow_empty: entry.value.is_empty(),
+        built_from: entry.built_from,
+        ..Default::default()
+    };
+    entries.into_iter().filter(|entry| !existing.contains_key(&entry.name)).map(convert).collect()
 }

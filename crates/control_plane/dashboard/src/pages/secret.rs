@@ -36,12 +36,12 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let is_writable = rotation.is_none();
     let has_candidate = secret.candidate_version != 0;
     let actions = html! {
-        @if is_writable && request.may::<v1::DeleteSecretsRequest>() {
+        @if is_writable && request.may::<v1::WriteSecretsRequest>() {
             a.button href=(request.secret_url("/delete")) { "Delete" }
         }
         @if is_writable && request.may::<v1::DuplicateSecretRequest>() { (render_duplicate(request, &secret, &store)) }
         @if request.may::<v1::ChangeSecretRequest>() { a.button href=(request.secret_url("/edit")) { "Edit" } }
-        @if is_writable && request.may::<v1::SetValueRequest>() {
+        @if is_writable && request.may::<v1::WriteSecretsRequest>() {
             a.button.primary href=(request.secret_url("/value")) { "New value" }
         }
     };

@@ -58,25 +58,26 @@ pub(crate) async fn create_in(
     scopes: Vec<String>,
 ) -> Result<Option<v1::Receipt>, Problem> {
     let form = &request.form;
-    let secret = v1::NewSecret {
+    let put = v1::SecretPut {
         name: form.text("name"),
         value: read_value(form)?,
-        scopes,
-        comment: form.text("comment"),
+        must_not_exist: true,
+        scopes: Some(v1::ScopeList { scopes }),
+        comment: Some(form.text("comment")),
+        plain: form.has("plain"),
         ..Default::default()
     };
-    let store = Some(store);
-    let names = vec![secret.name.clone()];
     let request_id = form.request_id();
+    let message = v1::WriteSecretsRequest { store: Some(store), put: vec![put], request_id, ..Default::default() };
 
-    let created = if form.has("plain") {
-        let message = v1::SetValuesRequest { store, create: vec![secret], request_id, ..Default::default() };
-        request.call(message.with_plain(names)).await.map(|reply| reply.receipt)
-    } else {
-        let message = v1::CreateSecretsRequest { store, secrets: vec![secret], request_id, reminder: None };
-        request.call(message).await.map(|reply| reply.receipt)
-    };
-    created.map_err(|problem| if problem.kind == ErrorKind::AlreadyExists { problem.at_field("name") } else { problem })
+    match request.api.call(message).await {
+        Ok(reply) => Ok(reply.receipt),
+        Err(error) if error.reason == "condition_failed" => {
+            let message = format!("A secret named {} already exists in this store.", form.text("name"));
+            Err(Problem::new(ErrorKind::AlreadyExists, message).at_field("name"))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
@@ -141,30 +142,24 @@ pub(crate) async fn show_value(request: &PageRequest) -> PageResult {
 pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
     let secret = request.secret_in_form();
     let form = &request.form;
-    let value = read_value(form)?;
-    let expect_version = form.number("expect_version")?;
-    let request_id = form.request_id();
-    let (plan, stage) = read_plan(form)?;
-    let message = v1::SetValueRequest {
-        secret: secret.clone(),
-        value,
-        expect_version,
-        request_id,
-        plan,
-        stage: stage.into(),
+    let put = v1::SecretPut {
+        secret: secret.clone().unwrap_or_default().secret,
+        value: read_value(form)?,
+        expect_version: form.number("expect_version")?,
+        plain: form.has("plain"),
+        ..Default::default()
+    };
+    let message = v1::WriteSecretsRequest {
+        store: Some(request.store()),
+        put: vec![put],
+        request_id: form.request_id(),
+        plan: read_plan(form)?,
         ..Default::default()
     };
 
-    let written = if form.has("plain") {
-        request.api.call(message.with_plain(request.secret().secret)).await.map(|reply| (reply.rollout, "variable"))
-    } else {
-        request.api.call(message).await.map(|reply| (reply.rollout, "value"))
-    };
-
-    match written {
-        Ok((rollout, notice)) => {
-            finish(&request.secret_url(""), if rollout.is_some() { "staged" } else { notice }, None)
-        }
+    match request.api.call(message).await {
+        Ok(reply) if reply.rollout.is_some() => finish(&request.secret_url(""), "staged", None),
+        Ok(_) => finish(&request.secret_url(""), if form.has("plain") { "variable" } else { "value" }, None),
         Err(error) if ["version_not_expected", "staged_version_not_expected"].contains(&error.reason.as_str()) => {
             let secret = request.call(v1::ShowSecretRequest { secret }).await?;
             let version = secret.version_to_replace();
@@ -184,17 +179,16 @@ pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
     }
 }
 
-fn read_plan(form: &Fields) -> Result<(Option<v1::RolloutPlan>, v1::Stage), Problem> {
+fn read_plan(form: &Fields) -> Result<Option<v1::RolloutPlan>, Problem> {
     match (form.text("rollout").as_str(), form.words("stages")) {
         ("stages", stages) if stages.is_empty() => {
             Err(Problem::invalid("stages", "Enter labels or percentages, such as 10%, 50%."))
         }
-        ("stages", stages) => Ok((
-            Some(v1::RolloutPlan { stages, soak_ms: form.duration("soak")?, ..Default::default() }),
-            v1::Stage::Planned,
-        )),
-        ("now", _) => Ok((Some(v1::RolloutPlan::default()), v1::Stage::Unspecified)),
-        _ => Ok((None, v1::Stage::Unspecified)),
+        ("stages", stages) => {
+            Ok(Some(v1::RolloutPlan { stages, soak_ms: form.duration("soak")?, ..Default::default() }))
+        }
+        ("now", _) => Ok(Some(v1::RolloutPlan::default())),
+        _ => Ok(None),
     }
 }
 

@@ -123,8 +123,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         (open_app)
         a.button href=(request.store_url("/access")) { "Who has access" }
         @if request.may::<v1::EditStoreRequest>() { a.button href=(request.store_url("/scopes")) { "Scopes" } }
-        @if request.may::<v1::SetValuesRequest>() { a.button href=(request.store_url("/import")) { "Import" } }
-        @if request.may::<v1::CreateSecretsRequest>() {
+        @if request.may::<v1::WriteSecretsRequest>() { a.button href=(request.store_url("/import")) { "Import" } }
+        @if request.may::<v1::WriteSecretsRequest>() {
             a.button.primary href=(request.store_url("/new")) { "Create secret" }
         }
     };
@@ -257,7 +257,7 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
         View::Deleted => {
             ("No deleted secrets", "Deleted secrets can be restored from here during the retention period.")
         }
-        View::All if request.may::<v1::CreateSecretsRequest>() => {
+        View::All if request.may::<v1::WriteSecretsRequest>() => {
             ("No secrets yet", "Type a value, upload a file, or import a whole .env file.")
         }
         View::All => ("No secrets yet", "Ask an Admin of this store to create one."),
@@ -265,7 +265,7 @@ fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
 
     let store = request.store().store;
     let action = html! {
-        @if view == View::All && search.is_empty() && request.may::<v1::CreateSecretsRequest>() {
+        @if view == View::All && search.is_empty() && request.may::<v1::WriteSecretsRequest>() {
             a.button href=(request.store_url("/new")) { "Create the first secret" }
         }
         @if view == View::All && search.is_empty() && request.may::<v1::DeleteStoreRequest>() {

@@ -20,7 +20,7 @@ pub(super) fn may_copy(request: &PageRequest) -> bool {
 }
 
 pub(super) fn is_offered(request: &PageRequest) -> bool {
-    may_copy(request) || request.may::<v1::DeleteSecretsRequest>()
+    may_copy(request) || request.may::<v1::WriteSecretsRequest>()
 }
 
 pub(super) fn render_checkbox(name: &str) -> Markup {
@@ -41,7 +41,7 @@ pub(super) fn add_actions(request: &PageRequest, table: Markup) -> Markup {
                         @if may_copy(request) {
                             button.small formaction=(request.store_url("/copy-selected")) { "Copy selected" }
                         }
-                        @if request.may::<v1::DeleteSecretsRequest>() {
+                        @if request.may::<v1::WriteSecretsRequest>() {
                             button.small formaction=(request.store_url("/delete-selected")) { "Delete selected" }
                         }
                     }

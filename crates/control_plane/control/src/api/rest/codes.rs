@@ -7,7 +7,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, reason};
 
-use super::advice;
+use super::{
+    advice,
+    secrets::write::{CREATE, DELETE},
+};
 
 /// An error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -131,7 +134,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     let creates_store = operation == "stores.create";
     let is_bind = operation == "bindings.bind";
     let is_worker_call = operation.starts_with("workers.");
-    let creates_secrets = matches!(operation, "secrets.create" | "secrets.duplicate");
+    let creates_secrets = matches!(operation, CREATE | "secrets.duplicate");
     // The object may exist, so the status is 403. Clients such as Terraform drop a resource from their state on 404.
     let may_be_hidden = error.reason == reason::ABSENT_OR_HIDDEN;
     let empty = error.reason == reason::FIELD_EMPTY;
@@ -178,7 +181,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         (K::InvalidArgument, "account") => unknown_account(),
         (K::InvalidArgument, "store") => RestCode::new(404, 1001, "store_not_found"),
         (K::InvalidArgument, "secret") => RestCode::new(404, 1001, "secret_not_found"),
-        (K::InvalidArgument, field) if operation == "secrets.delete" && field.starts_with("secrets[") => {
+        (K::InvalidArgument, field) if operation == DELETE && field.starts_with("secrets[") => {
             RestCode::new(404, 1001, "secret_not_found")
         }
         (K::InvalidArgument, "position") => not_found(),
@@ -206,7 +209,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
             RestCode::new(409, 1003, "store_in_use")
         }
         (K::Precondition, _) if operation == "stores.delete" => RestCode::new(409, 1003, "store_not_empty"),
-        (K::Precondition, _) if operation == "secrets.delete" => RestCode::new(409, 1003, "secret_in_use"),
+        (K::Precondition, _) if operation == DELETE => RestCode::new(409, 1003, "secret_in_use"),
         (K::Precondition | K::RequestReused, _) => RestCode::unnamed(409, 1003),
         (K::NotFound, "account") if may_be_hidden => hidden_account(),
         (K::NotFound, _) if may_be_hidden => denied(),

@@ -47,6 +47,16 @@ impl RestRequest {
         operation: &'static Operation<M, R>,
         message: M,
     ) -> Result<R, Failure> {
+        self.run_and_report(operation, message, |error| Failure::for_operation(operation.name(), error)).await
+    }
+
+    /// Like [`RestRequest::run`], for an operation that serves several routes, each with error codes of its own.
+    pub(super) async fn run_and_report<M: Send, R: Send>(
+        &self,
+        operation: &'static Operation<M, R>,
+        message: M,
+        report: impl FnOnce(wire::PublicError) -> Failure + Send,
+    ) -> Result<R, Failure> {
         let changes = operation.declaration.changes;
         if changes && self.if_match.is_some() {
             return Err(FieldError::new("If-Match", "applies only to requests that change one existing secret").into());
@@ -65,7 +75,7 @@ impl RestRequest {
                     None => "; check whether it was applied before you retry",
                 });
             }
-            Failure::for_operation(operation.name(), error)
+            report(error)
         })
     }
 

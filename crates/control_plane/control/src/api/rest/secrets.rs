@@ -1,5 +1,7 @@
 //! Routes for secrets. They accept values, but never return one.
 
+pub(super) mod write;
+
 use axum::http::StatusCode;
 use serde::{Deserialize, Deserializer};
 use utoipa::ToSchema;
@@ -173,25 +175,16 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
     let names: Vec<String> = wanted.iter().map(|secret| secret.name.clone()).collect();
     let account = request.param("account_id");
     let store = request.param("store_id");
-    request
-        .recognise_retry(
-            operations::secrets::CREATE.name(),
-            &[&account, &store],
-            &names,
-            Effect::Created(Some(request.store())),
-        )
-        .await?;
+    request.recognise_retry(write::CREATE, &[&account, &store], &names, Effect::Created(Some(request.store()))).await?;
 
-    let message =
-        v1::CreateSecretsRequest { store: Some(request.store()), secrets: new_secrets(wanted)?, ..Default::default() };
-    let reply = request.run(&operations::secrets::CREATE, message).await?;
+    let (created, receipt) = write::create(&request, new_secrets(wanted)?).await?;
 
-    let mut created = reply.secrets.into_iter().map(Secret::from);
+    let mut created = created.into_iter().map(Secret::from);
     let created = match is_list {
         true => InKind::Many(created.collect()),
         false => InKind::One(created.next().unwrap_or_else(|| v1::Secret::default().into())),
     };
-    Ok(RestResponse::new(created).with_receipt(reply.receipt))
+    Ok(RestResponse::new(created).with_receipt(receipt))
 }
 
 /// Parses the secrets to create. The flag is true if the body is a list.
@@ -225,29 +218,28 @@ pub(super) fn new_secrets(secrets: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>,
 )]
 pub(super) async fn delete_many(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
     let body::Ids { ids } = body::ids(&request.body)?;
-    let receipt = delete_secrets(&mut request, ids, Vec::new()).await?;
+    let receipt = delete_secrets(&mut request, ids, String::new()).await?;
     Ok(RestResponse::new(Nothing).with_status(StatusCode::ACCEPTED).with_receipt(receipt))
 }
 
-/// Deletes secrets, and returns the receipt.
+/// Deletes secrets, and returns the receipt. Only a single secret can have an `etag`.
 async fn delete_secrets(
     request: &mut RestRequest,
     secrets: Vec<String>,
-    etags: Vec<String>,
+    etag: String,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let store = request.store();
     let force = request.query.flag("force")?;
     request
         .recognise_retry(
-            operations::secrets::DELETE.name(),
+            write::DELETE,
             &[&store.account, &store.store, &force.to_string()],
             &secrets,
             Effect::Deleted(store.clone(), secrets.clone()),
         )
         .await?;
 
-    let message = v1::DeleteSecretsRequest { store: Some(store), secrets, etags, force, ..Default::default() };
-    Ok(request.run(&operations::secrets::DELETE, message).await?.receipt)
+    write::delete(request, secrets, &etag, force).await
 }
 
 /// Returns a secret, without its value.
@@ -290,27 +282,23 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
             if let Some(version) = expect_version {
                 request
                     .recognise_secret_retry(
-                        operations::secrets::SET_VALUE.name(),
+                        write::SET_VALUE,
                         &[version.to_string()],
                         Effect::Versions(request.secret()),
                     )
                     .await?;
             }
 
-            let value = value.into_bytes();
-            let plan = (now == Some(true)).then(v1::RolloutPlan::default);
-            let message = v1::SetValueRequest {
-                secret,
-                value,
+            let put = v1::SecretPut {
+                secret: request.secret().secret,
+                value: value.into_bytes(),
                 expect_version,
                 scopes,
                 comment,
-                plan,
                 etag,
                 ..Default::default()
             };
-            let reply = request.run(&operations::secrets::SET_VALUE, message).await?;
-            (reply.secret, reply.receipt)
+            write::set_value(&request, put, (now == Some(true)).then(v1::RolloutPlan::default)).await?
         }
         None if expect_version.is_some() => {
             return Err(FieldError::new("expect_version", "can only be sent with a new value").into());
@@ -376,9 +364,8 @@ pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
 )]
 pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
     let secrets = vec![request.param("secret_id")];
-    let etag = request.take_etag(operations::secrets::DELETE.name()).await?;
-    let etags = if etag.is_empty() { Vec::new() } else { vec![etag] };
-    Ok(RestResponse::new(Nothing).with_receipt(delete_secrets(&mut request, secrets, etags).await?))
+    let etag = request.take_etag(write::DELETE).await?;
+    Ok(RestResponse::new(Nothing).with_receipt(delete_secrets(&mut request, secrets, etag).await?))
 }
 
 /// Copies a secret, with its value, under a new name in the same store.

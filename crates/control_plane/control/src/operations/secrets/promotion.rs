@@ -308,6 +308,7 @@ impl Promotion {
             let new = RequestedValue {
                 secret: IdOrName { id: Some(id), name: None },
                 value: open(source)?,
+                stage: state::Stage::Current,
                 expect: None,
                 scopes: None,
                 comment: None,

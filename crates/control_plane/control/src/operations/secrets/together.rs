@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use state::{
     CommandBody, CommandKind, Feature, Modifier, NewDek, NewIngredient, NewSecret, NewValue, Principal, ReplyBody,
-    State,
-    record::{RolloutPlan, SecretRecord},
+    Stage, State,
+    record::{RolloutPlan, SecretRecord, VersionRef},
 };
 use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, Version};
 use wire::{
@@ -41,9 +41,11 @@ use crate::{
 };
 
 /// A new value from the request. The plaintext is wiped on drop.
+#[derive(Clone)]
 pub(super) struct RequestedValue {
     pub(super) secret: IdOrName<SecretId, SecretName>,
     pub(super) value: Zeroizing<Vec<u8>>,
+    pub(super) stage: Stage,
     pub(super) expect: Option<Version>,
     pub(super) scopes: Option<SecretScopes>,
     pub(super) comment: Option<Comment>,
@@ -73,7 +75,7 @@ impl FoundSecret {
         record: SecretRecord,
         new: &RequestedValue,
     ) -> Self {
-        let needs_version = u64::from(new.version) > record.newest.get();
+        let needs_version = new.stage == Stage::Candidate || u64::from(new.version) > record.newest.get();
         let same_as = if needs_version { None } else { comparer.find_same_version(id, &record, &new.value) };
 
         let mut kept = Vec::new();
@@ -85,6 +87,13 @@ impl FoundSecret {
             kept = comparer.find_kept_ingredients(id, &record, &new.value, same_as);
         }
         Self { id, is_json_object: state.is_json_object(record.store, id), name: record.name, same_as, kept, former }
+    }
+
+    /// A change of one field compares nothing, and the other fields still contain what they did.
+    pub(super) fn for_field(state: &State, id: SecretId, record: SecretRecord) -> Self {
+        let keep = |VersionRef { store, secret, version }| NewIngredient { store, secret, version: Some(version) };
+        let kept = ingredients::list_present(state, id, &record).into_iter().map(keep).collect();
+        Self { id, name: record.name, same_as: None, is_json_object: true, kept, former: Vec::new() }
     }
 }
 
@@ -275,6 +284,7 @@ pub(super) fn parse_value(message: v1::NewValue) -> Result<RequestedValue, Field
     Ok(RequestedValue {
         secret: IdOrName::parse("secret", message.secret)?,
         value,
+        stage: Stage::Current,
         expect: message.expect_version.map(Version::new),
         scopes: message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?,
         comment: message.comment.map(|text| parse::name("comment", text)).transpose()?,

@@ -47,7 +47,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
-    require::<v1::SetValuesRequest>(request.may_within::<v1::SetValuesRequest>())?;
+    require::<v1::WriteSecretsRequest>(request.may_within::<v1::WriteSecretsRequest>())?;
 
     let form = &request.form;
     let entries = import::parse(request)?;
@@ -92,17 +92,16 @@ async fn create_with_values(
     entries: Vec<Entry>,
 ) -> Result<Option<v1::Receipt>, Problem> {
     let form = &request.form;
-    let write = import::make_request(request, request.store_named(&consumer.name), entries);
     let message = v1::CreateAppWithValuesRequest {
         consumer: Some(consumer),
-        request_id: write.request_id,
+        request_id: form.request_id(),
         reuse: form.has("reuse"),
         project: form.text("project"),
         environment: form.text("environment"),
-        secrets: write.create,
+        secrets: import::list_new_secrets(request, entries),
         plain: form.all("plain"),
         allow: Vec::new(),
-        protect_shared: write.protect_shared,
+        protect_shared: !form.has("force_empty"),
     };
     Ok(request.call(message).await?.receipt)
 }

@@ -47,7 +47,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let listed = request.call(page).await?;
     let rows = html! { @for project in &listed.projects { (render_row(request, project)) } };
 
-    let may_create = request.may::<v1::CreateAppRequest>() && request.may::<v1::SetValuesRequest>();
+    let may_create = request.may::<v1::CreateAppRequest>() && request.may::<v1::WriteSecretsRequest>();
     let advice = if may_create { "Create one from its .env file." } else { "Ask an Admin to create one." };
     let actions = html! {
         form.search role="search" action=(request.path) autocomplete="off" {
@@ -227,7 +227,7 @@ impl Column {
         }
 
         let badge = ui::badge(Tone::Warn, "Missing");
-        if self.app.store_name.is_empty() || !request.may_within::<v1::CreateSecretsRequest>() {
+        if self.app.store_name.is_empty() || !request.may_within::<v1::WriteSecretsRequest>() {
             return badge;
         }
         html! { a.name href=(add_query(&url_of(request, &self.app), &[("add", name)])) { (badge) } }

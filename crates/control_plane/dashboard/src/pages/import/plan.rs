@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use types::{join_first, variables::name_variable};
 use wire::v1::{self, ChangeAction};
 
-use super::{read_previewed, replaces_existing, to_request_scopes};
+use super::{make_confirmed_request, to_request_scopes};
 use crate::{
     problem::Problem,
     request::PageRequest,
@@ -84,7 +84,7 @@ impl ImportPlan {
     }
 }
 
-fn make_request<'a>(
+pub(super) fn make_request<'a>(
     request: &PageRequest,
     entries: impl Iterator<Item = &'a Entry>,
     is_plain: impl Fn(&String) -> bool,
@@ -110,17 +110,7 @@ fn make_request<'a>(
 }
 
 /// Makes the changes that the preview has listed, or none.
-pub(super) async fn write(request: &PageRequest, entries: &[Entry]) -> Result<v1::SetValuesReply, Problem> {
-    let seen = request.form.text("seen");
-    let existing: BTreeSet<_> = seen.split(' ').filter_map(read_previewed).map(|(name, _)| name).collect();
-    let written = entries.iter().filter(|entry| !existing.contains(&*entry.name) || replaces_existing(request, entry));
-
-    let plain = request.form.all("plain");
-    let message = v1::WriteSecretsRequest {
-        base: request.form.text("base"),
-        request_id: request.form.request_id(),
-        ..make_request(request, written, |name| plain.contains(name))
-    };
-    let reply = request.call(message).await?;
-    Ok(v1::SetValuesReply { receipt: reply.receipt, rollout: reply.rollout, ..Default::default() })
+pub(super) async fn write(request: &PageRequest, entries: &[Entry]) -> Result<v1::WriteSecretsReply, Problem> {
+    let base = request.form.text("base");
+    request.call(v1::WriteSecretsRequest { base, ..make_confirmed_request(request, entries) }).await
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use state::{BoundSecret, Feature, List, Reason, State, record::SecretRecord};
+use state::{BoundSecret, List, Reason, State, record::SecretRecord};
 use types::{
-    ConsumerRef, SecretId, SecretName, StoreId, join_first,
+    ConsumerRef, SecretId, SecretName, join_first,
     variables::{Origin, name_variable},
 };
 use wire::v1::{self, ChangeAction};
 
-use super::request::{Condition, Deletion, Put, Request};
+use super::request::{Addressed, Condition, Put, Request, reject_repeated_name};
 use crate::{
     api::caller::Caller,
     core::Core,
@@ -21,7 +21,6 @@ use crate::{
             plans::{Base, describe_target},
             together::FoundSecret,
         },
-        write::require_feature,
     },
 };
 
@@ -52,6 +51,8 @@ pub(super) struct Resolved<'a> {
     pub(super) skipped: Vec<Update<'a>>,
     pub(super) creations: Vec<NewItem>,
     pub(super) deletions: Vec<SecretId>,
+    /// Whether bindings may prevent a deletion.
+    pub(super) is_bound: bool,
     /// `None` unless the request has or asks for a plan, or leaves values out.
     pub(super) base: Option<Base>,
     /// Only for a dry run.
@@ -73,10 +74,9 @@ struct Resolver<'a, 'b> {
 impl Request {
     pub(super) fn resolve(&self, core: &Core, state: &State, caller: &Caller) -> Result<Resolved<'_>, ApiError> {
         let store = find_writable_store(state, caller, &self.store)?;
-        require_feature(state, Feature::Etags, "this call")?;
-        self.check_conditions(state, store.id)?;
+        self.check_conditions(state, &store)?;
 
-        let has_base = self.is_dry_run || self.skips_unchanged || !self.base.is_empty();
+        let has_base = self.has_base();
         let needs_app = has_base || self.puts.iter().any(|put| !put.defaults_for.is_empty());
         let app = if needs_app { state.find_app_of_store(store.id)? } else { None };
         let resolved = Resolved {
@@ -85,6 +85,7 @@ impl Request {
             skipped: Vec::new(),
             creations: Vec::new(),
             deletions: Vec::new(),
+            is_bound: false,
             base: has_base.then(Base::default),
             notes: Vec::new(),
             warnings: Vec::new(),
@@ -93,14 +94,15 @@ impl Request {
         Resolver { request: self, state, comparer, app, restored: Vec::new(), resolved }.resolve()
     }
 
-    fn check_conditions(&self, state: &State, store: StoreId) -> Result<(), ApiError> {
-        let puts = self.puts.iter().map(|put| (&put.name, put.condition));
-        let deletions = self.deletions.iter().map(|deletion| (&deletion.name, deletion.condition));
-
+    fn check_conditions(&self, state: &State, store: &ResolvedStore) -> Result<(), ApiError> {
         let mut failed = Vec::new();
-        for (name, condition) in puts.chain(deletions).filter(|(_, condition)| !matches!(condition, Condition::None)) {
-            if !condition.holds(state, state.secret_by_name(store, name)?.as_ref()) {
-                failed.push(name.clone());
+        for (address, condition) in self.entries().filter(|(_, condition)| *condition != Condition::None) {
+            let found = address.find(state, store)?;
+            if !condition.holds(state, &found) {
+                failed.push(match found {
+                    Addressed::Secret(_, record) => record.name,
+                    Addressed::Free(name) => name.clone(),
+                });
             }
         }
         if failed.is_empty() {
@@ -145,33 +147,39 @@ impl<'a> Resolver<'a, '_> {
     /// Returns the names that the store lacks.
     fn add_deletions(&mut self) -> Result<Vec<SecretName>, ApiError> {
         let mut missing = Vec::new();
-        for Deletion { name, .. } in &self.request.deletions {
-            let found = self.state.secret_by_name(self.resolved.store.id, name)?;
-            self.add_to_plan(name, found.as_ref().map(|(id, record)| (*id, record)), ChangeAction::Removed)?;
-            match found {
-                Some((id, _)) => self.resolved.deletions.push(id),
-                None => missing.push(name.clone()),
+        for deletion in &self.request.deletions {
+            match deletion.address.find(self.state, &self.resolved.store)? {
+                Addressed::Secret(id, record) => {
+                    self.add_to_plan(&record.name, Some((id, &record)), ChangeAction::Removed)?;
+                    self.resolved.is_bound |= !self.request.force && self.state.is_bound(id);
+                    self.resolved.deletions.push(id);
+                }
+                Addressed::Free(name) => {
+                    self.add_to_plan(name, None, ChangeAction::Removed)?;
+                    missing.push(name.clone());
+                }
             }
         }
         Ok(missing)
     }
 
     fn add_put(&mut self, put: &'a Put) -> Result<(), ApiError> {
-        if let Some((id, record)) = self.state.secret_by_name(self.resolved.store.id, &put.name)? {
-            return self.add_update(put, id, record);
-        }
+        let name = match put.address.find(self.state, &self.resolved.store)? {
+            Addressed::Secret(id, record) => return self.add_update(put, id, record),
+            Addressed::Free(name) => name,
+        };
 
         let skips_unchanged = self.request.skips_unchanged;
-        let supplier = self.find_supplier(put.name.as_str())?;
+        let supplier = self.find_supplier(name.as_str())?;
         let mut action = ChangeAction::Added;
         match supplier {
             Some((Origin::OwnStore, found)) if skips_unchanged => return self.add_update(put, found.id, found.record),
             Some((_, ref found)) if skips_unchanged && self.has_value(found, put) => action = ChangeAction::Unchanged,
-            _ => self.resolved.creations.push(put.to_new_item()),
+            _ => self.resolved.creations.push(put.to_new_item(name)),
         }
 
         let shared = supplier.as_ref().filter(|(origin, _)| *origin != Origin::OwnStore);
-        self.add_to_plan(&put.name, shared.map(|(_, found)| (found.id, &found.record)), action)
+        self.add_to_plan(name, shared.map(|(_, found)| (found.id, &found.record)), action)
     }
 
     /// Finds the secret from which the store's app gets a variable.
@@ -185,14 +193,30 @@ impl<'a> Resolver<'a, '_> {
 
     /// Whether a secret of another store has all that the put asks for on some edge, and the caller may know that.
     fn has_value(&self, found: &BoundSecret, put: &Put) -> bool {
+        let lacks_type = put.is_plain && !self.state.is_plain(found.id)
+            || put.is_json_object && !self.state.is_json_object(found.record.store, found.id);
         let wants_own_secret =
-            put.new.comment.is_some() || put.new.scopes.is_some() || put.is_plain && !self.state.is_plain(found.id);
+            put.new.comment.is_some() || put.new.scopes.is_some() || put.new.version > 1 || lacks_type;
         !wants_own_secret
             && self.comparer.may_read(found.id, &found.record)
             && self.comparer.find_same_version(found.id, &found.record, &put.new.value).is_some()
     }
 
     fn add_update(&mut self, put: &'a Put, id: SecretId, record: SecretRecord) -> Result<(), ApiError> {
+        // A deletion may have addressed it by its id.
+        if self.resolved.deletions.contains(&id) {
+            return Err(reject_repeated_name(&record.name));
+        }
+        if (put.is_json_object || put.field.is_some()) && !self.state.is_json_object(record.store, id) {
+            return Err(from_rejection(Reason::SecretNotJsonObject { secret: record.name }.into()));
+        }
+        if put.field.is_some() {
+            let found = FoundSecret::for_field(self.state, id, record);
+            let update = Update { put, found, may_read: false, rollout: Rollout::None, is_unchanged: false };
+            self.resolved.updates.push(update);
+            return Ok(());
+        }
+
         let may_read = self.comparer.may_read(id, &record);
         let served = self.state.served_version(id, &record)?;
         let is_staged = served != record.current;
@@ -212,7 +236,9 @@ impl<'a> Resolver<'a, '_> {
             (true, true) => Rollout::Repeated,
             (true, false) => Rollout::Replaced,
         };
-        let is_unchanged = may_read && is_served && !edits_metadata && !is_type_wrong;
+        // A put that is left out would escape its check.
+        let is_expected = put.new.expect.is_none_or(|expected| expected == served);
+        let is_unchanged = may_read && is_served && is_expected && !edits_metadata && !is_type_wrong;
         self.resolved.updates.push(Update { put, found, may_read, rollout, is_unchanged });
 
         let Some(record) = planned else { return Ok(()) };
@@ -271,12 +297,14 @@ impl<'a> Resolver<'a, '_> {
     fn warn_of_defaults(&mut self) -> Result<(), ApiError> {
         let mut hidden = BTreeSet::new();
         for put in &self.request.puts {
+            let updated = || self.resolved.updates.first().map(|update| &update.found.name);
+            let Some(own_name) = put.address.name().or_else(updated) else { continue };
             for name in put.defaults_for.iter().take(state::limits::INGREDIENTS_MAX) {
                 let Ok(secret) = SecretName::new(name.as_str()) else { continue };
                 let is_known = self.state.secret_by_name(self.resolved.store.id, &secret)?.is_some()
                     || self.find_supplier(name)?.is_some();
-                if is_known && secret != put.name {
-                    hidden.insert(format!("{name} in {}", put.name));
+                if is_known && secret != *own_name {
+                    hidden.insert(format!("{name} in {own_name}"));
                 }
             }
         }
