@@ -44,4 +44,4 @@ pub use cluster::{
     succession::{FormerNode, write_former_nodes},
 };
 pub use node::options::{ControlObserver, ControlOptions};
-pub use node::{error::ControlError, server::Control, snapshots::find_newer_backup};
+pub use node::{error::ControlError, level_file::describe_low_level, server::Control, snapshots::find_newer_backup};

@@ -6,7 +6,7 @@ pub(crate) mod chain_points;
 pub(crate) mod clock;
 pub(crate) mod error;
 pub(crate) mod housekeeping;
-mod level_file;
+pub(crate) mod level_file;
 pub(crate) mod lookups;
 pub(crate) mod options;
 pub(crate) mod publish;

@@ -16,10 +16,11 @@ pub(crate) mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use state::{
     AppEdit, AuditEntry, AuditField, AuditIdentity, AuditOutcome, AuditValue, Command, CommandBody, CommandKind,
-    Feature, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey, Write,
+    FEATURE_LEVEL_MIN, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey,
+    Write,
     properties::{Replay, Report, Restore},
     record::{BoundTo, NodeRole, RolloutEvent},
 };
@@ -551,13 +552,7 @@ impl Withdrawals {
                 continue;
             };
 
-            if !state.supports(Feature::NodeKeyReplacement)? {
-                self.to_check.insert(
-                    "nodes replaced their keys after the backup: the old keys are valid again until you run \
-                     `cinnabar cluster level raise`"
-                        .to_owned(),
-                );
-            } else if record.public_key != public_key {
+            if record.public_key != public_key {
                 self.commands.push(CommandBody::ReplaceNodeKeys {
                     node,
                     replaces: record.public_key,
@@ -571,7 +566,7 @@ impl Withdrawals {
     }
 
     /// Applies the withdrawals to the restored state, acting as `control_node` or as the operator whose token hash is
-    /// `token`. Returns their audit entries.
+    /// `token`. Raises a state from an older release to the minimum feature level. Returns the audit entries.
     pub(crate) fn apply(
         &mut self,
         state: &mut State,
@@ -588,8 +583,21 @@ impl Withdrawals {
             self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
         let bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
 
+        let level = state.feature_level()?;
+        if level < FEATURE_LEVEL_MIN {
+            self.to_check.insert(format!(
+                "the backup has feature level {level}, and the restore raises it to {FEATURE_LEVEL_MIN}: follow the \
+                 changelog's steps for each level"
+            ));
+        }
+
         let mut entries = Vec::new();
         for body in bodies {
+            // Raise as late as possible, so that a withdrawal meets the rules under which it was made.
+            if body.level() > state.feature_level()? {
+                entries.extend(raise_to_minimum(state, control_node, now)?);
+            }
+
             let principal = if body.kind() == CommandKind::ReplaceNodeKeys {
                 Principal::Node { node: control_node }
             } else {
@@ -609,24 +617,38 @@ impl Withdrawals {
                 Err(rejection) => bail!("cannot reapply {}: {rejection}", body.kind()),
             }
 
-            let origin = Origin { peer: OFFLINE.to_owned(), request: String::new() };
-            let command = Command {
-                level: state.feature_level()?,
-                principal,
-                stamp: now,
-                request: None,
-                origin,
-                modifiers: Vec::new(),
-                body,
-            };
-            let applied = state.apply(LogIndex::new(state.applied_index().get() + 1), &command)?;
-            applied.result.ok().with_context(|| format!("cannot reapply {}", command.body.kind()))?;
-            entries.extend(applied.audit);
+            entries.extend(apply_offline(state, principal, body, now)?);
         }
+        entries.extend(raise_to_minimum(state, control_node, now)?);
 
         self.note_running_rollouts(state)?;
         Ok(entries)
     }
+}
+
+fn raise_to_minimum(state: &mut State, node: NodeId, now: UnixMillis) -> Result<Vec<AuditEntry>> {
+    let mut entries = Vec::new();
+    while let Some(to) = state.feature_level()?.next().filter(|next| *next <= FEATURE_LEVEL_MIN) {
+        entries.extend(apply_offline(state, Principal::Node { node }, CommandBody::RaiseFeatureLevel { to }, now)?);
+    }
+    Ok(entries)
+}
+
+fn apply_offline(
+    state: &mut State,
+    principal: Principal,
+    body: CommandBody,
+    now: UnixMillis,
+) -> Result<Option<AuditEntry>> {
+    let origin = Origin { peer: OFFLINE.to_owned(), request: String::new() };
+    let level = state.feature_level()?;
+    let command = Command { level, principal, stamp: now, request: None, origin, modifiers: Vec::new(), body };
+
+    let applied = state.apply(LogIndex::new(state.applied_index().get() + 1), &command)?;
+    if let Err(rejection) = applied.result {
+        bail!("cannot apply {}: {rejection}", command.body.kind());
+    }
+    Ok(applied.audit)
 }
 
 /// Returns the command that denies the variable names which this entry has denied, if any.

@@ -4,7 +4,7 @@
 use prost::Message;
 
 use crate::{
-    internal::{HeldVersion, HoldersReport, ReportedHolder, ReportedInstance},
+    internal::{HeldVersion, HoldersReport, ReportedInstance},
     v1::{ReaderProblem, SecretHolder},
 };
 
@@ -82,50 +82,6 @@ impl HoldersReport {
             self.has_all_old_versions = false;
         }
     }
-
-    /// Converts the instances to the entries that control nodes read below feature level 11. They must have no `stores`.
-    pub fn flatten(&mut self, entries_max: usize) {
-        let instances = std::mem::take(&mut self.instances);
-        let old = instances.iter().flat_map(|instance| instance.old.iter().map(move |held| (instance, held)));
-        let current = instances.iter().flat_map(|instance| instance.current.iter().map(move |held| (instance, held)));
-        let old_count = old.clone().count();
-
-        let mut entries = old.chain(current).map(|(instance, held)| {
-            let HeldVersion { version, tag, certain, last_seen_ms, .. } = *held;
-            let holder = instance.holder.clone().unwrap_or_default();
-            ReportedHolder {
-                secret_id: held.secret_id.clone(),
-                holder: Some(SecretHolder { version, tag, certain, last_seen_ms, ..holder }),
-            }
-        });
-        self.holders.extend(entries.by_ref().take(entries_max));
-        self.truncated = entries.next().is_some();
-        self.has_all_old_versions = old_count <= entries_max;
-
-        // An instance that holds nothing has no entry that could carry its problem.
-        let is_empty = |instance: &&ReportedInstance| instance.old.is_empty() && instance.current.is_empty();
-        self.instances = instances.iter().filter(is_empty).take(entries_max).cloned().collect();
-    }
-
-    /// Undoes [`Self::flatten`]. An entry does not say whether its version is current, so all count as old.
-    pub fn unflatten(&mut self) {
-        let mut instances = std::collections::BTreeMap::new();
-        let is_holding = |entry: &mut ReportedHolder| entry.holder.as_ref().is_none_or(|it| it.error.is_empty());
-
-        for ReportedHolder { secret_id, holder } in self.holders.extract_if(.., is_holding) {
-            let Some(mut holder) = holder else { continue };
-            let SecretHolder { version, tag, certain, last_seen_ms, .. } = holder;
-            if holder.restart_blocked {
-                holder.set_problem(ReaderProblem::RestartBlocked);
-            }
-
-            let key = (holder.consumer.clone(), holder.instance.clone());
-            let holder = Some(SecretHolder { version: 0, tag: 0, ..holder });
-            let instance = instances.entry(key).or_insert(ReportedInstance { holder, ..Default::default() });
-            instance.old.push(HeldVersion { secret_id, version, tag, certain, last_seen_ms });
-        }
-        self.instances.extend(instances.into_values());
-    }
 }
 
 #[cfg(test)]
@@ -165,18 +121,5 @@ mod tests {
             kept_only_old |= report.truncated && report.has_all_old_versions;
         }
         assert!(kept_only_old);
-    }
-
-    #[test]
-    fn flat_report_says_what_it_lacks() {
-        for (entries_max, truncated, has_all_old_versions) in [(22, false, true), (2, true, true), (1, true, false)] {
-            let mut report = make_report();
-            report.flatten(entries_max);
-            report.unflatten();
-
-            assert_eq!((report.truncated, report.has_all_old_versions), (truncated, has_all_old_versions));
-            assert_eq!(count_old(&report), entries_max);
-            assert!(report.instances.iter().any(ReportedInstance::is_failing));
-        }
     }
 }

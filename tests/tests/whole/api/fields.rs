@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use serde_json::{Map, Value, json};
 use tests::{
-    process::{Fleet, FleetOptions, Role, Run},
+    process::{Fleet, Role, Run},
     support::api::{TestCluster, text},
 };
 use wire::{ErrorKind, v1};
@@ -200,21 +200,5 @@ async fn exposed_secret_stays_exposed_until_it_is_written_whole() {
         let listed = run(&fleet, 0, "", "node exposure edge-1").await.stdout;
         let row = listed.lines().find(|row| row.contains("default/DB")).unwrap();
         assert!(row.split_whitespace().any(|cell| cell == expected), "{listed}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn fields_need_feature_level_10() {
-    let fleet = Fleet::bootstrapped(FleetOptions::default(), &[("CINNABAR_LEVEL_MAX", "9")]).await;
-    fleet.operator().create_defaults().await;
-    run(&fleet, 0, "{}", "secret create default/DB").await;
-
-    for line in [
-        "secret create default/NEW --json-object",
-        "secret edit default/DB --json-object",
-        "secret set default/DB --field a",
-    ] {
-        let rejected = fleet.cli.pipe(b"{}", &line.split(' ').collect::<Vec<_>>()).await;
-        assert!(rejected.code != 0 && rejected.stderr.contains("level 10"), "{line}: {rejected:?}");
     }
 }

@@ -1,11 +1,8 @@
 //! `secret import --update`, as an edge sees it.
 
-use std::{fs, path::Path};
+use std::fs;
 
-use tests::{
-    process::{Cli, Server, until},
-    support::dev::Dev,
-};
+use tests::{process::Cli, support::dev::Dev};
 
 const CERT: &str = "-----BEGIN CERTIFICATE-----\nY2VydA==\n-----END CERTIFICATE-----\n";
 const KEY: &str = "-----BEGIN PRIVATE KEY-----\na2V5\n-----END PRIVATE KEY-----\n";
@@ -65,31 +62,6 @@ async fn import_updates_certificate_and_key_atomically() {
     let plan = cli.pipe(many.as_bytes(), &["--quiet", "secret", "import", "default", "-", "--dry-run"]).await;
     assert!(plan.code == 0 && plan.stderr.contains("this import is split into 2 changes"), "{}", plan.stderr);
     dev.stop().await;
-}
-
-#[tokio::test]
-async fn import_is_not_atomic_below_feature_level_8() {
-    let dir = tempfile::tempdir().unwrap();
-    let [data, context, log] =
-        ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());
-    let environment = [("CINNABAR_CONFIG", context.as_str()), ("CINNABAR_LEVEL_MAX", "7")];
-    let server =
-        Server::start("dev", &["dev", "--serve", "--edges", "1", "--data", &data], &environment, Path::new(&log), None);
-
-    until(
-        "`dev --serve` to be ready",
-        async || if server.log().contains("Your turn") { Ok(()) } else { Err(server.log()) },
-    )
-    .await;
-    let cli = Cli::new(dir.path(), Path::new(&context));
-    cli.ok(&["consumer", "bind", "worker/web", "--store", "default"]).await;
-
-    let run = cli
-        .pipe(b"GREETING=hello\nFRESH=new\n", &["--quiet", "secret", "import", "default", "-", "--update", "--wait"])
-        .await;
-    assert!(run.code == 0 && run.stderr.contains("the values are updated one by one"), "{run:?}");
-    assert_eq!([read_value(&cli, "GREETING").await, read_value(&cli, "FRESH").await], ["hello", "new"]);
-    assert_eq!(count_entries(&cli, "set-values").await, 0, "an older node would stop at this command");
 }
 
 #[tokio::test]

@@ -212,7 +212,7 @@ pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Fail
     let (ConfigCommand::Check { role, .. } | ConfigCommand::Show { role, .. }) = &command;
     let output = Output::new(global);
     match role.as_str() {
-        "control" => inspect_config(output, &command, "a control node", Preflight::check_control),
+        "control" => inspect_config(output, &command, "a control node", check_control_files),
         "workers" => inspect_config(output, &command, "`cinnabar worker run`", check_workers_files),
         "gateway" => inspect_config(output, &command, "`cinnabar server gateway`", check_gateway_files),
         _ => inspect_config(output, &command, "an edge node", Preflight::check_edge),
@@ -230,6 +230,11 @@ fn inspect_config<C: Checks>(
         check(&mut files, config);
         FileFindings { notes: files.notes, problems: files.problems }
     })
+}
+
+fn check_control_files(files: &mut Preflight, config: &ControlConfig) {
+    files.check_control(config);
+    files.notes.extend(control::describe_low_level(&config.node.data_dir));
 }
 
 fn check_workers_files(files: &mut Preflight, config: &WorkersConfig) {

@@ -3,13 +3,11 @@
 use client::{Client, ClientError};
 use hyper::Method;
 use serde_json::json;
-use types::FeatureLevel;
 use wire::{ErrorKind, v1};
 
 use crate::{
     harness::{ACCOUNT, Cluster, Fixture, create, delete, item, rejected, secret, set, show, with_store},
     http::Rest,
-    store_writes::write,
 };
 
 async fn read_etag(client: &Client) -> String {
@@ -87,37 +85,18 @@ async fn retry_does_not_get_the_etag_of_a_later_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promoting_a_named_version_never_promotes_another() {
-    for level in [10, 11] {
-        let cluster = Cluster::at_level(1, FeatureLevel::new(level)).await;
-        let node = cluster.start(1).await;
-        let client = node.operator();
-        with_store(&client).await;
-        client.create_secrets(create(vec![item("K", "1")])).await.unwrap();
-        for value in ["2", "3"] {
-            client
-                .set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set("K", value) })
-                .await
-                .unwrap();
-        }
-
-        rejected(client.move_pointer(move_pointer(v1::PointerMove::Promote, 2)).await, ErrorKind::Precondition);
-        let promoted = client.move_pointer(move_pointer(v1::PointerMove::Promote, 3)).await.unwrap().secret.unwrap();
-        assert_eq!((promoted.current_version, promoted.candidate_version), (3, 0));
-        node.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etags_are_neither_issued_nor_accepted_below_level_11() {
-    let cluster = Cluster::at_level(1, FeatureLevel::new(10)).await;
+    let cluster = Cluster::new(1).await;
     let node = cluster.start(1).await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("K", "1")])).await.unwrap();
+    for value in ["2", "3"] {
+        client.set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set("K", value) }).await.unwrap();
+    }
 
-    assert_eq!(read_etag(&client).await, "");
-    rejected(client.set_value(v1::SetValueRequest { etag: "0".repeat(32), ..set("K", "2") }).await, ErrorKind::Level);
-    rejected(client.write_secrets(write(&[("K", "2")], &[])).await, ErrorKind::Level);
+    rejected(client.move_pointer(move_pointer(v1::PointerMove::Promote, 2)).await, ErrorKind::Precondition);
+    let promoted = client.move_pointer(move_pointer(v1::PointerMove::Promote, 3)).await.unwrap().secret.unwrap();
+    assert_eq!((promoted.current_version, promoted.candidate_version), (3, 0));
     node.stop().await;
 }
 

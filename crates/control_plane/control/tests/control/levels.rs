@@ -1,15 +1,14 @@
 //! Feature levels. A cluster starts at the highest level that its first node supports. A node capped at a lower level
-//! acts like an older build. The level can be raised once all nodes support the next one. The features of each level
-//! are tested with the rest of their area.
+//! acts like an older build.
 
 use client::Client;
 use control::{Control, ControlOptions};
 use runtime::config::ControlConfig;
-use state::FEATURE_LEVEL_MAX;
+use state::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
 use types::FeatureLevel;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Fixture, create, item, metrics, rejected, store, with_store};
+use crate::harness::{ACCOUNT, Cluster, Fixture, metrics, rejected, until, with_store};
 
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
 const OLDER: u32 = NEWEST - 1;
@@ -95,32 +94,40 @@ async fn concurrent_quota_changes_are_all_kept() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejection_reason_is_audited_since_feature_level_8() {
-    for (level, stored) in [(7, ""), (8, "store_not_empty")] {
-        let fixture = Fixture::new();
-        let options = ControlOptions {
-            level_max: Some(FeatureLevel::new(level)),
-            ..ControlOptions::new(fixture.config(), metrics())
-        };
-        let node = fixture.node(Control::start(options).await.unwrap());
-        let client = node.operator();
-        let name = with_store(&client).await.name;
-        client.create_secrets(create(vec![item("DB", "value")])).await.unwrap();
+async fn list_too_old(client: &Client) -> Vec<String> {
+    let findings = client.diagnose(v1::DiagnoseRequest {}).await.unwrap().findings;
+    let too_old = findings.into_iter().filter(|finding| finding.kind() == v1::FindingKind::NodeTooOld);
+    too_old.flat_map(|finding| finding.cases).map(|case| case.node).collect()
+}
 
-        let request = v1::DeleteStoreRequest { store: store(&name), request_id: "1".repeat(32), ..Default::default() };
-        for attempt in ["first", "remembered"] {
-            let error = client.delete_store(request.clone()).await.unwrap_err().error;
-            assert_eq!(
-                (error.reason.as_str(), error.argument("store")),
-                ("store_not_empty", Some(name.as_str())),
-                "{level}, {attempt}"
-            );
-        }
-
-        let entries = client.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
-        let entry = entries.iter().find(|entry| entry.action == "delete-store").unwrap();
-        assert!(entry.reason == stored && entry.message.contains(&name), "{entry:?}");
+#[tokio::test(flavor = "multi_thread")]
+async fn older_cluster_raises_itself_once_its_outdated_voter_is_removed() {
+    let cluster = Cluster::at_level(3, FeatureLevel::new(4)).await;
+    for node in cluster.start_three_voters().await {
         node.stop().await;
     }
+
+    cluster.install_level(FEATURE_LEVEL_MAX);
+    let _upgraded = [cluster.start(1).await, cluster.start(2).await];
+    let client = cluster.client(&[1, 2]);
+    until("only the stopped voter to be too old", async || {
+        (list_too_old(&client).await == ["control-3"]).then_some(())
+    })
+    .await;
+
+    let create = v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() };
+    let message = rejected(client.create_account(create.clone()).await, ErrorKind::Level);
+    assert!(message.contains("control-3 (level 4)"), "{message}");
+    assert_eq!(levels(&client).await.in_force, 4);
+
+    client.cluster_remove(v1::ClusterRemoveRequest { node: "control-3".into(), force: false }).await.unwrap();
+    client.create_account(create).await.unwrap();
+    assert_eq!(
+        levels(&client).await.in_force,
+        FEATURE_LEVEL_MIN.get(),
+        "a rollback to the last release stays possible"
+    );
+    assert_eq!(list_too_old(&client).await, [""; 0]);
+
+    assert_eq!(client.raise_level(raise(None)).await.unwrap().in_force, NEWEST);
 }

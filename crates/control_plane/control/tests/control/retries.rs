@@ -7,7 +7,6 @@ use futures::future::LocalBoxFuture;
 use hyper::Method;
 use serde_json::json;
 use state::{CommandBody, FEATURE_LEVEL_MAX, NewNode};
-use types::FeatureLevel;
 use wire::v1;
 
 use crate::{
@@ -334,30 +333,6 @@ async fn retry_of_every_write_matches_first_response() {
         METHODS.iter().filter(|(retry, _)| *retry != "repeatable").map(|(_, method)| *method).collect();
     let tested = sent.iter().map(|sent| sent.method).chain(UNCOMPARED).collect();
     assert_eq!(&changes - &tested, BTreeSet::new(), "add these changes to the test");
-}
-
-/// Feature level 8 does not store a write's outcome. The response to a retry must still leave out versions and secrets
-/// that were created after the first attempt.
-#[tokio::test(flavor = "multi_thread")]
-async fn retry_ignores_intervening_writes_at_feature_level_8() {
-    let cluster = Cluster::at_level(1, FeatureLevel::new(8)).await;
-    let _node = cluster.start(1).await;
-    let client = cluster.client(&[1]);
-    with_store(&client).await;
-
-    let first = v1::CreateSecretsRequest { request_id: "1".repeat(32), ..create(vec![item("A", "mine")]) };
-    let same = v1::SetValueRequest { request_id: "2".repeat(32), ..set("A", "mine") };
-    for _ in 0..2 {
-        assert_eq!(client.create_secrets(first.clone()).await.unwrap().secrets[0].current_version, 1);
-        assert_eq!(client.set_value(same.clone()).await.unwrap().version, 1);
-        // Let the clock advance, because feature level 8 tells writes apart only by their millisecond timestamps.
-        crate::harness::pause().await;
-        client.set_value(set("A", "theirs")).await.unwrap();
-    }
-
-    client.delete_secrets(delete(&["A"], false)).await.unwrap();
-    client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
-    assert_eq!(client.set_value(same).await.unwrap().secret, None);
 }
 
 #[tokio::test]

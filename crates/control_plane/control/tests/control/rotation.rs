@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use client::Client;
 use state::{CommandBody, SealedInput, Stage};
-use types::{FeatureLevel, KeyDomain, SealedValue, ValueId};
-use wire::{
-    ErrorKind,
-    v1::{self, EpochState},
-};
+use types::{KeyDomain, SealedValue, ValueId};
+use wire::v1::{self, EpochState};
 
-use crate::harness::{Cluster, Fixture, create, delete, item, rejected, secret, set, until, with_store};
+use crate::harness::{Cluster, Fixture, create, delete, item, secret, set, until, with_store};
 
 async fn read_status(client: &Client) -> v1::KeyStatusReply {
     client.key_status(v1::KeyStatusRequest::default()).await.unwrap()
@@ -185,18 +182,5 @@ async fn kek_is_rotated_on_schedule() {
     client.destroy_secret(destroy).await.unwrap();
     advance_time(1, 3);
     until_epochs(&[(2, EpochState::Active, 1)]).await;
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn command_above_feature_level_is_rejected_before_proposal() {
-    let cluster = Cluster::at_level(1, FeatureLevel::new(7)).await;
-    let node = cluster.start(1).await;
-    node.ready().await;
-
-    let message = rejected(node.operator().rotate_kek(v1::RotateKekRequest::default()).await, ErrorKind::Level);
-    assert!(message.contains("requires feature level 8"), "{message}");
-    rejected(node.operator().reseal(v1::ResealRequest::default()).await, ErrorKind::Level);
-    with_store(&node.operator()).await;
     node.stop().await;
 }

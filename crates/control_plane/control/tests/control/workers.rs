@@ -1,10 +1,8 @@
 //! Worker deploys over REST: concurrent, retried, rejected, and below feature level 8. Also the script files on control
 //! nodes. `tests/tests/clients` deploys with the real wrangler.
 
-use control::{Control, ControlOptions};
 use hyper::Method;
 use serde_json::{Value, json};
-use types::FeatureLevel;
 use wire::{
     ErrorKind,
     internal::{RunnerReport, RunnerVersion, runners_client::RunnersClient},
@@ -12,7 +10,7 @@ use wire::{
 };
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Fixture, item, metrics, rejected, store, until, with_store},
+    harness::{ACCOUNT, Cluster, Fixture, item, rejected, store, until, with_store},
     http::{HttpResponse, Rest},
 };
 
@@ -226,106 +224,61 @@ async fn rejected_worker_requests_return_wrangler_error_codes() {
     node.stop().await;
 }
 
-#[tokio::test]
-async fn worker_secrets_survive_upgrade_from_feature_level_7() {
-    let fixture = Fixture::new();
-    let options =
-        ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(fixture.config(), metrics()) };
-    let node = fixture.node(Control::start(options).await.unwrap());
-    node.ready().await;
-    let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
-    let rest = Rest::operator(&fixture, &node);
-    let worker = format!("{account}/workers/scripts/web");
-    let count_secrets = async |rest: &Rest| {
-        rest.get(&format!("{account}/secrets_store/quota")).await.result()["secrets"]["usage"].clone()
-    };
-
-    for script in ["one", "two", "one"] {
-        upload(&rest, &worker, json!({}), script).await.result();
-    }
-    put_secret(&rest, &worker, "$KEY", "v").await.result();
-    upload(&rest, &worker, json!({}), "three").await.result();
-    assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 1.into()));
-
-    let subdomain = format!("{worker}/subdomain");
-    let off = json!({"enabled": false});
-    assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], true, "the response shows the actual setting");
-    node.stop().await;
-
-    let node = fixture.start().await;
-    let rest = Rest::operator(&fixture, &node);
-    node.operator().raise_level(v1::RaiseLevelRequest::default()).await.unwrap();
-    upload(&rest, &worker, json!({}), "four").await.result();
-    assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 0.into()));
-    assert_eq!(rest.get(&subdomain).await.result()["enabled"], true);
-    assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], false);
-
-    rest.delete(&worker).await.result();
-    assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result(), &json!([]));
-    node.stop().await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn direct_write_to_per_worker_secret_is_rejected() {
-    for level in [FeatureLevel::new(8), state::FEATURE_LEVEL_MAX] {
-        let cluster = Cluster::at_level(1, level).await;
-        let node = cluster.start(1).await;
-        let client = node.operator();
-        let rest = Rest::operator(cluster.fixture(1), &node);
-        let worker = format!("/accounts/{}/workers/scripts/web", with_store(&client).await.account_id);
-        upload(&rest, &worker, json!({}), "code").await.result();
-        put_secret(&rest, &worker, "KEY", "first").await.result();
-        put_secret(&rest, &worker, "KEY", "second").await.result();
+    let cluster = Cluster::new(1).await;
+    let node = cluster.start(1).await;
+    let client = node.operator();
+    let rest = Rest::operator(cluster.fixture(1), &node);
+    let worker = format!("/accounts/{}/workers/scripts/web", with_store(&client).await.account_id);
+    upload(&rest, &worker, json!({}), "code").await.result();
+    put_secret(&rest, &worker, "KEY", "first").await.result();
+    put_secret(&rest, &worker, "KEY", "second").await.result();
 
-        let own = "web--KEY";
-        let store = || store("worker-secrets");
-        let secret = |name: &str| {
-            Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: name.into() })
-        };
-        let set = |name| v1::SetValueRequest { secret: secret(name), value: b"new".into(), ..Default::default() };
-        let create =
-            |name| v1::CreateSecretsRequest { store: store(), secrets: vec![item(name, "v")], ..Default::default() };
-        let plan = || Some(v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 1000, ..Default::default() });
-        client.create_secrets(create("ordinary")).await.unwrap();
-        client.set_value(set("ordinary")).await.unwrap();
+    let own = "web--KEY";
+    let store = || store("worker-secrets");
+    let secret = |name: &str| {
+        Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: name.into() })
+    };
+    let set = |name| v1::SetValueRequest { secret: secret(name), value: b"new".into(), ..Default::default() };
+    let create =
+        |name| v1::CreateSecretsRequest { store: store(), secrets: vec![item(name, "v")], ..Default::default() };
+    let plan = || Some(v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 1000, ..Default::default() });
+    client.create_secrets(create("ordinary")).await.unwrap();
+    client.set_value(set("ordinary")).await.unwrap();
 
-        let values = vec![v1::NewValue { secret: own.into(), value: b"new".into(), ..Default::default() }];
-        let revert = v1::MovePointerRequest {
-            secret: secret(own),
-            r#move: v1::PointerMove::Revert.into(),
-            ..Default::default()
-        };
-        let mut errors = vec![
-            client.set_value(set(own)).await.unwrap_err(),
-            client.set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set(own) }).await.unwrap_err(),
-            client
-                .set_value(v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(), ..set(own) })
-                .await
-                .unwrap_err(),
-            client.set_values(v1::SetValuesRequest { store: store(), values, ..Default::default() }).await.unwrap_err(),
-            client.move_pointer(revert).await.unwrap_err(),
-        ];
+    let values = vec![v1::NewValue { secret: own.into(), value: b"new".into(), ..Default::default() }];
+    let revert =
+        v1::MovePointerRequest { secret: secret(own), r#move: v1::PointerMove::Revert.into(), ..Default::default() };
+    let mut errors = vec![
+        client.set_value(set(own)).await.unwrap_err(),
+        client.set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set(own) }).await.unwrap_err(),
+        client
+            .set_value(v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(), ..set(own) })
+            .await
+            .unwrap_err(),
+        client.set_values(v1::SetValuesRequest { store: store(), values, ..Default::default() }).await.unwrap_err(),
+        client.move_pointer(revert).await.unwrap_err(),
+    ];
 
-        let delete =
-            v1::DeleteSecretsRequest { store: store(), secrets: vec![own.into()], force: true, ..Default::default() };
-        client.delete_secrets(delete).await.unwrap();
-        errors.push(client.create_secrets(create(own)).await.unwrap_err());
-        let copy = v1::DuplicateSecretRequest { source: secret("ordinary"), name: own.into(), ..Default::default() };
-        errors.push(client.duplicate_secret(copy).await.unwrap_err());
+    let delete =
+        v1::DeleteSecretsRequest { store: store(), secrets: vec![own.into()], force: true, ..Default::default() };
+    client.delete_secrets(delete).await.unwrap();
+    errors.push(client.create_secrets(create(own)).await.unwrap_err());
+    let copy = v1::DuplicateSecretRequest { source: secret("ordinary"), name: own.into(), ..Default::default() };
+    errors.push(client.duplicate_secret(copy).await.unwrap_err());
 
-        for client::ClientError { error, .. } in errors {
-            assert_eq!(
-                (&*error.reason, error.argument("worker"), error.argument("binding")),
-                ("own_secret_pinned", Some("web"), Some("KEY"))
-            );
-        }
-
-        let staged = client
-            .set_default_plan(v1::SetDefaultPlanRequest { store: store(), plan: plan(), ..Default::default() })
-            .await;
-        assert_eq!(staged.unwrap_err().error.reason, "own_secrets_not_staged");
-        put_secret(&rest, &worker, "KEY", "third").await.result();
+    for client::ClientError { error, .. } in errors {
+        assert_eq!(
+            (&*error.reason, error.argument("worker"), error.argument("binding")),
+            ("own_secret_pinned", Some("web"), Some("KEY"))
+        );
     }
+
+    let staged =
+        client.set_default_plan(v1::SetDefaultPlanRequest { store: store(), plan: plan(), ..Default::default() }).await;
+    assert_eq!(staged.unwrap_err().error.reason, "own_secrets_not_staged");
+    put_secret(&rest, &worker, "KEY", "third").await.result();
 }
 
 /// A value is exposed if a revoked node could decrypt it. It is in use as long as a Worker version uses it.

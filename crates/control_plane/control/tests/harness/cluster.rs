@@ -39,7 +39,7 @@ pub(crate) struct Cluster {
     snapshot_entries: AtomicU64,
     /// Whether each node's configuration lists the addresses of the others (`[voters] moved`).
     configures_peer_addresses: AtomicBool,
-    level_max: FeatureLevel,
+    level_max: Mutex<FeatureLevel>,
 }
 
 struct Member {
@@ -126,7 +126,7 @@ impl Cluster {
             members: fixtures.into_iter().zip(addresses).map(member).collect(),
             snapshot_entries: AtomicU64::new(100_000),
             configures_peer_addresses: AtomicBool::new(false),
-            level_max,
+            level_max: Mutex::new(level_max),
         };
 
         let first = cluster.start(1).await;
@@ -273,6 +273,11 @@ impl Cluster {
         config
     }
 
+    /// Sets the highest feature level of the nodes that start from now on.
+    pub(crate) fn install_level(&self, level_max: FeatureLevel) {
+        *self.level_max.lock().unwrap() = level_max;
+    }
+
     /// Starts a node, and returns when its port is open.
     pub(crate) async fn start(&self, node: u64) -> Node<'_> {
         let threads = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -280,7 +285,7 @@ impl Cluster {
         let clock = Arc::new(SharedClock(member.clock.clone()));
         let observer: Option<Arc<dyn control::ControlObserver>> = Some(member.apply_gate.clone());
         let options = ControlOptions {
-            level_max: Some(self.level_max),
+            level_max: Some(*self.level_max.lock().unwrap()),
             clock,
             observer,
             ..ControlOptions::new(self.config(node), metrics())

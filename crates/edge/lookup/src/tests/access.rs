@@ -28,12 +28,20 @@ fn rotate(fixture: &mut Fixture) {
 }
 
 fn list_holders(fixture: &Fixture) -> Vec<String> {
-    let mut report = fixture.serving.report_holders().unwrap();
-    report.flatten(usize::MAX);
-    let holders = report.holders.into_iter().filter_map(|entry| entry.holder);
-    holders
-        .map(|it| format!("v{}{} {}", it.version, if it.certain { "" } else { "?" }, it.instance).trim().to_owned())
-        .collect()
+    let report = fixture.serving.report_holders().unwrap();
+    let describe = |version: u64, certain: bool, instance: &str| {
+        format!("v{version}{} {instance}", if certain { "" } else { "?" }).trim().to_owned()
+    };
+
+    let denials = report.holders.iter().filter_map(|entry| entry.holder.as_ref());
+    let mut lines: Vec<_> = denials.map(|it| describe(it.version, it.certain, &it.instance)).collect();
+    let old = report.instances.iter().map(|instance| (instance, &instance.old));
+    let current = report.instances.iter().map(|instance| (instance, &instance.current));
+    for (instance, versions) in old.chain(current) {
+        let name = &instance.holder.as_ref().unwrap().instance;
+        lines.extend(versions.iter().map(|held| describe(held.version, held.certain, name)));
+    }
+    lines
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! What different credentials can plan and apply.
 
-use tests::process::FleetOptions;
 use wire::v1::{self, access_step::Request};
 
 use super::{Fixture, apply_as, assert_has, file};
@@ -110,16 +109,4 @@ async fn preview_does_not_reveal_what_the_caller_cannot_list() {
         assert!(previews[0].error.is_some());
         assert_eq!(previews[0], previews[1]);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn cluster_below_level_10_rejects_apply_and_the_reviewer_role() {
-    let mut fleet = tests::process::Fleet::bootstrapped(FleetOptions::default(), &[("CINNABAR_LEVEL_MAX", "9")]).await;
-    fleet.add_all(&[], &[]).await;
-    fleet.cli.ok(&["account", "create", "acme"]).await;
-
-    let run = fleet.cli.pipe(file("[stores.shop]").as_bytes(), &["apply", "-f", "-"]).await;
-    assert!(run.code != 0 && run.stderr.contains("level 10"), "{run:?}");
-    let run = fleet.cli.try_run(&["role", "grant", "ci", "reviewer"]).await;
-    assert!(run.code != 0 && run.stderr.contains("level 10"), "{run:?}");
 }

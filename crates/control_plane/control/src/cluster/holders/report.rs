@@ -2,7 +2,7 @@
 
 use types::{AccountId, ConsumerRef, Position, SecretId, StoreId, UnixMillis};
 use wire::{
-    internal::{HeldStore, HeldVersion, HoldersReport, ReportedInstance},
+    internal::{HeldStore, HeldVersion, HoldersReport, ReportedHolder, ReportedInstance},
     parse::{self, FieldError},
     v1,
 };
@@ -72,7 +72,13 @@ impl WholeStore {
 impl NodeHolders {
     /// Keeps about `bytes_max` of the report.
     pub(crate) fn parse(mut report: HoldersReport, bytes_max: usize) -> Result<Self, FieldError> {
-        report.unflatten();
+        // An edge whose replica is below the minimum feature level may list holders among its denials.
+        let is_denial = |entry: &ReportedHolder| entry.holder.as_ref().is_some_and(|holder| !holder.error.is_empty());
+        if !report.holders.iter().all(is_denial) {
+            report.holders.retain(is_denial);
+            report.truncated = true;
+            report.has_all_old_versions = false;
+        }
         report.cut_to(bytes_max);
 
         let mut denials = Vec::new();

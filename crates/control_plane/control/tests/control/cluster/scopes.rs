@@ -1,7 +1,5 @@
 //! Scopes that are added and removed at the same time, at different nodes.
 
-use state::{FEATURE_LEVEL_MAX, Feature};
-use types::FeatureLevel;
 use wire::{
     ErrorKind,
     v1::{self, secret_edit::Edit},
@@ -12,16 +10,7 @@ use crate::harness::{Cluster, change, rejected, scope_list, show, with_store};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_scope_edits_are_all_kept() {
-    check_concurrent_edits(FEATURE_LEVEL_MAX).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn concurrent_scope_edits_are_all_kept_at_older_feature_level() {
-    check_concurrent_edits(FeatureLevel::new(Feature::SecretEditLists.level().get() - 1)).await;
-}
-
-async fn check_concurrent_edits(level: FeatureLevel) {
-    let cluster = Cluster::at_level(3, level).await;
+    let cluster = Cluster::new(3).await;
     let _nodes = cluster.start_three_voters().await;
     let [one, two, three] = [1, 2, 3].map(|node| cluster.client(&[node]));
     with_store(&one).await;

@@ -187,6 +187,14 @@ fn each_injected_problem_produces_the_expected_findings() {
             "keeper_fails:n3",
         ),
         (|survey| survey.nodes[3].machine.version = "0.9.1".into(), "versions_differ:n3"),
+        (
+            |survey| {
+                survey.nodes[3].contact = Contact::Silent(Some(HOUR));
+                survey.nodes.iter_mut().take(3).for_each(|node| node.level = FeatureLevel::new(12));
+                survey.level = FeatureLevel::new(12);
+            },
+            "node_too_old:n3",
+        ),
         (|survey| survey.nodes.iter_mut().for_each(|node| node.level = FeatureLevel::new(99)), "level_not_raised:"),
         (
             |survey| {
