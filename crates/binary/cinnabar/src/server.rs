@@ -4,6 +4,7 @@ mod dev;
 mod gateway;
 mod nodes;
 mod self_test;
+mod setup;
 mod workers;
 
 use cli_core::{
@@ -32,8 +33,8 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<(), Failure> {
 async fn dispatch_command(global: &Global, command: Command, passed: PassedSockets) -> Result<(), Failure> {
     match command {
         Command::Dev(arguments) => dev::run(global, arguments).await,
-        Command::Init(arguments) => setup::init(global, &arguments).await,
-        Command::Join(arguments) => setup::join(global, &arguments).await,
+        Command::Init(arguments) => Box::pin(setup::init(global, &arguments)).await,
+        Command::Join(arguments) => Box::pin(setup::join(global, &arguments)).await,
         Command::Server(command) => dispatch_server_command(global, command, passed).await,
         Command::RejectClients => {
             lookup_server::turn_away_waiting(&passed).await;

@@ -15,14 +15,5 @@ mod keepers;
 mod machine;
 mod settings;
 
-use cli_core::{Failure, Global, InitArgs, JoinArgs};
-use futures::future::LocalBoxFuture;
-
-// The futures are boxed so that they are compiled in this crate only.
-pub fn init<'a>(global: &'a Global, arguments: &'a InitArgs) -> LocalBoxFuture<'a, Result<(), Failure>> {
-    Box::pin(init::run(global, arguments))
-}
-
-pub fn join<'a>(global: &'a Global, arguments: &'a JoinArgs) -> LocalBoxFuture<'a, Result<(), Failure>> {
-    Box::pin(join::run(global, arguments))
-}
+pub(super) use init::run as init;
+pub(super) use join::run as join;

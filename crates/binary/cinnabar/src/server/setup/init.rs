@@ -21,7 +21,7 @@ use seams::Disk;
 use types::AccountName;
 use wire::{ErrorKind, v1};
 
-use crate::{
+use super::{
     config_file::{ConfigFile, print_dry_run},
     keepers,
     machine::Machine,

@@ -15,7 +15,7 @@ use seams::Clock;
 use toml::{Table, Value};
 use types::NodeName;
 
-use crate::{config_file::Draft, keepers, machine::Machine};
+use super::{config_file::Draft, keepers, machine::Machine};
 
 const CONTROL_PORT: u16 = 7400;
 

@@ -16,7 +16,7 @@ use startup::joining;
 use state::record::SignerSetRecord;
 use wire::internal::DescribeJoinReply;
 
-use crate::{
+use super::{
     config_file::{ConfigFile, print_dry_run},
     keepers,
     machine::Machine,

@@ -15,7 +15,7 @@ use runtime::{OsEntropy, config::KeeperConfig};
 use seams::Entropy;
 use toml::{Table, Value};
 
-use crate::machine::{Machine, write_public};
+use super::machine::{Machine, write_public};
 
 /// Each kind with its required keys. Keys in upper case are passed on as environment variables.
 const KINDS: [(&str, &[&str]); 7] = [
@@ -29,9 +29,9 @@ const KINDS: [(&str, &[&str]); 7] = [
 ];
 /// The keeper scripts by name. They are embedded so that `--dir` works without the installed package.
 const SCRIPTS: [(&str, &str); 3] = [
-    ("tpm", include_str!("../../../../deploy/keepers/tpm")),
-    ("transit", include_str!("../../../../deploy/keepers/transit")),
-    ("aws-kms", include_str!("../../../../deploy/keepers/aws-kms")),
+    ("tpm", include_str!("../../../../../../deploy/keepers/tpm")),
+    ("transit", include_str!("../../../../../../deploy/keepers/transit")),
+    ("aws-kms", include_str!("../../../../../../deploy/keepers/aws-kms")),
 ];
 /// The shell command that creates a random key as a TPM-encrypted systemd credential. `deploy/keepers/credential.conf`
 /// explains the choice of PCR.
@@ -164,12 +164,12 @@ pub(crate) fn grant_access(machine: &Machine<'_>, role: &str, keepers: &[KeeperC
         let token =
             if runs_script(machine, keeper, "transit") { keeper.command.last().map(PathBuf::from) } else { None };
         if runs_script(machine, keeper, "tpm") {
-            install_drop_in("tpm.conf", include_str!("../../../../deploy/keepers/tpm.conf"))?;
+            install_drop_in("tpm.conf", include_str!("../../../../../../deploy/keepers/tpm.conf"))?;
             // Reapply the udev rules, because a TPM that was present before they were installed still belongs to root.
             run_tool("udevadm", &["trigger", "--settle", "--subsystem-match=tpmrm"])?;
             run_tool("gpasswd", &["--add", SERVICE_USER, "tss"])?;
         } else if keeper.name == "systemd" {
-            install_drop_in("credential.conf", include_str!("../../../../deploy/keepers/credential.conf"))?;
+            install_drop_in("credential.conf", include_str!("../../../../../../deploy/keepers/credential.conf"))?;
         } else if let Some(file) = keeper.pin_file.as_ref().or(keeper.path.as_ref()).or(token.as_ref())
             && file.metadata().is_ok_and(|found| found.uid() == 0)
             && rustix::fs::access(file, rustix::fs::Access::WRITE_OK).is_ok()
