@@ -32,6 +32,7 @@ mod roles;
 mod rollouts;
 mod rotators;
 mod secret_rows;
+mod secret_writes;
 mod secrets;
 mod secrets_store;
 mod snapshots;

@@ -103,9 +103,6 @@ fn choose_advice(error: &ClientError) -> &'static str {
             "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. List accounts with \
              `cinnabar account list`, or create one with `cinnabar account create NAME`."
         }
-        ErrorKind::AlreadyExists if error.call == "secrets.create" => {
-            "To update an existing secret, use `cinnabar secret set`."
-        }
         // Add no advice: the message says why the identity was rejected, and the context's token was not used.
         ErrorKind::Unauthenticated | ErrorKind::Precondition if error.call == "logins.create" => "",
         ErrorKind::Precondition
@@ -143,7 +140,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
     }
 }
 
-/// Returns the server's message, replacing a protocol field path such as `secrets[0].name` with the argument that the
+/// Returns the server's message, replacing a protocol field path such as `put[0].name` with the argument that the
 /// user typed.
 fn describe_error(error: &PublicError) -> String {
     match (error.reason.as_str(), error.argument("field").and_then(name_argument), error.argument("problem")) {
@@ -178,7 +175,7 @@ fn name_argument(path: &str) -> Option<&'static str> {
         ["grants", "store"] => "the store in --grant",
         ["reach", "account"] => "the account in --reach",
         ["reach", "store"] => "the store in --reach",
-        ["secrets", "name"] | [.., "secret"] => "the secret's name",
+        ["put" | "delete" | "secrets", "name"] | [.., "secret"] => "the secret's name",
         ["member", "name"] => "the member's name",
         [.., "binding"] => "the binding's name",
         [.., "name"] => "the name",
@@ -254,9 +251,9 @@ mod tests {
         let rejection =
             parse::new_secret(v1::NewSecret { name: "no.dots".into(), value: "v".into(), ..Default::default() })
                 .unwrap_err();
-        let error = rejection.under("secrets[0]").into();
+        let error = rejection.under("put[0]").into();
         let failure = Failure::from(ClientError {
-            call: "secrets.create",
+            call: "secrets.write",
             server: "node:1".into(),
             error,
             attempts: 1,

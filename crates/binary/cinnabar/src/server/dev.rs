@@ -206,8 +206,8 @@ The same over REST, for wrangler, SDKs and curl; no token is shown:
     "$CLOUDFLARE_API_BASE_URL/accounts/$CLOUDFLARE_ACCOUNT_ID/secrets_store/stores"
 A write over gRPC, in that shell; the value is in Base64:
   grpcurl -cacert "$NODE_EXTRA_CA_CERTS" -expand-headers -H 'authorization: Bearer ${{CLOUDFLARE_API_TOKEN}}' \
-    -d '{{"secret": {{"account": "dev", "store": "{STORE}", "secret": "{SECRET}"}}, "value": "aGVsbG8="}}' \
-    {control} cinnabar.v1.Secrets/SetValue
+    -d '{{"store": {{"account": "dev", "store": "{STORE}"}}, "put": [{{"name": "{SECRET}", "value": "aGVsbG8="}}]}}' \
+    {control} cinnabar.v1.Secrets/Write
 "#
     )
 }

@@ -244,33 +244,29 @@ async fn create_first_records(operator: &Client, account: &str) -> Result<()> {
 async fn write(operator: &Client, account: &str, clock: &dyn Clock) -> Result<Written> {
     // The value must differ. Writing the same one again would create no new version, and test nothing.
     let value = format!("hello again from every edge, at {}", clock.wall().get()).into_bytes();
-    // An empty rollout plan overrides the store's default plan, so the value goes to all edges without a staged
-    // rollout.
-    let plan = Some(v1::RolloutPlan::default());
-    let request =
-        v1::SetValueRequest { secret: Some(secret(account)), value: value.clone(), plan, ..Default::default() };
-
-    match operator.set_value(request).await {
-        Ok(reply) => Ok(Written { value, version: reply.version, position: read_position(reply.receipt)? }),
-        Err(error) if error.kind() == ErrorKind::NotFound => create_secret(operator, account).await,
-        Err(error) => Err(error.into()),
-    }
-}
-
-async fn create_secret(operator: &Client, account: &str) -> Result<Written> {
-    let value = b"hello from every edge".to_vec();
-    let item = v1::NewSecret {
+    let update = v1::SecretPut { secret: SECRET.into(), value, ..Default::default() };
+    let first = v1::SecretPut {
         name: SECRET.into(),
-        value: value.clone(),
-        scopes: vec!["workers".into()],
-        comment: "written by cinnabar dev".into(),
+        value: b"hello from every edge".to_vec(),
+        must_not_exist: true,
+        scopes: Some(v1::ScopeList { scopes: vec!["workers".into()] }),
+        comment: Some("written by cinnabar dev".into()),
         ..Default::default()
     };
-    let store = Some(v1::StoreRef { account: account.into(), store: STORE.into() });
 
-    let reply =
-        operator.create_secrets(v1::CreateSecretsRequest { store, secrets: vec![item], ..Default::default() }).await?;
-    let version = reply.secrets.first().context("the response has no secret")?.current_version;
+    let send = async |put: &v1::SecretPut, plan| {
+        let store = Some(v1::StoreRef { account: account.into(), store: STORE.into() });
+        operator
+            .write_secrets(v1::WriteSecretsRequest { store, put: vec![put.clone()], plan, ..Default::default() })
+            .await
+    };
+    // An empty rollout plan overrides the store's default plan, so the value goes to all edges at once.
+    let (reply, value) = match send(&update, Some(v1::RolloutPlan::default())).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => (send(&first, None).await?, first.value),
+        reply => (reply?, update.value),
+    };
+
+    let version = reply.secrets.first().context("the response has no secret")?.version;
     Ok(Written { value, version, position: read_position(reply.receipt)? })
 }
 

@@ -79,15 +79,6 @@ pub(super) fn explain_old_node(error: ClientError, action: &str) -> Failure {
     if error.kind() == ErrorKind::Unsupported { reject_old_node(action) } else { error.into() }
 }
 
-/// Fails if the control node runs version 0.2 or older, which would ignore newer fields of a request.
-pub(super) async fn require_recent_node(client: &Client, action: &str) -> Result<(), Failure> {
-    let page = Some(v1::Page { size: 1, token: String::new() });
-    match client.list_apps(v1::ListAppsRequest { account: String::new(), page }).await {
-        Err(error) if error.kind() == ErrorKind::Unsupported => Err(reject_old_node(action)),
-        _ => Ok(()),
-    }
-}
-
 pub(super) fn reject_old_node(action: &str) -> Failure {
     Failure::with_kind(
         ErrorKind::Unsupported,

@@ -15,7 +15,7 @@ use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
 pub(super) use self::write::count_first_call;
-use super::{fetch, usage};
+use super::{fetch, secret_writes::list_scopes, usage};
 use crate::import::{
     self,
     api::{self, Api, RemoteSecret},
@@ -68,7 +68,6 @@ impl Action {
 }
 
 pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArgs) -> Result<(), Failure> {
-    super::rollouts::require_plan_support(client, &arguments.staging.plan).await?;
     if let Some(directory) = &arguments.from_vault {
         return vault::import_mount(session, client, &arguments, directory).await;
     }
@@ -307,7 +306,7 @@ pub(super) async fn import_entries(
         if let Some(outcome) = import.update(&entries, file).await? {
             return Ok(outcome.receipt);
         }
-    } else if stored.is_empty() {
+    } else if arguments.dry_run && stored.is_empty() {
         import.rehearse_creation(&entries).await?;
     }
 
@@ -320,13 +319,8 @@ pub(super) async fn import_entries(
         keep_values_of_empty(session, &mut existing);
     }
 
-    let new_secrets: Vec<_> = new_secrets.into_iter().map(|entry| new_secret(entry, arguments)).collect();
-    let values = existing.iter().map(|entry| new_value(entry, &stored[&entry.name])).collect();
-    let mut calls = write::split_into_calls(&store, new_secrets.clone(), values);
-    write::add_plan(&mut calls, &arguments.staging)?;
-    for call in &mut calls {
-        call.protect_shared = !arguments.reading.force_empty && call.create.iter().any(|new| new.value.is_empty());
-    }
+    let puts = new_secrets.iter().chain(&existing).map(|entry| guard_put(entry, arguments, stored.get(&entry.name)));
+    let calls = write::split_into_calls(&store, puts.collect(), arguments)?;
 
     if arguments.dry_run || calls.len() > 1 {
         check_quota(client, &store.account, size).await?;
@@ -343,7 +337,7 @@ pub(super) async fn import_entries(
         }
         write::warn_if_split(session, &calls);
         let store_scopes = fetch::store(client, store).await?.scopes;
-        show_plan(session, arguments, &stored, &store_scopes, &existing, new_secrets)?;
+        show_plan(session, arguments, &stored, &store_scopes, &existing, &new_secrets)?;
         return Ok(None);
     }
 
@@ -359,7 +353,7 @@ pub(super) async fn import_entries(
     }
 
     write::warn_if_split(session, &calls);
-    let receipt = write::send_calls(session, client, calls, &arguments.plain, arguments.wait).await?;
+    let receipt = write::send_calls(session, client, &store, calls, arguments.wait).await?;
     session.wait_for_store_if(arguments.wait && receipt.is_some(), client, Some(store), receipt).await?;
     Ok(receipt)
 }
@@ -496,19 +490,33 @@ pub(super) fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret 
     }
 }
 
-/// Builds a write that is conditional on the version read earlier, so that a concurrent write is not overwritten.
-fn new_value(entry: &Entry, current: &v1::Secret) -> v1::NewValue {
-    v1::NewValue {
-        secret: current.id.clone(),
+/// `--scope` and `--comment` apply only to new secrets.
+fn make_put(entry: &Entry, arguments: &ImportArgs, is_new: bool) -> v1::SecretPut {
+    let mut put = v1::SecretPut {
+        name: entry.name.clone(),
         value: entry.value.to_vec(),
-        expect_version: Some(current.version_to_replace()),
-        // The new value gets the scopes that the file gives it. With the old ones, more consumers could read it than
-        // the file allows.
-        scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
+        // A new value gets the scopes that the file gives it. With the old ones, more consumers could read it than the
+        // file allows.
+        scopes: entry.scopes.clone().map(to_request_scopes).and_then(list_scopes),
         comment: entry.comment.clone(),
         allow_empty: entry.value.is_empty(),
+        plain: arguments.plain.contains(&entry.name),
         built_from: entry.built_from.clone(),
+        defaults_for: entry.defaults_for.clone(),
         ..Default::default()
+    };
+    if is_new {
+        put.scopes = put.scopes.or_else(|| list_scopes(arguments.scopes.clone()));
+        put.comment = put.comment.or_else(|| non_empty(arguments.comment.clone()));
+    }
+    put
+}
+
+/// Builds a put that is conditional on what was read earlier, so that a concurrent write is not overwritten.
+fn guard_put(entry: &Entry, arguments: &ImportArgs, stored: Option<&v1::Secret>) -> v1::SecretPut {
+    match stored {
+        Some(stored) => v1::SecretPut { etag: stored.etag.clone(), ..make_put(entry, arguments, false) },
+        None => v1::SecretPut { must_not_exist: true, ..make_put(entry, arguments, true) },
     }
 }
 
@@ -542,14 +550,14 @@ fn show_plan(
     stored: &BTreeMap<String, v1::Secret>,
     store_scopes: &[String],
     existing: &[Entry],
-    new_secrets: Vec<v1::NewSecret>,
+    new_secrets: &[Entry],
 ) -> Result<(), Failure> {
     let action = if arguments.update { Action::Set } else { Action::Exists };
-    let planned = new_secrets.into_iter().map(|new| ImportRow {
+    let planned = new_secrets.iter().map(|entry| make_put(entry, arguments, true)).map(|new| ImportRow {
         name: new.name,
         action: Action::Create,
-        scopes: show_scopes(new.scopes, store_scopes),
-        comment: new.comment,
+        scopes: show_scopes(new.scopes.unwrap_or_default().scopes, store_scopes),
+        comment: new.comment.unwrap_or_default(),
         id: None,
         version: None,
         changed: Some(true),

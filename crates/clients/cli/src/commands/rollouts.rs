@@ -264,14 +264,6 @@ fn print_rollout(session: &Session, rollout: v1::Rollout) -> Result<(), Failure>
     session.out.record(&row, &fields)
 }
 
-/// A control node of version 0.2 would ignore `--strict`. It is recognised by a call that it lacks.
-pub(super) async fn require_plan_support(client: &Client, plan: &PlanArgs) -> Result<(), Failure> {
-    if plan.strict {
-        fetch::require_recent_node(client, "apply `--strict`").await?;
-    }
-    Ok(())
-}
-
 fn build_plan(arguments: &PlanArgs) -> v1::RolloutPlan {
     v1::RolloutPlan {
         stages: arguments.stages.clone(),
@@ -289,12 +281,6 @@ pub(super) fn choose_plan(arguments: &StagingArgs) -> Option<v1::RolloutPlan> {
 
 pub(super) fn has_stages(plan: Option<&v1::RolloutPlan>) -> bool {
     plan.is_some_and(|plan| !plan.stages.is_empty())
-}
-
-/// Returns the `stage` field for a write with this rollout plan. Setting the field makes an older control node reject
-/// the write instead of ignoring the plan.
-pub(super) fn choose_stage(plan: Option<&v1::RolloutPlan>) -> i32 {
-    if has_stages(plan) { v1::Stage::Planned } else { v1::Stage::Unspecified }.into()
 }
 
 /// Reports that a write to `secret` has started the rollout `id`. With `wait`, follows the rollout until the value is

@@ -3,17 +3,18 @@
 use std::io::IsTerminal;
 
 use cli_core::{Failure, FieldArgs, RollbackTarget, SecretCommand, Session, option_values, value};
-use client::{Client, ClientError};
+use client::Client;
 use display::{format_time, or_dash, some_or_dash};
 use runtime::RealClock;
 use serde::Serialize;
 use types::to_millis;
-use wire::{ErrorKind, v1, v1::secret_edit::Edit};
+use wire::{v1, v1::secret_edit::Edit};
 use zeroize::Zeroizing;
 
 use super::{
     deletion, fetch, imports, readers, rollouts,
     secret_rows::{self, SecretRow},
+    secret_writes::{self, Written, list_scopes},
     usage,
 };
 
@@ -63,69 +64,58 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
                 value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |message| {
                     session.out.say(message)
                 })?;
-            let item =
-                v1::NewSecret { name, value: value.to_vec(), scopes, comment, json_object, ..Default::default() };
-            let store = Some(v1::StoreRef { account, store });
-
-            if plain {
-                return create_variable(session, &client, store, item, wait).await;
-            }
-
-            let request = v1::CreateSecretsRequest { store, secrets: vec![item], reminder, ..Default::default() };
-            let reply = client.create_secrets(request).await?;
-            let created = reply.secrets.into_iter().next().unwrap_or_default();
-            if json_object && !created.json_object {
-                return Err(fetch::reject_old_node("mark the secret, which it has created, as a JSON object"));
-            }
-            print_when_live(session, &client, created, wait, reply.receipt).await
+            let put = v1::SecretPut {
+                name,
+                value: value.to_vec(),
+                scopes: list_scopes(scopes),
+                comment: display::non_empty(comment),
+                plain,
+                json_object,
+                reminder,
+                ..Default::default()
+            };
+            let written = secret_writes::create(&client, v1::StoreRef { account, store }, put).await?;
+            print_when_live(session, &client, written.secret, wait, written.receipt).await
         }
         SecretCommand::Set { secret, cas, scopes, comment, plain, field, value, staging, wait } => {
-            let kind = WriteKind::choose(plain, field)?;
+            let remove_field = field.remove_field.is_some();
+            let field = choose_field(field)?;
             let reference = session.secret(&secret)?;
-            let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
-            if let Some(list) = &scopes {
-                usage::warn_of_secret(session, &client, &reference, &list.scopes).await?;
+            if !scopes.is_empty() {
+                usage::warn_of_secret(session, &client, &reference, &scopes).await?;
             }
 
             // Report a misspelt name before a person types the value.
-            if std::io::stdin().is_terminal()
-                && let Err(error) = fetch::secret(&client, reference.clone()).await
-            {
-                return Err(explain_missing(&client, &reference, error).await);
+            if std::io::stdin().is_terminal() {
+                find_secret_to_set(&client, &reference).await?;
             }
 
-            let value = match &kind {
-                WriteKind::RemoveField(_) => Zeroizing::default(),
-                kind => {
-                    let part =
-                        if let WriteKind::SetField(field) = kind { format!("{field} in ") } else { String::new() };
-                    let prompt = format!("new value of {part}{secret}");
-                    value::read_or_generate(&value, &prompt, session.global.timeout, |message| {
-                        session.out.say(message)
-                    })?
-                }
+            let value = if remove_field {
+                Zeroizing::default()
+            } else {
+                let part = field.as_ref().map(|field| format!("{field} in ")).unwrap_or_default();
+                let prompt = format!("new value of {part}{secret}");
+                value::read_or_generate(&value, &prompt, session.global.timeout, |message| session.out.say(message))?
             };
+
             // Without `--cas`, the server rejects a field write that would end the rollout of other secrets.
-            if cas.is_some() || matches!(kind, WriteKind::Secret | WriteKind::Variable) {
+            let found = find_secret_to_set(&client, &reference).await?;
+            if cas.is_some() || field.is_none() {
                 rollouts::warn_of_siblings(session, &client, &reference).await;
             }
 
-            let secret = Some(reference);
-            let value = value.to_vec();
-            rollouts::require_plan_support(&client, &staging.plan).await?;
-            let plan = rollouts::choose_plan(&staging);
-            let stage = rollouts::choose_stage(plan.as_ref());
-            let request = v1::SetValueRequest {
-                secret,
-                value,
+            let put = v1::SecretPut {
+                value: value.to_vec(),
                 expect_version: cas,
-                scopes,
+                scopes: list_scopes(scopes),
                 comment,
-                stage,
-                plan,
+                plain,
+                field,
+                remove_field,
                 ..Default::default()
             };
-            set_value(session, &client, request, kind, wait).await
+            let written = secret_writes::update(session, &client, found, put, rollouts::choose_plan(&staging)).await?;
+            print_new_value(session, &client, written, wait).await
         }
         SecretCommand::Edit {
             secret,
@@ -202,96 +192,43 @@ fn parse_reminder(
     Ok((reminder != v1::Reminder::default()).then_some(reminder))
 }
 
-async fn create_variable(
-    session: &Session,
-    client: &Client,
-    store: Option<v1::StoreRef>,
-    item: v1::NewSecret,
-    wait: bool,
-) -> Result<(), Failure> {
-    let names = vec![item.name.clone()];
-    let request = v1::SetValuesRequest { store, create: vec![item], ..Default::default() }.with_plain(names);
-    let mut reply = client.set_variables(request).await?;
-    print_when_live(session, client, reply.created.pop().unwrap_or_default(), wait, reply.receipt).await
-}
-
-/// What `secret set` writes.
-enum WriteKind {
-    Secret,
-    Variable,
-    SetField(String),
-    RemoveField(String),
-}
-
-impl WriteKind {
-    fn choose(plain: bool, arguments: FieldArgs) -> Result<Self, Failure> {
-        Ok(match (arguments.field, arguments.remove_field) {
-            // This is the syntax of `vault kv patch`. It would add a field with the value in its name.
-            (Some(field), _) if field.contains('=') => {
-                return Err(Failure::usage(
-                    "--field takes only a name: pipe the value in, or use --file or --generate",
-                ));
-            }
-            (Some(field), _) => Self::SetField(field),
-            (None, Some(field)) => Self::RemoveField(field),
-            (None, None) if plain => Self::Variable,
-            (None, None) => Self::Secret,
-        })
+/// Returns the field that `secret set` changes or removes, if any.
+fn choose_field(arguments: FieldArgs) -> Result<Option<String>, Failure> {
+    // This is the syntax of `vault kv patch`. It would add a field with the value in its name.
+    if arguments.field.as_ref().is_some_and(|field| field.contains('=')) {
+        return Err(Failure::usage("--field takes only a name: pipe the value in, or use --file or --generate"));
     }
+    Ok(arguments.field.or(arguments.remove_field))
 }
 
-/// Writes a new value, and reports on its rollout if it starts one.
-async fn set_value(
-    session: &Session,
-    client: &Client,
-    request: v1::SetValueRequest,
-    kind: WriteKind,
-    wait: bool,
-) -> Result<(), Failure> {
-    let reference = request.secret.clone().unwrap_or_default();
-    let remove = matches!(kind, WriteKind::RemoveField(_));
-    let reply = match kind {
-        WriteKind::Secret => client.set_value(request).await,
-        WriteKind::Variable => set_variable(client, request).await,
-        WriteKind::SetField(field) | WriteKind::RemoveField(field) => {
-            let request = v1::SetFieldRequest { write: Some(request), field, remove, ..Default::default() };
-            match client.set_field(request).await {
-                Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    return Err(fetch::reject_old_node("change a single field"));
-                }
-                reply => reply,
-            }
-        }
-    };
-    let reply = match reply {
-        Ok(reply) => reply,
-        Err(error) => return Err(explain_missing(client, &reference, error).await),
+/// Prints a secret with a new value, and reports on its rollout if the write has started one.
+async fn print_new_value(session: &Session, client: &Client, written: Written, wait: bool) -> Result<(), Failure> {
+    let Written { secret, receipt, rollout } = written;
+    let Some(rollout) = rollout else {
+        return print_when_live(session, client, secret, wait, receipt).await;
     };
 
-    let written = reply.secret.unwrap_or_default();
-    let Some(rollout) = reply.rollout else {
-        return print_when_live(session, client, written, wait, reply.receipt).await;
-    };
-
-    let rollout_result = rollouts::report_or_follow(session, client, rollout, &written, wait).await;
+    let rollout_result = rollouts::report_or_follow(session, client, rollout, &secret, wait).await;
     let latest =
-        if wait { fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written) } else { written };
+        if wait { fetch::secret(client, session.secret_by_id(&secret)?).await.unwrap_or(secret) } else { secret };
     SecretRow::from(latest).print(session)?;
     rollout_result
 }
 
-/// If the secret does not exist, suggests similar names in its store, and the command that creates it.
-async fn explain_missing(client: &Client, wanted: &v1::SecretRef, error: ClientError) -> Failure {
+/// If the secret does not exist, the error suggests similar names in its store, and the command that creates it.
+async fn find_secret_to_set(client: &Client, wanted: &v1::SecretRef) -> Result<v1::Secret, Failure> {
     let v1::SecretRef { account, store, secret: name } = wanted;
-    if error.error.reason != "no_secret" || store.is_empty() {
-        return error.into();
-    }
+    let error = match fetch::secret(client, wanted.clone()).await {
+        Err(error) if error.error.reason == "no_secret" && !store.is_empty() => error,
+        result => return Ok(result?),
+    };
 
     // Suggestions are optional, so ignore a failure to list the store.
     let known = fetch::secrets(client, &v1::StoreRef { account: account.clone(), store: store.clone() }).await;
     let guess = cli_core::suggest_near_names(name, known.into_iter().flatten().map(|known| known.name));
     let guess = guess.map(|question| question + " ").unwrap_or_default();
-    Failure::with_advice(&error, &format!("{guess}To add a new secret, use `cinnabar secret create {store}/{name}`."))
+    let advice = format!("{guess}To add a new secret, use `cinnabar secret create {store}/{name}`.");
+    Err(Failure::with_advice(&error, &advice))
 }
 
 async fn list_versions(session: &Session, client: &Client, secret: &str) -> Result<(), Failure> {
@@ -391,7 +328,7 @@ async fn copy_secret(
                 target: target.store,
                 secrets: vec![found.id],
                 name: target.secret,
-                scopes: (!scopes.is_empty()).then_some(v1::ScopeList { scopes }),
+                scopes: list_scopes(scopes),
                 ..Default::default()
             };
             let mut reply = client.copy_secrets(request).await?;
@@ -404,20 +341,6 @@ async fn copy_secret(
         v1::DuplicateSecretRequest { source: Some(source), name: target.secret, scopes, ..Default::default() };
     let reply = client.duplicate_secret(request).await?;
     print_when_live(session, client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
-}
-
-async fn set_variable(client: &Client, request: v1::SetValueRequest) -> Result<v1::SetValueReply, ClientError> {
-    let reference = request.secret.clone().unwrap_or_default();
-    let found = fetch::secret(client, reference.clone()).await?;
-    let secret = Some(v1::SecretRef { account: reference.account, store: found.store_id, secret: found.id });
-    let mut reply = client.set_variables(v1::SetValueRequest { secret, ..request }.with_plain(found.name)).await?;
-
-    Ok(v1::SetValueReply {
-        secret: reply.secrets.pop(),
-        receipt: reply.receipt,
-        rollout: reply.rollout,
-        ..Default::default()
-    })
 }
 
 /// The option value that removes a reminder.
@@ -547,9 +470,7 @@ async fn delete_secret(
     session
         .prompt_to_continue(&if readers.is_empty() { description } else { format!("{description}. {readers}") }, yes)?;
 
-    let request =
-        v1::DeleteSecretsRequest { store: Some(store.clone()), secrets: vec![found.id], force, ..Default::default() };
-    let reply = client.delete_secrets(request).await?;
+    let receipt = secret_writes::delete(session, client, store.clone(), found, force).await?;
 
     session.out.say(&match &preview {
         Some(preview) if preview.kept == 0 => format!("permanently deleted {secret}"),
@@ -562,5 +483,5 @@ async fn delete_secret(
         session.out.say(&losses);
     }
 
-    session.wait_for_store_if(wait, client, Some(store), reply.receipt).await
+    session.wait_for_store_if(wait, client, Some(store), receipt).await
 }

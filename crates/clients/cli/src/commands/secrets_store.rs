@@ -13,7 +13,12 @@ use client::ClientError;
 use wire::{ErrorKind, v1};
 use zeroize::Zeroizing;
 
-use super::{fetch, quotas, secret_rows::SecretRow, stores, usage};
+use super::{
+    fetch, quotas,
+    secret_rows::SecretRow,
+    secret_writes::{self, list_scopes},
+    stores, usage,
+};
 
 /// `cinnabar dev` writes this context.
 const DEV_CONTEXT: &str = "dev";
@@ -116,21 +121,16 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
         AliasSecretCommand::Create { store, name, scopes, comment, value, place } => {
             let session = open_session(session, place).await?;
             let value = read_value(&session, &value, &name)?;
-            let item = v1::NewSecret {
+            let put = v1::SecretPut {
                 name,
                 value: value.to_vec(),
-                scopes: trim_scopes(scopes),
-                comment,
-                ..Default::default()
-            };
-            let request = v1::CreateSecretsRequest {
-                store: Some(session.store(&store)?),
-                secrets: vec![item],
+                scopes: list_scopes(trim_scopes(scopes)),
+                comment: display::non_empty(comment),
                 ..Default::default()
             };
 
-            let reply = session.control()?.create_secrets(request).await?;
-            print_written(&session, "Created", reply.secrets.into_iter().next().unwrap_or_default())
+            let written = secret_writes::create(&session.control()?, session.store(&store)?, put).await?;
+            print_written(&session, "Created", written.secret)
         }
         AliasSecretCommand::List { store, page, place } => {
             let session = open_session(session, place).await?;
@@ -168,14 +168,13 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let reference = make_secret_ref(&session, &store, &which)?;
             let client = session.control()?;
 
-            // Look up the secret's id first, for the delete request and for the final message.
             let found = fetch::secret(&client, reference).await?;
-            let store = Some(session.store(&found.store_id)?);
-            let id = found.id;
-
-            let request = v1::DeleteSecretsRequest { store, secrets: vec![id.clone()], ..Default::default() };
+            let store = session.store(&found.store_id)?;
+            let id = found.id.clone();
             let command = format!("secret delete {}/{}", found.store_name, found.name);
-            client.delete_secrets(request).await.map_err(|error| explain_rejected_delete(&session, error, &command))?;
+
+            let deleted = secret_writes::delete(&session, &client, store, found, false).await;
+            deleted.map_err(|error| explain_rejected_delete(&session, error, &command))?;
             print_line(&session, &format!("✅ Deleted secret! (ID: {id})"))
         }
         AliasSecretCommand::Duplicate { store, secret_id, name, new_name, scopes, comment, place } => {
@@ -232,7 +231,7 @@ async fn update(
 ) -> Result<v1::Secret, Failure> {
     let client = session.control()?;
     let keeps_value = value.value.is_none() && value.file.is_none() && (!scopes.is_empty() || comment.is_some());
-    let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
+    let scopes = list_scopes(scopes);
 
     if keeps_value {
         let request = v1::EditSecretRequest { secret: Some(reference), scopes, comment, ..Default::default() };
@@ -240,8 +239,9 @@ async fn update(
     }
 
     let value = read_value(session, value, &reference.secret)?.to_vec();
-    let request = v1::SetValueRequest { secret: Some(reference), value, scopes, comment, ..Default::default() };
-    Ok(client.set_value(request).await?.secret.unwrap_or_default())
+    let found = fetch::secret(&client, reference).await?;
+    let put = v1::SecretPut { value, scopes, comment, ..Default::default() };
+    Ok(secret_writes::update(session, &client, found, put, None).await?.secret)
 }
 
 /// Reads a value from the argument (with a warning), a file, stdin or a prompt. Like wrangler, trims trailing

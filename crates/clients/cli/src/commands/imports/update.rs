@@ -20,8 +20,8 @@ use wire::{
 };
 
 use super::{
-    Action, ImportRow, NAMES_SHOWN, check_quota, count_first_call, keep_values_of_empty, make_row, print_rows,
-    reject_type, to_request_scopes, warn_of_side_effects, write,
+    Action, ImportRow, NAMES_SHOWN, check_quota, count_first_call, keep_values_of_empty, make_put, make_row,
+    print_rows, reject_type, warn_of_side_effects, write,
 };
 use crate::commands::{deletion, fetch, rollouts};
 
@@ -62,11 +62,9 @@ fn has_source_comments(file: &[u8], store: &str) -> bool {
 }
 
 impl Import<'_> {
-    /// Gives a file with only new secrets the warnings and denials that its write would have. A real run needs that
-    /// only to learn about hidden defaults.
+    /// Gives a file with only new secrets the warnings and denials that its write would have.
     pub(super) async fn rehearse_creation(&self, entries: &[Entry]) -> Result<(), Failure> {
-        let is_needed = self.arguments.dry_run || entries.iter().any(|entry| !entry.defaults_for.is_empty());
-        if !is_needed || count_first_call(entries) < entries.len() {
+        if count_first_call(entries) < entries.len() {
             return Ok(());
         }
 
@@ -77,7 +75,7 @@ impl Import<'_> {
         }
     }
 
-    /// Returns `None` if the import has no plan: the cluster is too old, the file too large, or the caller may not write.
+    /// Returns `None` if the import has no plan: the file is too large, or the caller may not write.
     pub(super) async fn update(&self, entries: &[Entry], file: Option<&[u8]>) -> Result<Option<Outcome>, Failure> {
         let store = fetch::store(self.client, self.store.clone()).await?;
         let mark = file.and_then(|file| import_file::find_export_mark(file, &store.id));
@@ -185,29 +183,8 @@ impl Import<'_> {
         }
     }
 
-    /// `--scope` and `--comment` apply only to new secrets.
     fn make_put(&self, entry: &Entry) -> v1::SecretPut {
-        let ImportArgs { scopes, comment, plain, .. } = self.arguments;
-        let is_new = !self.stored.contains_key(&entry.name);
-        let default_scopes = (is_new && !scopes.is_empty()).then(|| scopes.clone());
-        let default_comment = (is_new && !comment.is_empty()).then(|| comment.clone());
-
-        v1::SecretPut {
-            name: entry.name.clone(),
-            value: entry.value.to_vec(),
-            comment: entry.comment.clone().or(default_comment),
-            scopes: entry
-                .scopes
-                .clone()
-                .map(to_request_scopes)
-                .or(default_scopes)
-                .map(|scopes| v1::ScopeList { scopes }),
-            allow_empty: entry.value.is_empty(),
-            plain: plain.contains(&entry.name),
-            built_from: entry.built_from.clone(),
-            defaults_for: entry.defaults_for.clone(),
-            ..Default::default()
-        }
+        make_put(entry, self.arguments, !self.stored.contains_key(&entry.name))
     }
 
     async fn fetch_plan(&self, draft: &Draft) -> Result<v1::ChangePlan, ClientError> {
@@ -219,11 +196,7 @@ impl Import<'_> {
     }
 
     async fn cannot_plan(&self, error: &ClientError) -> bool {
-        match error.kind() {
-            ErrorKind::Level | ErrorKind::Unsupported => true,
-            ErrorKind::Denied if self.arguments.dry_run => self.may_only_preview().await,
-            _ => false,
-        }
+        error.kind() == ErrorKind::Denied && self.arguments.dry_run && self.may_only_preview().await
     }
 
     /// A check on a pull request has a token that can list the names, but not write.

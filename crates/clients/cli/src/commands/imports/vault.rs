@@ -19,9 +19,12 @@ use types::{Comment, Position, SecretName, UnixMillis, VALUE_BYTES_MAX, vault_pa
 use wire::{ErrorKind, v1, v1::secret_edit::Edit};
 
 use self::mount::MountPlan;
-use super::{NAMES_SHOWN, check_import, new_secret, new_value, write};
+use super::{NAMES_SHOWN, check_import, guard_put, write};
 use crate::{
-    commands::{fetch, rollouts},
+    commands::{
+        fetch, rollouts,
+        secret_writes::{describe_written, list_scopes},
+    },
     import::vault::{Selection, Vault, VaultSecret},
 };
 
@@ -46,8 +49,6 @@ struct Import<'a> {
     client: &'a Client,
     arguments: &'a ImportArgs,
     account: &'a str,
-    /// False if the cluster is too old to mark secrets and to keep version numbers.
-    keeps_metadata: bool,
 }
 
 #[derive(Serialize)]
@@ -77,6 +78,7 @@ pub(super) async fn import_mount(
     let account = session.account()?;
     let account = client.show_account(v1::ShowAccountRequest { account }).await?;
     check_permissions(client, &account.id).await?;
+    check_node_release(client).await?;
 
     let mount = vault.find_mount(selection.path).await?;
     let progress = session.out.show_spinner("listing the secrets in Vault".to_owned());
@@ -102,10 +104,9 @@ pub(super) async fn import_mount(
         session.out.say("nothing was written: this was a dry run");
     } else {
         // Record the mount first, so that no edge ever serves its secrets with another KV version.
-        let keeps_metadata = !matches!(mount_plan, MountPlan::Unsupported);
         mount_plan.record(client).await?;
 
-        let import = Import { session, client, arguments, account: &account.id, keeps_metadata };
+        let import = Import { session, client, arguments, account: &account.id };
         let total = rows.len();
         for (index, (plan, row)) in plans.into_values().zip(&mut rows).enumerate() {
             session.out.say(&format!("writing store {} of {total}: {}", index + 1, row.store));
@@ -129,13 +130,24 @@ async fn check_permissions(client: &Client, account: &str) -> Result<(), Failure
     let allowed = client.list_allowed(request).await?.operations;
 
     let is_allowed = |required: &str| allowed.iter().any(|operation| operation == required);
-    if !is_allowed("stores.create") || !is_allowed("secrets.set_values") {
+    if !is_allowed("stores.create") || !is_allowed("secrets.write") {
         return Err(Failure::with_kind(
             ErrorKind::Denied,
             "this import needs a token that may create stores and secrets in the whole account",
         ));
     }
     Ok(())
+}
+
+/// Fails if no node can mark secrets as JSON objects. The first write would say so too, but only after the import has
+/// recorded the mount and created a store.
+async fn check_node_release(client: &Client) -> Result<(), Failure> {
+    // A node that understands this request rejects it for its missing store.
+    let put = vec![v1::SecretPut { json_object: true, ..Default::default() }];
+    match client.write_secrets(v1::WriteSecretsRequest { put, dry_run: true, ..Default::default() }).await {
+        Err(error) if error.error.reason == wire::reason::NODE_TOO_OLD => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 fn add_resume_hint(failure: Failure) -> Failure {
@@ -406,32 +418,29 @@ impl Import<'_> {
             return Ok(receipt);
         }
 
-        let mut calls = self.build_calls(&store, &mut plan, &scopes);
-        write::add_plan(&mut calls, &arguments.staging)?;
+        let calls = write::split_into_calls(&store, self.take_puts(&mut plan, &scopes), arguments)?;
         write::warn_if_split(session, &calls);
 
         let is_changed = |secret: &&v1::Secret| {
             plan.stored.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace())
         };
-        for mut call in calls {
-            if call.values.is_empty() {
-                call.plan = None;
-            }
-            let reply = client.set_values(call).await?;
+        for call in calls {
+            let reply = client.write_secrets(call).await?;
+            let secrets = describe_written(client, &store, &reply.secrets).await?;
 
-            for secret in reply.secrets.iter().filter(is_changed) {
+            for secret in secrets.iter().filter(is_changed) {
                 session.out.say(&format!("  changed {}", secret.name));
                 warn_of_leftovers(session, secret, &plan);
             }
-            *row.changed.get_or_insert(0) += reply.secrets.iter().filter(is_changed).count();
+            *row.changed.get_or_insert(0) += secrets.iter().filter(is_changed).count();
 
-            for secret in reply.created.iter().chain(&reply.secrets) {
+            for secret in &secrets {
                 self.copy_metadata(&store, secret, &plan).await?;
             }
-            self.warn_of_other_numbers(&reply.secrets, &plan);
+            self.warn_of_other_numbers(&secrets, &plan);
 
             if let Some(rollout) = reply.rollout
-                && let Some(secret) = reply.secrets.iter().max_by_key(|secret| secret.staged_version)
+                && let Some(secret) = secrets.iter().max_by_key(|secret| secret.staged_version)
             {
                 rollouts::report_or_follow(session, client, rollout, secret, arguments.wait).await?;
             }
@@ -440,30 +449,25 @@ impl Import<'_> {
         Ok(receipt)
     }
 
-    /// Takes the entries out of the plan, and builds the calls that write them.
-    fn build_calls(&self, store: &v1::StoreRef, plan: &mut StorePlan, scopes: &[String]) -> Vec<v1::SetValuesRequest> {
-        let mut new = Vec::new();
-        let mut values = Vec::new();
+    /// Takes the entries out of the plan, and returns their puts. Those of new secrets come first.
+    fn take_puts(&self, plan: &mut StorePlan, scopes: &[String]) -> Vec<v1::SecretPut> {
+        let mut puts = Vec::new();
         for entry in std::mem::take(&mut plan.entries) {
-            let number = plan.metadata[&entry.name].version.and_then(|version| u32::try_from(version).ok());
-            let version = if self.keeps_metadata { number.unwrap_or(0) } else { 0 };
+            let version = plan.metadata[&entry.name].version.and_then(|version| u32::try_from(version).ok());
+            let version = version.unwrap_or(0);
+            let stored = plan.stored.get(&entry.name);
+            let put = guard_put(&entry, self.arguments, stored);
 
-            match plan.stored.get(&entry.name) {
+            puts.push(match stored {
                 // An unmarked secret may be from a release that numbered versions itself. Renumbering it would count as
                 // a change, and start a rollout.
-                Some(stored) if !stored.json_object && !self.arguments.json_object => {
-                    values.push(new_value(&entry, stored));
-                }
-                Some(stored) => values.push(v1::NewValue { version, ..new_value(&entry, stored) }),
-                None => new.push(v1::NewSecret {
-                    scopes: scopes.to_vec(),
-                    json_object: self.keeps_metadata,
-                    version,
-                    ..new_secret(entry, self.arguments)
-                }),
-            }
+                Some(stored) if !stored.json_object && !self.arguments.json_object => put,
+                Some(_) => v1::SecretPut { version, ..put },
+                None => v1::SecretPut { scopes: list_scopes(scopes.to_vec()), json_object: true, version, ..put },
+            });
         }
-        write::split_into_calls(store, new, values)
+        puts.sort_by_key(|put| !put.must_not_exist);
+        puts
     }
 
     /// Sets a secret's expiry reminder, and marks it if that was requested.
@@ -486,12 +490,12 @@ impl Import<'_> {
         Ok(())
     }
 
-    fn warn_of_other_numbers(&self, updated: &[v1::Secret], plan: &StorePlan) {
+    fn warn_of_other_numbers(&self, written: &[v1::Secret], plan: &StorePlan) {
         let differs = |secret: &&v1::Secret| {
             let in_vault = plan.metadata.get(&secret.name).and_then(|metadata| metadata.version);
             in_vault.is_some_and(|version| version != secret.version_to_replace())
         };
-        let names: Vec<_> = updated.iter().filter(differs).map(|secret| secret.name.clone()).collect();
+        let names: Vec<_> = written.iter().filter(differs).map(|secret| secret.name.clone()).collect();
         if !names.is_empty() {
             self.session.out.warn(&format!(
                 "  these have other version numbers than in Vault, so clients must not pin them: {}",

@@ -3,16 +3,12 @@
 use cli_core::{Failure, ImportArgs, Session};
 use client::Client;
 use import_file::vault::Mount;
-use wire::{ErrorKind, v1};
-
-use crate::commands::fetch;
+use wire::v1;
 
 pub(super) enum MountPlan {
     Record(v1::SetVaultMountRequest),
     /// Edges go on serving the mount as before.
     Keep,
-    /// The cluster is below feature level 10.
-    Unsupported,
 }
 
 impl MountPlan {
@@ -47,32 +43,16 @@ impl MountPlan {
             return Ok(Self::Record(request));
         };
 
-        let setting = format!("`kv{kv_version}_mounts = [{:?}]` under [vault] in its configuration", mount.path);
-        match error.kind() {
-            ErrorKind::Level if arguments.json_object || arguments.change_kv_version => Err(error.into()),
-            ErrorKind::Unsupported if arguments.json_object || arguments.change_kv_version => {
-                Err(fetch::reject_old_node("mark secrets or record a mount"))
-            }
-            ErrorKind::Level | ErrorKind::Unsupported => {
-                session.out.warn(
-                    "below feature level 10, secrets are not marked as JSON objects, and versions restart at 1: \
-                     remove pinned versions from clients",
-                );
-                if !mount.is_versioned || mount.path.contains('/') {
-                    session.out.warn(&format!("each edge needs {setting}"));
-                }
-                Ok(Self::Unsupported)
-            }
-            // An earlier release has imported this mount, and its clients rely on the edges' configuration.
-            _ if error.error.reason == "vault_mount_in_use" && recorded.is_none() && is_repeated => {
-                session.out.warn(&format!(
-                    "the mount is in use, so its KV version is not recorded, and each edge needs {setting}. To record \
-                     it for all edges, add --change-kv-version"
-                ));
-                Ok(Self::Keep)
-            }
-            _ => Err(error.into()),
+        // An earlier release has imported this mount, and its clients rely on the edges' configuration.
+        if error.error.reason == "vault_mount_in_use" && recorded.is_none() && is_repeated {
+            session.out.warn(&format!(
+                "the mount is in use, so its KV version is not recorded, and each edge needs `kv{kv_version}_mounts = \
+                 [{:?}]` under [vault] in its configuration. To record it for all edges, add --change-kv-version",
+                mount.path
+            ));
+            return Ok(Self::Keep);
         }
+        Err(error.into())
     }
 
     pub(super) async fn record(self, client: &Client) -> Result<(), Failure> {
