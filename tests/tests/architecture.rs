@@ -14,11 +14,23 @@ use std::{
 
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
+/// The directories in `crates/`, each with the other groups that its crates may depend on. These are the arrows of the
+/// code map in `docs/internals/architecture.md`.
+const GROUPS: &[(&str, &str)] = &[
+    ("core", ""),
+    ("clients", "core"),
+    ("edge", "core clients"),
+    ("control_plane", "core clients edge"),
+    ("binary", "core clients edge control_plane"),
+    ("tools", "core clients edge control_plane binary"),
+];
+
+/// The Rust client and its dependencies. Their packages are named `cinnabar-*`, and can be published.
+const PUBLISHED: [&str; 5] = ["client", "disk", "seams", "types", "wire"];
+
 /// The dependency plan: each crate, and the workspace crates that it may depend on. A new crate needs a row here.
 /// `state`, `feed` and `storage` must be unable to decrypt a record, so their rows do not list `seal`.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
-    // For `simulation` and the unit tests of `consensus`.
-    ("sim_runtime", ""),
     ("types", ""),
     ("seams", "types"),
     // File I/O. Separate from `runtime`, so that programs that use `client` do not link telemetry and servers.
@@ -38,11 +50,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("display", "types wire runtime audit_file"),
     // Owns a node's private keys. Its ciphers come from `seal`.
     ("keeper", "types seams seal runtime"),
-    // Creates and stores a node's identity. It is a separate crate, because control nodes, edges and `cluster init` all
-    // need it. It uses `seal` for tokens and envelope keys, `state` for the signer set, `wire` for the protocol, and
-    // `runtime` for TLS.
-    ("enrol", "types seams seal state wire runtime keeper"),
     ("feed", "types seams state storage table wire"),
+    // Creates and stores a node's identity. It is a separate crate, because control nodes, edges, `cluster init` and
+    // restore all need it. It uses `seal` for tokens and envelope keys, `state` for the signer set, `feed` for the
+    // signing key, `wire` for the protocol, and `runtime` for TLS.
+    ("enrol", "types seams seal state wire runtime keeper feed"),
     ("lookup", "types seams seal state oidc storage wire"),
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.
     ("lookup_server", "types seams wire runtime lookup"),
@@ -57,12 +69,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server \
          consensus backup",
     ),
+    // It knows no command line, and reaches no cluster.
+    ("restore", "types seams seal state runtime keeper enrol feed consensus backup control audit_file"),
     ("edge", "types seams seal state storage table wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
     // Reads keys from an edge like any other consumer, so it needs no crate that holds keys or state.
     ("gateway", "types seams wire runtime client"),
     // Shared by all commands, so that servers and daemons do not depend on the operator commands in `cli`.
     ("cli_core", "types disk wire import_file runtime display client"),
+    // Unlike `cli`, it has no `agent`, so it cannot read a value.
     ("access_file", "types wire runtime display client cli_core"),
     ("agent", "types disk wire import_file runtime display client cli_core"),
     // It reads values only through `agent`, as a consumer.
@@ -71,28 +86,24 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // Commands that need keys or the formats of the state, which `cli` must not have.
     (
         "node_admin",
-        "types seams seal state wire runtime keeper enrol feed consensus backup control audit_file display client \
+        "types seams seal state wire runtime keeper enrol feed consensus backup control restore audit_file client \
          cli_core",
     ),
-    ("startup", "types seams seal state runtime keeper enrol feed edge cli_core node_admin"),
-    ("setup", "types seams disk seal state wire runtime keeper enrol control client cli_core node_admin startup"),
+    ("startup", "types seams seal state runtime keeper enrol feed edge cli_core"),
     // Starts in-process nodes. A separate crate, because both the binary and the benches use it.
     (
         "dev_cluster",
-        "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli_core node_admin \
-         startup",
+        "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli_core startup",
     ),
-    (
-        "bench",
-        "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli_core startup \
-         dev_cluster",
-    ),
-    // Compares the product with other systems. Separate from `tests`, so that it can reuse the product's optimised
-    // build.
-    ("bench_compare", "types seams wire runtime enrol edge client bench"),
     ("cinnabar", EVERYTHING),
-    ("simulation", EVERYTHING),
-    ("tests", EVERYTHING),
+    // For `simulation` and the unit tests of `consensus`.
+    ("sim_runtime", ""),
+    ("simulation", "* sim_runtime"),
+    // Starts nodes as processes. Separate from `bench`, so that the tests do not build the benchmarks.
+    ("launcher", "runtime"),
+    // Separate from `tests`, so that it can reuse the product's optimised build.
+    ("bench", "* launcher"),
+    ("tests", "* launcher"),
     ("cluster_tools", "* tests"),
 ];
 
@@ -130,6 +141,17 @@ fn members() -> Vec<Package> {
         .exec()
         .expect("cargo metadata works")
         .packages
+}
+
+/// The name of a package's directory, under which the workspace uses it.
+fn shorten(package: &str) -> &str {
+    package.strip_prefix("cinnabar-").unwrap_or(package)
+}
+
+/// Returns the directory in `crates/` that holds a package, or `None` if it is elsewhere.
+fn find_group(package: &Package) -> Option<&'static str> {
+    let manifest_in = |group| root().join("crates").join(group).join(shorten(&package.name)).join("Cargo.toml");
+    GROUPS.iter().map(|(group, _)| *group).find(|group| package.manifest_path == manifest_in(group))
 }
 
 /// A package that is built, with its enabled features.
@@ -192,14 +214,14 @@ fn crates_have_only_their_allowed_workspace_dependencies() {
 
     let mut violations = Vec::new();
     for package in &members {
-        let name = package.name.as_str();
+        let name = shorten(&package.name);
         let Some(allowed) = plan.get(name) else {
             violations.push(format!("{name} is not in the plan; add a row with its reason"));
             continue;
         };
 
         for dependency in package.dependencies.iter().filter(|dependency| member_names.contains(&dependency.name)) {
-            let to = dependency.name.as_str();
+            let to = shorten(&dependency.name);
             // Dev-dependencies are exempt from the table. The exception is the `tests` crate, which only tool crates
             // are allowed to use.
             let for_tests = dependency.kind == DependencyKind::Development && to != "tests";
@@ -243,9 +265,6 @@ fn crates_follow_workspace_layout_and_settings() {
     assert!(!manifest.lines().any(|line| line.trim() == "[package]"), "the root manifest is virtual");
 
     for package in members() {
-        let dir = package.manifest_path.parent().expect("a manifest has a parent directory").as_std_path();
-        assert!(dir.ends_with(package.name.as_str()), "{} is in {}", package.name, dir.display());
-
         let crate_manifest = fs::read_to_string(&package.manifest_path).expect("a manifest can be read");
         assert!(
             crate_manifest.contains("[lints]\nworkspace = true"),
@@ -253,8 +272,64 @@ fn crates_follow_workspace_layout_and_settings() {
             package.name
         );
         assert_eq!(package.license.as_deref(), Some("Apache-2.0"), "{}", package.name);
-        assert_eq!(package.publish, Some(Vec::new()), "{} is not for a registry", package.name);
     }
+}
+
+#[test]
+fn only_the_client_and_its_dependencies_can_be_published() {
+    for package in members() {
+        let name = shorten(&package.name);
+        let is_published = PUBLISHED.contains(&name);
+
+        assert_eq!(package.publish.is_none(), is_published, "whether {name} can be published");
+        assert_eq!(package.name.starts_with("cinnabar-"), is_published, "whether {name} has the prefix");
+    }
+}
+
+#[test]
+fn every_crate_is_in_a_group() {
+    let members = members();
+    let outside = members.iter().filter(|package| find_group(package).is_none()).map(|package| package.name.as_str());
+    assert_eq!(outside.collect::<Vec<_>>(), ["tests"]);
+}
+
+/// Dev-dependencies are exempt, as in the table of crates.
+#[test]
+fn dependencies_between_groups_follow_the_code_map() {
+    let members = members();
+    let groups: BTreeMap<_, _> =
+        members.iter().map(|package| (package.name.as_str(), find_group(package).unwrap_or("tools"))).collect();
+    let arrows = BTreeMap::from_iter(GROUPS.iter().copied());
+
+    let mut violations = Vec::new();
+    for package in &members {
+        let from = groups[package.name.as_str()];
+        for dependency in package.dependencies.iter().filter(|used| used.kind != DependencyKind::Development) {
+            let Some(&to) = groups.get(dependency.name.as_str()) else { continue };
+            if to != from && !arrows[from].split(' ').any(|allowed| allowed == to) {
+                violations.push(format!("{} in {from} depends on {} in {to}", package.name, dependency.name));
+            }
+        }
+    }
+
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
+fn code_map_lists_each_crate_under_its_group() {
+    let page = fs::read_to_string(root().join("docs/internals/architecture.md")).unwrap();
+    let (_, map) = page.split_once("\n## Code map\n").unwrap();
+
+    let mut listed = BTreeSet::new();
+    for section in map.split("\n### ").skip(1) {
+        let group = section.lines().next().unwrap().to_lowercase().replace(' ', "_");
+        for cell in section.lines().filter_map(|line| line.split('|').nth(1)) {
+            listed.extend(cell.split('`').skip(1).step_by(2).map(|name| format!("{group}/{name}")));
+        }
+    }
+
+    let locate = |package: &Package| format!("{}/{}", find_group(package).unwrap_or("tools"), shorten(&package.name));
+    assert_eq!(listed, members().iter().map(locate).collect());
 }
 
 /// The tests of a crate that is missing from `default-members` would never run.
@@ -263,7 +338,7 @@ fn default_build_includes_every_non_tool_crate() {
     let metadata = MetadataCommand::new().current_dir(root()).no_deps().exec().expect("cargo metadata works");
     let omitted = metadata.packages.iter().filter(|package| !metadata.workspace_default_members.contains(&package.id));
     let omitted: BTreeSet<_> = omitted.map(|package| package.name.as_str()).collect();
-    assert_eq!(omitted, ["bench_compare", "cluster_tools"].into());
+    assert_eq!(omitted, ["bench", "cluster_tools"].into());
 }
 
 /// Whether [`LICENCES`] satisfy an SPDX expression. A licence with an exception (WITH) counts as a different licence,
