@@ -95,9 +95,7 @@ messages! {
     SetValueRequest => |message: v1::SetValueRequest| {
         describe(parse::request_id(&message.request_id).and(parse::value("value", &message.value)))
     },
-    EditSecretRequest => |message: v1::EditSecretRequest| {
-        describe(parse::scopes("scopes", &message.scopes.unwrap_or_default().scopes))
-    },
+    ScopeList => |message: v1::ScopeList| describe(parse::scopes("scopes", &message.scopes)),
     ListSecretsRequest => |message: v1::ListSecretsRequest| {
         Some(parse::PageTarget::from(message.page).size.to_string())
     },

@@ -102,7 +102,8 @@ impl Tenant {
             .await
             .unwrap();
         tenant.bind(fleet, binding).await;
-        client.create_app(v1::CreateAppRequest { consumer: tenant.app(), ..Default::default() }).await.unwrap();
+        let app = v1::CreateAppWithValuesRequest { consumer: tenant.app(), ..Default::default() };
+        client.create_app_with_values(app).await.unwrap();
 
         let new = v1::CreateMemberRequest { member: tenant.member(member), ..Default::default() };
         client.create_member(new).await.unwrap();

@@ -132,7 +132,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             compare_many(session, &client, [vec![left, right], more].concat(), missing).await
         }
         StoreCommand::Compare { left, right, missing, .. } => {
-            compare_stores(session, &client, &left, &right, missing).await
+            compare_pair(session, &client, [left, right], missing).await
         }
         StoreCommand::Edit { store, versions: Some(versions), yes, wait, .. } => {
             version_limit::change(session, &client, &store, versions, yes, wait).await
@@ -173,36 +173,65 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
     }
 }
 
-async fn compare_stores(
+fn build_comparison(
+    session: &Session,
+    stores: &[String],
+    only_missing: bool,
+) -> Result<v1::CompareManyStoresRequest, Failure> {
+    let stores = stores.iter().map(|store| Ok(session.store(store)?.store)).collect::<Result<_, Failure>>()?;
+    let account = session.account()?;
+    Ok(v1::CompareManyStoresRequest { account, stores, only_missing, skip: 0, take: COMPARE_PAGE_SIZE })
+}
+
+async fn fetch_compared_names(
+    client: &Client,
+    mut request: v1::CompareManyStoresRequest,
+) -> Result<Vec<v1::NameInStores>, Failure> {
+    let mut names = Vec::new();
+    loop {
+        let page = client.compare_many_stores(request.clone()).await?;
+        names.extend(page.names);
+        request.skip = names.len() as u64;
+        if request.skip >= page.total {
+            return Ok(names);
+        }
+    }
+}
+
+impl From<v1::NameInStores> for ComparedRow {
+    fn from(row: v1::NameInStores) -> Self {
+        let version_in = |store: usize| row.versions.get(store).copied().filter(|version| *version > 0);
+        Self {
+            left_version: version_in(0),
+            right_version: version_in(1),
+            left_shared: row.is_shared_in(0),
+            right_shared: row.is_shared_in(1),
+            name: row.name,
+        }
+    }
+}
+
+async fn compare_pair(
     session: &Session,
     client: &Client,
-    left: &str,
-    right: &str,
+    stores: [String; 2],
     only_missing: bool,
 ) -> Result<(), Failure> {
-    let left_ref = Some(session.store(left)?);
-    let right_ref = Some(session.store(right)?);
-    let request =
-        v1::CompareStoresRequest { left: left_ref, right: right_ref, only_missing, skip: 0, take: COMPARE_PAGE_SIZE };
+    let request = build_comparison(session, &stores, only_missing)?;
+    let names = fetch_compared_names(client, request.clone()).await?;
+    let rows: Vec<_> = names.into_iter().map(ComparedRow::from).collect();
 
-    let mut rows = Vec::new();
-    let last = loop {
-        let mut page =
-            client.compare_stores(v1::CompareStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
-        let is_full = page.names.len() == COMPARE_PAGE_SIZE as usize;
-        let present = |version| (version > 0).then_some(version);
-        rows.extend(page.names.drain(..).map(|pair| ComparedRow {
-            name: pair.name,
-            left_version: present(pair.left_version),
-            right_version: present(pair.right_version),
-            left_shared: pair.left_shared,
-            right_shared: pair.right_shared,
-        }));
-        if !is_full {
-            break page;
-        }
-    };
+    // The summary counts all names, even if the table leaves out those that both stores have.
+    let mut total = rows.len();
+    if only_missing {
+        let count_all = v1::CompareManyStoresRequest { only_missing: false, take: 0, ..request };
+        total = client.compare_many_stores(count_all).await?.total as usize;
+    }
+    let only_left = rows.iter().filter(|row| row.right_version.is_none() && !row.right_shared).count();
+    let only_right = rows.iter().filter(|row| row.left_version.is_none() && !row.left_shared).count();
+    let both = total.saturating_sub(only_left + only_right);
 
+    let [left, right] = &stores;
     let cell = |version: Option<u64>, is_shared| match version {
         Some(version) => format!("v{version}"),
         None => name_absence(is_shared).to_owned(),
@@ -210,9 +239,7 @@ async fn compare_stores(
     session.out.rows(&["name", left, right], &rows, |row| {
         vec![row.name.clone(), cell(row.left_version, row.left_shared), cell(row.right_version, row.right_shared)]
     })?;
-    session
-        .out
-        .say(&format!("{} in both, {} only in {left}, {} only in {right}", last.both, last.only_left, last.only_right));
+    session.out.say(&format!("{both} in both, {only_left} only in {left}, {only_right} only in {right}"));
     Ok(())
 }
 
@@ -233,29 +260,15 @@ async fn compare_many(
         shared: Vec<bool>,
     }
 
-    let request = v1::CompareManyStoresRequest {
-        account: session.account()?,
-        stores,
-        only_missing,
-        skip: 0,
-        take: COMPARE_PAGE_SIZE,
+    let names = fetch_compared_names(client, build_comparison(session, &stores, only_missing)?).await?;
+    let to_row = |row: v1::NameInStores| PresenceRow {
+        present: row.versions.iter().map(|version| *version > 0).collect(),
+        shared: row.shared,
+        name: row.name,
     };
+    let rows: Vec<_> = names.into_iter().map(to_row).collect();
 
-    let mut rows = Vec::new();
-    let mut total = 1;
-    while (rows.len() as u64) < total {
-        let page = client
-            .compare_many_stores(v1::CompareManyStoresRequest { skip: rows.len() as u64, ..request.clone() })
-            .await?;
-        total = page.total;
-        rows.extend(page.names.into_iter().map(|row| PresenceRow {
-            present: row.versions.iter().map(|version| *version > 0).collect(),
-            shared: (0..row.versions.len()).map(|store| row.is_shared_in(store)).collect(),
-            name: row.name,
-        }));
-    }
-
-    let headers: Vec<_> = ["name"].into_iter().chain(request.stores.iter().map(String::as_str)).collect();
+    let headers: Vec<_> = ["name"].into_iter().chain(stores.iter().map(String::as_str)).collect();
     session.out.rows(&headers, &rows, |row| {
         [row.name.as_str()]
             .into_iter()

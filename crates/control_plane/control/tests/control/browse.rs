@@ -64,19 +64,16 @@ async fn dashboard_queries_respect_the_token_reach() {
     }
     client.set_value(set("B", "new")).await.unwrap();
 
-    let all =
-        v1::CompareStoresRequest { left: store("default"), right: store("other"), take: 10, ..Default::default() };
-    let missing = v1::CompareStoresRequest { only_missing: true, skip: 1, take: 2, ..all.clone() };
+    let stores = vec!["default".into(), "other".into()];
+    let all = v1::CompareManyStoresRequest { account: ACCOUNT.into(), stores, take: 10, ..Default::default() };
+    let missing = v1::CompareManyStoresRequest { only_missing: true, skip: 1, take: 2, ..all.clone() };
     for (request, expected, total) in
         [(all.clone(), "A 1 0, B 2 1, B2 1 0, C 0 1, a 0 1", 5), (missing, "B2 1 0, C 0 1", 4)]
     {
-        let reply = client.compare_stores(request).await.unwrap();
+        let reply = client.compare_many_stores(request).await.unwrap();
         let rows: Vec<_> =
-            reply.names.iter().map(|row| format!("{} {} {}", row.name, row.left_version, row.right_version)).collect();
-        assert_eq!(
-            (&*rows.join(", "), reply.total, reply.only_left, reply.only_right, reply.both),
-            (expected, total, 2, 2, 1)
-        );
+            reply.names.iter().map(|row| format!("{} {} {}", row.name, row.versions[0], row.versions[1])).collect();
+        assert_eq!((&*rows.join(", "), reply.total), (expected, total));
     }
 
     let grants = vec![v1::TokenGrant {
@@ -91,7 +88,7 @@ async fn dashboard_queries_respect_the_token_reach() {
         .unwrap()
         .token;
     let narrow = node.client(&token);
-    rejected(narrow.compare_stores(all).await, ErrorKind::NotFound);
+    rejected(narrow.compare_many_stores(all).await, ErrorKind::NotFound);
 
     let location = |account: &str, store: &str| v1::ListAllowedRequest { account: account.into(), store: store.into() };
     for (caller, location, expected) in [

@@ -15,7 +15,7 @@ mod writes;
 use client::Client;
 use wire::v1;
 
-use crate::harness::{create, item, secret, show};
+use crate::harness::{change, create, item, show};
 
 async fn create_secret(operator: &Client, name: &str) -> v1::Secret {
     operator.create_secrets(create(vec![item(name, "value")])).await.unwrap().secrets.remove(0)
@@ -25,6 +25,6 @@ async fn holds(operator: &Client, name: &str) -> bool {
     show(operator, name).await.is_ok()
 }
 
-fn comment(name: &str, comment: &str) -> v1::EditSecretRequest {
-    v1::EditSecretRequest { secret: secret(name), comment: Some(comment.into()), ..Default::default() }
+fn comment(name: &str, comment: &str) -> v1::ChangeSecretRequest {
+    change(name, v1::secret_edit::Edit::Comment(comment.into()))
 }

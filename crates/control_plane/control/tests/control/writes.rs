@@ -2,12 +2,12 @@
 
 use wire::{
     ErrorKind,
-    v1::{self, PointerMove, SecretStatus, Stage},
+    v1::{self, PointerMove, SecretStatus, Stage, secret_edit::Edit},
 };
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store,
-    until, with_store, worker,
+    ACCOUNT, Fixture, bind, change, create, create_consumer, create_store, delete, item, rejected, scope_list, secret,
+    set, show, store, until, with_store, worker,
 };
 
 fn move_request(name: &str, to: PointerMove, version: u64) -> v1::MovePointerRequest {
@@ -181,24 +181,18 @@ async fn edit_changes_only_given_fields() {
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
 
-    let request =
-        v1::EditSecretRequest { secret: secret("A"), comment: Some("for the web".into()), ..Default::default() };
-    let edited = client.edit_secret(request).await.unwrap().secret.unwrap();
+    let edited = client.change_secret(change("A", Edit::Comment("for the web".into()))).await.unwrap().secret.unwrap();
     assert_eq!(
         (&*edited.comment, &edited.scopes[..], edited.current_version),
         ("for the web", &["workers".to_owned()][..], 1)
     );
 
-    let scopes = Some(v1::ScopeList { scopes: vec!["workers".into(), "dex".into()] });
-    let edited =
-        client.edit_secret(v1::EditSecretRequest { secret: secret("A"), scopes, ..Default::default() }).await.unwrap();
+    let edited = client.change_secret(change("A", Edit::Scopes(scope_list(&["workers", "dex"])))).await.unwrap();
     let edited = edited.secret.unwrap();
     assert_eq!((&*edited.comment, edited.scopes.len(), edited.current_version), ("for the web", 2, 1));
 
     let scopes = async |names: &[&str]| {
-        let scopes = Some(v1::ScopeList { scopes: names.iter().map(|&name| name.to_owned()).collect() });
-        let edited =
-            client.edit_secret(v1::EditSecretRequest { secret: secret("A"), scopes, ..Default::default() }).await;
+        let edited = client.change_secret(change("A", Edit::Scopes(scope_list(names)))).await;
         edited.unwrap().secret.map(|secret| (secret.scopes, secret.scopes_of_store)).unwrap()
     };
     assert_eq!(scopes(&[]).await, (vec![], false), "nowhere");

@@ -2,7 +2,7 @@
 
 use wire::v1;
 
-use crate::harness::{Fixture, create, item, metrics, secret, set, store, until, with_store};
+use crate::harness::{Fixture, change, create, item, metrics, set, store, until, with_store};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overdue_secret_is_reported_and_remains_writable() {
@@ -17,8 +17,8 @@ async fn overdue_secret_is_reported_and_remains_writable() {
     assert!(created.iter().all(|secret| secret.overdue && secret.due_ms == 1 && secret.rotate_every_ms == 86_400_000));
 
     client.set_value(set("A", "still set")).await.unwrap();
-    let edit = v1::EditSecretRequest { secret: secret("A"), expires_ms: Some(0), ..Default::default() };
-    let edited = client.edit_secret(edit).await.unwrap().secret.unwrap();
+    let edit = change("A", v1::secret_edit::Edit::ExpiresMs(0));
+    let edited = client.change_secret(edit).await.unwrap().secret.unwrap();
     assert_eq!((edited.expires_ms, edited.overdue), (0, false));
     assert!(edited.due_ms > edited.created_ms);
 

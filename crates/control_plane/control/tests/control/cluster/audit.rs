@@ -30,12 +30,12 @@ async fn audit_export_fetches_missing_entries_from_peers() {
 
     let gap = until("node 3 catches up from a snapshot", async || {
         nodes.pop().unwrap().stop().await;
-        let edit = async |nth: u32| drop(others.edit_secret(comment("A", &nth.to_string())).await.unwrap());
+        let edit = async |nth: u32| drop(others.change_secret(comment("A", &nth.to_string())).await.unwrap());
         futures::stream::iter(0..150).for_each_concurrent(8, edit).await;
 
         nodes.push(cluster.start(3).await);
         nodes[2].ready().await;
-        others.edit_secret(comment("A", "back")).await.unwrap();
+        others.change_secret(comment("A", "back")).await.unwrap();
         cluster
             .client(&[3])
             .list_audit(v1::ListAuditRequest { limit: 1000, ..Default::default() })

@@ -122,7 +122,7 @@ async fn isolated_node_reports_status_until_lease_expires() {
                 .metadata_mut()
                 .insert("authorization", format!("Bearer {}", cluster.fixture(1).first_token()).parse().unwrap());
 
-            let error = PublicError::from_status(&edits.edit(request).await.unwrap_err());
+            let error = PublicError::from_status(&edits.change(request).await.unwrap_err());
             let is_own = matches!(error.kind, ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)
                 && !error.request_id.is_empty();
             (is_own && !error.message.starts_with("no response")).then_some(())

@@ -37,7 +37,7 @@ async fn writes_continue_when_one_node_fails() {
     // One node is down for longer than the others keep their logs, and comes back at another address.
     nodes.pop().unwrap().stop().await;
     let others = cluster.client(&[1, 2]);
-    let edit = |nth: u32| others.edit_secret(comment("FROM_1", &format!("edit {nth}")));
+    let edit = |nth: u32| others.change_secret(comment("FROM_1", &format!("edit {nth}")));
     let mut edits = futures::stream::iter((0..150).map(edit)).buffer_unordered(16);
     while let Some(edited) = edits.next().await {
         edited.unwrap();
@@ -156,7 +156,7 @@ async fn locked_node_forwards_writes_to_unlocked_node() {
     leader(&cluster.client(&[2, 3])).await;
     let message = rejected(at_locked.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
     assert!(message.contains("cannot reach an unlocked control node"), "{message}");
-    at_locked.edit_secret(comment("A", "needs no key")).await.unwrap();
+    at_locked.change_secret(comment("A", "needs no key")).await.unwrap();
 
     for node in nodes {
         node.stop().await;
