@@ -138,16 +138,17 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
                 .map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) })
                 .transpose()?;
 
-            let secret = Some(session.secret(&secret)?);
-            let scopes = list(scopes);
-            let request =
-                v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
-            let newer_edits = [
+            let edits = [
+                list(scopes).map(Edit::Scopes),
+                comment.map(Edit::Comment),
+                expires_ms.map(Edit::ExpiresMs),
+                rotate_every_ms.map(Edit::RotateEveryMs),
                 list(remove_scopes).map(Edit::RemoveScopes),
                 list(add_scopes).map(Edit::AddScopes),
                 json_object.map(Edit::JsonObject),
             ];
-            let reply = edit_secret(session, &client, request, newer_edits.into_iter().flatten().collect()).await?;
+            let edits = edits.into_iter().flatten().collect();
+            let reply = edit_secret(session, &client, session.secret(&secret)?, edits).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted, plain } => {
@@ -374,26 +375,21 @@ fn parse_rotation(text: &str) -> Result<u64, Failure> {
     }
 }
 
-/// Sends the edits in `request` together with `newer_edits`, for which it has no fields.
 async fn edit_secret(
     session: &Session,
     client: &Client,
-    request: v1::EditSecretRequest,
-    newer_edits: Vec<Edit>,
+    secret: v1::SecretRef,
+    edits: Vec<Edit>,
 ) -> Result<v1::EditSecretReply, Failure> {
-    let mut change = v1::ChangeSecretRequest::from(request.clone());
-    change.edits.extend(newer_edits.iter().cloned().map(Into::into));
-    let edits_scopes = newer_edits.iter().any(|edit| !matches!(edit, Edit::JsonObject(_)));
-    if request.scopes.is_some() || edits_scopes {
-        usage::warn_of_edits(session, client, change.secret.clone(), change.edits.clone()).await?;
-    }
+    let edits_scopes =
+        edits.iter().any(|edit| matches!(edit, Edit::Scopes(_) | Edit::AddScopes(_) | Edit::RemoveScopes(_)));
+    let edits = edits.into_iter().map(Into::into).collect();
+    let request = v1::ChangeSecretRequest { secret: Some(secret), edits, ..Default::default() };
 
-    if newer_edits.is_empty() {
-        // Prefer `edit_secret`, because older control nodes support it too.
-        return Ok(client.edit_secret(request).await?);
+    if edits_scopes {
+        usage::warn_of_edits(session, client, request.secret.clone(), request.edits.clone()).await?;
     }
-    let action = if edits_scopes { "add or remove individual scopes" } else { "mark a secret as a JSON object" };
-    client.change_secret(change).await.map_err(|error| fetch::explain_old_node(error, action))
+    Ok(client.change_secret(request).await?)
 }
 
 /// Prints a secret after a write. With `wait`, it first waits until the change is live at every edge, so that the

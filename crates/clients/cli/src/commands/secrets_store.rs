@@ -10,7 +10,7 @@ use cli_core::{
     SecretsStoreCommand, Session, ValueArgs, value,
 };
 use client::ClientError;
-use wire::{ErrorKind, v1};
+use wire::{ErrorKind, v1, v1::secret_edit::Edit};
 use zeroize::Zeroizing;
 
 use super::{
@@ -234,8 +234,10 @@ async fn update(
     let scopes = list_scopes(scopes);
 
     if keeps_value {
-        let request = v1::EditSecretRequest { secret: Some(reference), scopes, comment, ..Default::default() };
-        return Ok(client.edit_secret(request).await?.secret.unwrap_or_default());
+        let edits = [scopes.map(Edit::Scopes), comment.map(Edit::Comment)];
+        let edits = edits.into_iter().flatten().map(Into::into).collect();
+        let request = v1::ChangeSecretRequest { secret: Some(reference), edits, ..Default::default() };
+        return Ok(client.change_secret(request).await?.secret.unwrap_or_default());
     }
 
     let value = read_value(session, value, &reference.secret)?.to_vec();

@@ -6,7 +6,7 @@ use serde_json::json;
 use wire::{ErrorKind, v1};
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Fixture, create, delete, item, rejected, secret, set, show, with_store},
+    harness::{ACCOUNT, Cluster, Fixture, change, create, delete, item, rejected, secret, set, show, with_store},
     http::Rest,
 };
 
@@ -49,13 +49,9 @@ async fn no_earlier_etag_passes_after_any_change() {
         let back = |etag| v1::MovePointerRequest { etag, ..move_pointer(v1::PointerMove::Rollback, 1) };
         assert_conditional(&client, earlier, async |etag| client.move_pointer(back(etag)).await).await;
 
-        let remind = |etag| v1::EditSecretRequest {
-            secret: secret("K"),
-            rotate_every_ms: Some(86_400_000),
-            etag,
-            ..Default::default()
-        };
-        assert_conditional(&client, earlier, async |etag| client.edit_secret(remind(etag)).await).await;
+        let remind =
+            |etag| v1::ChangeSecretRequest { etag, ..change("K", v1::secret_edit::Edit::RotateEveryMs(86_400_000)) };
+        assert_conditional(&client, earlier, async |etag| client.change_secret(remind(etag)).await).await;
 
         let destroy = |etag| v1::DestroySecretRequest { secret: secret("K"), version: 2, etag, ..Default::default() };
         assert_conditional(&client, earlier, async |etag| client.destroy_secret(destroy(etag)).await).await;

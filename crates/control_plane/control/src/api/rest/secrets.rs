@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use wire::{
     parse::{FieldError, SCOPES_NONE, SCOPES_OF_STORE},
     v1,
+    v1::secret_edit::Edit,
 };
 use zeroize::Zeroizing;
 
@@ -261,7 +262,7 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, F
 pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } =
         body::json(&request.body)?;
-    let etag = request.take_etag(operations::secrets::EDIT.name()).await?;
+    let etag = request.take_etag(operations::secrets::CHANGE.name()).await?;
     reject_moves(&request, name, store_id).await?;
 
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
@@ -304,17 +305,17 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
             return Err(FieldError::new("expect_version", "can only be sent with a new value").into());
         }
         None => {
-            let is_empty = scopes.is_none() && comment.is_none() && expires_ms.or(rotate_every_ms).is_none();
-            let message = v1::EditSecretRequest {
-                secret,
-                scopes,
-                comment,
-                expires_ms,
-                rotate_every_ms,
-                etag,
-                ..Default::default()
-            };
-            let reply = request.run(&operations::secrets::EDIT, message).await?;
+            let edits = [
+                scopes.map(Edit::Scopes),
+                comment.map(Edit::Comment),
+                expires_ms.map(Edit::ExpiresMs),
+                rotate_every_ms.map(Edit::RotateEveryMs),
+            ];
+            let edits: Vec<_> = edits.into_iter().flatten().map(Into::into).collect();
+            let is_empty = edits.is_empty();
+
+            let message = v1::ChangeSecretRequest { secret, edits, etag, ..Default::default() };
+            let reply = request.run(&operations::secrets::CHANGE, message).await?;
             if is_empty {
                 request.call.lock_trace().warnings.push(NOTHING_CHANGED.to_owned());
             }
