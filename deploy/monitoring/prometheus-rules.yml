@@ -194,8 +194,8 @@ groups:
         annotations:
           summary: 'Edge rejected replicated data.'
           description: >-
-            Data was rejected in the last 10 minutes, and the edge serves its last good state. For index_full, upgrade the edge.
-            Otherwise the data is corrupt or forged, so check the upstream.
+            Data was rejected in the last 10 minutes, and the edge serves its last good state.
+            The data is corrupt or forged, so check the upstream.
           first_command: 'on the edge: journalctl -u cinnabar-edge -g refused'
       - alert: CinnabarCertificateEnds
         expr: cinnabar_certificate_expiry_seconds < 4 * 3600

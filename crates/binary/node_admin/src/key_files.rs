@@ -15,7 +15,7 @@ pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<Recover
         None => cli_core::value::read(None, "recovery key", global.timeout)?,
     };
 
-    let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is not text"))?;
+    let text = cli_core::value::decode("recovery key", &text)?;
     RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
 }
 

@@ -221,12 +221,9 @@ fn require_secret(path: &Path, bytes_min: usize) -> Outcome {
 
 /// Checks that `program` can be run. A name without a slash is looked up in `search`, or else in `PATH`.
 pub fn find_program(program: &Path, search: Option<OsString>) -> Outcome {
-    let is_bare_name = program.components().count() == 1;
-    let search =
-        if is_bare_name { search.or_else(|| runtime::variable("PATH")).unwrap_or_default() } else { OsString::new() };
-
-    let mut candidates = std::env::split_paths(&search).map(|directory| directory.join(program));
-    let is_found =
-        candidates.any(|file| file.is_file() && rustix::fs::access(&file, rustix::fs::Access::EXEC_OK).is_ok());
-    if is_found { Ok(()) } else { Err(format!("{} is missing or not executable", program.display()).into()) }
+    let dirs = search.or_else(|| runtime::variable("PATH")).unwrap_or_default();
+    match runtime::process::find_program(program, &dirs) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(format!("{} is missing or not executable", program.display()).into()),
+    }
 }

@@ -15,7 +15,6 @@ use std::{
 };
 
 use cli_core::{ExecArgs, Failure, Output, Session};
-use rustix::fs::Access;
 use wire::{ErrorKind, ReaderKind, v1};
 use zeroize::Zeroizing;
 
@@ -276,10 +275,12 @@ impl Launch {
         let mapped = self.environment().find(|(name, _)| *name == "PATH").map(|(_, value)| value.to_owned());
         // The C library's default when PATH is unset.
         let dirs = mapped.or_else(|| std::env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
-        let found = find_program(program, &dirs).map_err(|error| explain_failed_start(program, &error))?;
+        let found = runtime::process::find_program(program.as_ref(), &dirs)
+            .map_err(|error| explain_failed_start(program, &error))?;
 
         let Some(interpreter) = read_interpreter(&found) else { return Ok(()) };
-        check_runnable(&interpreter).map_err(|error| explain_failed_start(interpreter.as_os_str(), &error))
+        runtime::process::check_runnable(&interpreter)
+            .map_err(|error| explain_failed_start(interpreter.as_os_str(), &error))
     }
 
     /// Warns even with `--quiet`, because the command may need a skipped secret.
@@ -362,19 +363,6 @@ impl EnvironmentBudget {
 /// Returns the space that an argument or variable takes, including its terminating zero byte and its pointer.
 fn count_bytes(length: usize) -> usize {
     length + 1 + size_of::<usize>()
-}
-
-fn find_program(program: &OsStr, dirs: &OsStr) -> io::Result<PathBuf> {
-    if program.as_bytes().contains(&b'/') {
-        return check_runnable(program.as_ref()).map(|()| program.into());
-    }
-    let found = std::env::split_paths(dirs).map(|dir| dir.join(program)).find(|path| check_runnable(path).is_ok());
-    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "program not found in PATH"))
-}
-
-fn check_runnable(path: &Path) -> io::Result<()> {
-    rustix::fs::access(path, Access::EXEC_OK)?;
-    if path.is_file() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
 }
 
 /// Returns the program that a script names after `#!`.

@@ -90,8 +90,14 @@ pub fn read(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zero
 /// Reads a text file, such as a certificate or a token.
 pub fn read_text(what: &str, file: &Path, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
     let bytes = read_with_timeout(timeout, file, FILE_BYTES_MAX, what)?;
-    let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage(format!("the {what} is not text")))?;
-    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
+    decode(what, &bytes)
+}
+
+/// Decodes a credential or certificate, which an editor or PowerShell may have saved with a byte-order mark.
+pub fn decode(what: &str, bytes: &[u8]) -> Result<Zeroizing<String>, Failure> {
+    types::decode_text(bytes)
+        .map(Zeroizing::new)
+        .map_err(|error| Failure::usage(format!("the {what} is not text: {error}")))
 }
 
 /// Reads an operator token from stdin or a hidden prompt, and trims whitespace. With `from_stdin`, reads stdin even if
@@ -112,8 +118,7 @@ pub fn prompt_for_optional_token(prompt: &str, timeout: Duration) -> Result<Opti
 }
 
 fn check_token(bytes: &[u8]) -> Result<Zeroizing<String>, Failure> {
-    let text = std::str::from_utf8(bytes).map_err(|_| Failure::usage("the token is not text"))?;
-    let text = Zeroizing::new(text.trim().to_owned());
+    let text = Zeroizing::new(decode("token", bytes)?.trim().to_owned());
 
     // Reject other kinds of credential, such as a recovery key, so that they are never saved or sent to a server.
     match OTHER_KEYS.iter().find(|(start, _)| text.starts_with(start)) {
@@ -132,10 +137,12 @@ pub fn read_signed_token(file: Option<&Path>, timeout: Duration) -> Result<Strin
 
 /// Checks that the input looks like a JWT, so that another secret passed by mistake is not sent to a server.
 pub(crate) fn check_signed_token(bytes: &[u8]) -> Result<String, Failure> {
-    let text = std::str::from_utf8(bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
-    text.map(str::to_owned).ok_or_else(|| {
-        Failure::usage(format!("this is not a JWT: expected a token that begins with {}", prefixes::SIGNED_TOKEN))
-    })
+    let text = decode("JWT", bytes)?;
+    if !text.trim().starts_with(prefixes::SIGNED_TOKEN) {
+        let message = format!("this is not a JWT: expected a token that begins with {}", prefixes::SIGNED_TOKEN);
+        return Err(Failure::usage(message));
+    }
+    Ok(text.trim().to_owned())
 }
 
 /// Credentials that users may confuse with an operator token.
@@ -200,7 +207,9 @@ fn read_path(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
 }
 
 fn read_source(mut source: impl Read + IsTerminal, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
-    let bytes = read_at_most(&mut source, bytes_max)?;
+    // The buffer has its final size from the start, because a growing one would leave copies of the value in memory.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(bytes_max));
+    source.by_ref().take(bytes_max as u64).read_to_end(&mut bytes)?;
     if !source.is_terminal() {
         return Ok(bytes);
     }
@@ -217,16 +226,10 @@ fn read_source(mut source: impl Read + IsTerminal, bytes_max: usize) -> io::Resu
 /// Describes content that is hard to see and almost never intended, such as a byte-order mark. It would make services
 /// reject a token that looks correct. Returns `None` for binary values.
 pub fn find_hidden_part(value: &[u8]) -> Option<String> {
-    if looks_like_utf16(value) {
-        return Some(
-            "the value looks like UTF-16 text, which most services cannot read. Save the file as UTF-8".to_owned(),
-        );
-    }
     let Ok(text) = std::str::from_utf8(value) else {
-        let is_latin = value.iter().all(|byte| matches!(byte, b'\t' | b'\r' | b'\n' | 0x20..=0x7e | 0xa0..=0xff));
-        let is_mostly_ascii = value.iter().filter(|byte| byte.is_ascii()).count() * 4 >= value.len() * 3;
-        let advice = "the value looks like Latin-1 text, which most services cannot read. Save the file as UTF-8";
-        return (is_latin && is_mostly_ascii).then(|| advice.to_owned());
+        // Only UTF-16 with a byte-order mark decodes here. Anything else is binary.
+        let advice = "the value is UTF-16 text, which most services cannot read. Save the file as UTF-8";
+        return types::decode_text(value).ok().map(|_| advice.to_owned());
     };
 
     if let Some(warning) = locked::describe_mask(value) {
@@ -251,25 +254,7 @@ pub fn find_hidden_part(value: &[u8]) -> Option<String> {
     if text.starts_with(CURLY_QUOTES) && text.trim_end().ends_with(CURLY_QUOTES) {
         return Some("the value is enclosed in typographic quotes. Remove them".to_owned());
     }
-
-    // macOS sometimes produces decomposed characters, which a service treats as a different password.
-    let (at, accent) = text.chars().enumerate().find(|(_, c)| ('\u{300}'..='\u{36f}').contains(c))?;
-    Some(format!(
-        "character {} of the value is a combining accent, {}. Most programs use a single precomposed character",
-        at + 1,
-        accent.escape_unicode()
-    ))
-}
-
-/// Whether the value looks like ASCII text in UTF-16, which has a zero in every second byte and often starts with a
-/// byte-order mark.
-fn looks_like_utf16(value: &[u8]) -> bool {
-    let marked = value.strip_prefix(b"\xff\xfe").or_else(|| value.strip_prefix(b"\xfe\xff"));
-    let (pairs, rest) = marked.unwrap_or(value).as_chunks::<2>();
-    let is_letter = |byte: u8| matches!(byte, b'\t' | b'\r' | b'\n' | 0x20..=0x7e);
-    let is_text = pairs.iter().all(|[low, high]| is_letter(*low) && *high == 0)
-        || pairs.iter().all(|[high, low]| is_letter(*low) && *high == 0);
-    rest.is_empty() && pairs.len() > 1 && is_text
+    None
 }
 
 /// Checks the length of a value. `empty` is the message for a value without any bytes.
@@ -304,24 +289,6 @@ pub fn read_whole_file(what: &str, path: &Path, timeout: Duration) -> Result<Zer
         return Err(Failure::usage(format!("the file is larger than the limit of {} MiB", FILE_BYTES_MAX >> 20)));
     }
     Ok(bytes)
-}
-
-/// Reads at most `bytes_max` bytes. The buffer has its final size from the start, because a growing buffer would leave
-/// copies of the value in memory.
-fn read_at_most(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
-    let mut buffer = Zeroizing::new(vec![0; bytes_max]);
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match source.read(&mut buffer[filled..]) {
-            Ok(0) => break,
-            Ok(n) => filled += n,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-
-    buffer.truncate(filled);
-    Ok(buffer)
 }
 
 /// Whether the value is text. Only text has its trailing line break removed, because the last byte of a binary key may
@@ -364,10 +331,7 @@ mod tests {
         for (value, part) in [
             ("\u{feff}tok-123".as_bytes(), "character 1 of the value is invisible: \\u{feff}"),
             ("tok\u{200b}".as_bytes(), "character 4 of the value is invisible: \\u{200b}"),
-            ("Zu\u{308}rich".as_bytes(), "character 3 of the value is a combining accent"),
             (b"\xff\xfet\0o\0", "UTF-16"),
-            (b"t\0o\0k\0", "UTF-16"),
-            (b"Z\xfcrich", "Latin-1"),
             (b"tok\x1b[0m-123", "character 4 of the value is invisible: \\u{1b}"),
             ("tok-123\u{85}".as_bytes(), "character 8"),
             (b"-----BEGIN KEY-----\r\nabc\r\n-----END KEY-----\r\n", "Windows line breaks"),
@@ -380,6 +344,16 @@ mod tests {
         {
             assert_eq!(find_hidden_part(value), None, "{value:?}");
         }
+    }
+
+    #[test]
+    fn token_saved_on_windows_reads_like_a_clean_one() {
+        let saved = "\u{feff}cbo_token\r\n";
+        let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [saved.as_bytes(), &utf16] {
+            assert_eq!(check_token(bytes).unwrap().as_str(), "cbo_token");
+        }
+        assert!(check_token(&utf16[2..]).unwrap_err().to_string().contains("UTF-16"));
     }
 
     #[test]

@@ -40,11 +40,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
              the memory, raise the limit with `cinnabar account quota set --cluster-bytes SIZE`.",
         FindingKind::StorageLow =>
             "Delete secrets, or keep fewer versions with `cinnabar store edit STORE --versions N`. Or raise the \
-             limit: `cinnabar account quota set --bytes SIZE` for an account, `--cluster-bytes SIZE` for the cluster, \
-             and `limits.index_bytes_max` for an edge that runs 0.3.0.",
-        FindingKind::EdgeLimitLow =>
-            "Upgrade the edge, raise its `limits.index_bytes_max`, or lower the cluster's limit with `cinnabar \
-             account quota set --cluster-bytes SIZE`. A full edge recovers by itself once enough is deleted.",
+             limit: `cinnabar account quota set --bytes SIZE` for an account, or `--cluster-bytes SIZE` for the \
+             cluster.",
         FindingKind::EdgeCloned =>
             "Join each machine under its own name with an empty data directory, using `cinnabar node token create \
              edge`, then run `cinnabar node revoke NODE`. Remove the data directory from the image.",

@@ -86,7 +86,7 @@ fn connect(global: &Global, config: &RotatorConfig, arguments: &RotatorRunArgs) 
     let ca_pem = std::fs::read_to_string(&ca_file)
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", ca_file.display())))?;
     let token = runtime::read_secret_file(&token_file).map_err(misused)?;
-    let token = Token::new(String::from_utf8_lossy(&token).trim().to_owned()).map_err(misused)?;
+    let token = Token::new(cli_core::value::decode("token", &token)?.trim().to_owned()).map_err(misused)?;
 
     let addresses: Vec<String> = match &arguments.control {
         Some(address) => vec![address.clone()],

@@ -35,16 +35,15 @@ pub enum PeerRpc {
     Progress,
     /// Reads the node's wall clock.
     Clock,
-    /// Checks whether the node's own calls reach a quorum. Releases before 0.2 reject it.
+    /// Checks whether the node's own calls reach a quorum.
     Reach,
-    /// An exchange of log lengths and state hashes. Releases up to 0.2.0 reject it.
+    /// An exchange of log lengths and state hashes.
     Report,
-    /// Fetches the node's health, so that an unhealthy voter can decide whether the others can take over. Releases up
-    /// to 0.2.0 reject it.
+    /// Fetches the node's health, so that an unhealthy voter can decide whether the others can take over.
     Health,
-    /// A part of a large request. Releases up to 0.2.0 reject it.
+    /// A part of a large request.
     Upload,
-    /// Asks whether the node's audit chain includes an entry. Releases up to 0.3.0 reject it.
+    /// Asks whether the node's audit chain includes an entry.
     HasChange,
 }
 

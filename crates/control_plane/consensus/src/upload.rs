@@ -10,7 +10,7 @@
 //! | response | format byte, the number of bytes that the receiver held before u64 |
 //! | request | 0xFF, digest, then the bytes that precede the uploaded ones |
 //!
-//! Releases up to 0.2.0 reject parts, and get the request in one piece.
+//! A peer whose inbox is full rejects the parts, and gets the request in one piece.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -216,7 +216,7 @@ mod tests {
 
     /// A peer behind a link that fails every third call.
     struct FlakyPeer {
-        /// `None` stands for a release without uploads.
+        /// `None` stands for a peer that rejects uploads.
         inbox: Option<Mutex<UploadInbox>>,
         vitals: Vitals,
         call_sizes: Mutex<Vec<usize>>,
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_without_upload_support_gets_request_in_one_piece() {
+    fn peer_that_rejects_uploads_gets_request_in_one_piece() {
         let peer = FlakyPeer { inbox: None, vitals: make_vitals(), call_sizes: Mutex::default() };
         assert_eq!(upload(&peer, &make_request()), Some(make_request()));
     }

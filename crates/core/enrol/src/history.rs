@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use seams::{Clock, timeout};
 use tokio::sync::mpsc;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Status, transport::Channel};
 use wire::internal::{SignedPosition, SubscribeDown, history_client::HistoryClient};
 
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,12 +31,8 @@ pub async fn offer_history<I: Iterator<Item = SubscribeDown>>(
 
 /// Presents only the position, which is not secret.
 pub async fn is_replica_wanted(clock: &dyn Clock, channel: Channel, position: SignedPosition) -> Result<bool, Status> {
-    match timeout(clock, COMPARE_TIMEOUT, HistoryClient::new(channel).compare(position)).await.ok_or_else(timed_out)? {
-        Ok(compared) => Ok(compared.get_ref().wants_replica),
-        // Releases up to 0.3.0 lack the service, and do not allow it on connections for node calls.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(false),
-        Err(status) => Err(status),
-    }
+    let compared = timeout(clock, COMPARE_TIMEOUT, HistoryClient::new(channel).compare(position)).await;
+    Ok(compared.ok_or_else(timed_out)??.get_ref().wants_replica)
 }
 
 fn timed_out() -> Status {

@@ -76,7 +76,7 @@ pub struct Joined {
 pub fn read_token(path: &std::path::Path) -> Result<JoinToken, EnrolError> {
     let bytes = Zeroizing::new(read_secret_file(path)?);
     let unusable = |detail: String| EnrolError::Token { path: path.to_owned(), detail };
-    let text = std::str::from_utf8(&bytes).map_err(|_| unusable("it does not contain text".to_owned()))?;
+    let text = Zeroizing::new(types::decode_text(&bytes).map_err(|error| unusable(error.to_string()))?);
     JoinToken::parse(text.trim()).map_err(|error| unusable(error.to_string()))
 }
 
@@ -257,15 +257,6 @@ impl CheckedReply {
             return Err(invalid("its signer set does not match the one pinned by the token"));
         }
 
-        // Check the role here too, because control nodes of older releases accept a token for the wrong role.
-        if reply.role() != encode_role(options.role) {
-            return Err(invalid(&format!(
-                "the token registers node {node} as {}, but this server has a different role: create a token for \
-                 its role",
-                describe_role(reply.role())
-            )));
-        }
-
         let peers = Peers(reply.control_nodes.iter().map(to_peer).collect());
         Ok(Self {
             joined: Joined { cluster, node, peers },
@@ -282,15 +273,6 @@ impl CheckedReply {
         write_checked_file(&layout.signers, &self.signers.encode())?;
         self.joined.peers.write(&layout.peers)?;
         write_certificates(layout, &self.certificates, &self.serving)
-    }
-}
-
-const fn describe_role(role: EnrolledRole) -> &'static str {
-    match role {
-        EnrolledRole::Control => "a control node",
-        EnrolledRole::Edge => "an edge",
-        EnrolledRole::Relay => "a relay",
-        EnrolledRole::Unspecified => "a role unknown to this version",
     }
 }
 

@@ -32,7 +32,7 @@ use runtime::{
 };
 use seams::{Clock, Entropy, sleep_aligned};
 use tokio_util::sync::CancellationToken;
-use types::{Backoff, FeatureLevel, NodeName, UnixMillis};
+use types::{Backoff, NodeName, UnixMillis};
 
 use self::{authorities::AuthoritiesState, saver::Saver};
 use crate::{
@@ -58,7 +58,7 @@ const EARLY_RETRY_MAX: Duration = Duration::from_secs(10);
 pub struct Renewed {
     /// The certificate and the chain up to the CA, each as DER.
     pub certificates: Vec<Vec<u8>>,
-    /// The certificate for the listeners of an edge or relay. Control nodes of older releases leave it empty.
+    /// The certificate for the listeners of an edge or relay.
     pub serving: Vec<u8>,
     /// The control nodes, if the source provides them.
     pub peers: Option<Peers>,
@@ -140,8 +140,7 @@ struct LoopState {
     /// The readiness check for the validity period, created when a certificate is first found expired or not yet valid.
     validity: Option<Check>,
     was_early: bool,
-    /// The cluster's feature level when this node last requested a missing serving certificate.
-    serving_requested_at: Option<FeatureLevel>,
+    has_checked_serving: bool,
 
     replacement_failures: u32,
     /// No step of a key replacement is tried before this time on the monotonic clock.
@@ -232,14 +231,15 @@ impl Renewal {
         }
     }
 
-    /// Renews early if an edge or relay has no certificate for its listeners. Control nodes of older releases do not
-    /// issue one, so the request is repeated only when the feature level changes, which indicates an upgrade.
+    /// Renews early, once, if an edge or relay has no certificate for its listeners.
     fn require_serving_certificate(&self, progress: &mut LoopState) {
         let (Some(held), Some(replacement)) = (&progress.held, &self.replacement) else { return };
-        let Some(settings) = replacement.holder.read_state().and_then(|state| state.settings().ok()?) else { return };
+        if progress.has_checked_serving || replacement.holder.read_state().is_none() {
+            return;
+        }
 
-        if progress.serving_requested_at.replace(settings.feature_level) != Some(settings.feature_level)
-            && matches!(held.role, Some(CertifiedRole::Edge | CertifiedRole::Relay))
+        progress.has_checked_serving = true;
+        if matches!(held.role, Some(CertifiedRole::Edge | CertifiedRole::Relay))
             && self.identity.read_serving_certificate(held).is_none()
         {
             progress.due = progress.due.min(self.now());

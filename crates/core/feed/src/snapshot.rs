@@ -49,7 +49,7 @@ pub(crate) struct PartialSnapshot {
     pub(crate) state_root: Hash,
     /// The first chunk that is missing.
     pub(crate) next_chunk: u32,
-    /// The total number of chunks, or 0 if the subscriber did not send it.
+    /// The total number of chunks.
     pub(crate) chunks: u32,
 }
 

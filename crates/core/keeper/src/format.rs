@@ -43,11 +43,7 @@ impl FromStr for Context {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        match u128::from_str_radix(text, 16) {
-            Ok(number) if is_hex => Ok(Self(number.to_be_bytes())),
-            _ => Err("the context must have 32 hex digits"),
-        }
+        types::from_hex(text).map(Self).ok_or("the context must have 32 hex digits")
     }
 }
 

@@ -1,6 +1,12 @@
 //! The process itself: its signals and limits, its panics, and its messages to systemd.
 
-use std::{io, panic::PanicHookInfo, sync::OnceLock};
+use std::{
+    ffi::OsStr,
+    io,
+    panic::PanicHookInfo,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
 
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use sd_notify::NotifyState;
@@ -17,6 +23,20 @@ struct Inherited {
 }
 
 static INHERITED: OnceLock<Inherited> = OnceLock::new();
+
+/// Finds a program as a shell does: a name without a slash is looked up in `dirs`, which has the form of `PATH`.
+pub fn find_program(program: &Path, dirs: &OsStr) -> io::Result<PathBuf> {
+    if program.as_os_str().as_encoded_bytes().contains(&b'/') {
+        return check_runnable(program).map(|()| program.into());
+    }
+    let found = std::env::split_paths(dirs).map(|dir| dir.join(program)).find(|path| check_runnable(path).is_ok());
+    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "program not found in PATH"))
+}
+
+pub fn check_runnable(path: &Path) -> io::Result<()> {
+    rustix::fs::access(path, rustix::fs::Access::EXEC_OK)?;
+    if path.is_file() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
+}
 
 /// Protects the memory and files of the process. It turns off core dumps, keeps out debuggers of the same user, and
 /// makes new files unreadable for others. It also raises the soft limit of open files to the hard limit, because every

@@ -61,7 +61,7 @@ pub struct PublicError {
     /// empty.
     pub subject: String,
     /// A stable, machine-readable name from [`reason`](crate::reason) or from the table in the `state` crate. Empty if
-    /// the kind is specific enough, or if the server is older.
+    /// the kind is specific enough.
     pub reason: String,
     /// The names, ids and numbers that belong to the reason.
     pub arguments: BTreeMap<String, String>,

@@ -87,7 +87,7 @@ impl v1::NameInStores {
         (0..self.versions.len()).any(|store| self.versions[store] == 0 && !self.is_shared_in(store))
     }
 
-    /// Whether the app of the store at this index gets the name from another store. Older nodes do not say.
+    /// Whether the app of the store at this index gets the name from another store.
     pub fn is_shared_in(&self, store: usize) -> bool {
         self.shared.get(store).is_some_and(|is_shared| *is_shared)
     }

@@ -1,9 +1,8 @@
 //! Opens the edge's stream to a relay or a control node.
 //!
 //! Each dial opens a new connection, so it uses the latest certificate and never reuses a broken connection. The TLS
-//! handshake negotiates the transport. That is normally the frame protocol of the `feed` crate, and gRPC
-//! (`dial/grpc.rs`) for a control node of an older release. A control node likewise serves gRPC to an edge that does
-//! not offer frames.
+//! handshake negotiates the transport. That is normally the frame protocol of the `feed` crate. It is gRPC
+//! (`dial/grpc.rs`) if the stream is tunnelled through a relay, because a relay serves frames itself.
 
 mod grpc;
 
@@ -172,8 +171,8 @@ impl FeedDial {
         let timed_out = matches!(connected, Err(ConnectError::Timeout { .. }));
         self.timeouts.lock().insert(peer, if timed_out { timeouts + 1 } else { 0 });
 
-        // A configuration from an older release lists relays as control nodes. So if the handshake with a supposed
-        // control node fails, treat it as a relay and tunnel through it.
+        // The configuration may list a relay as a control node. So if the handshake with a supposed control node
+        // fails, treat it as a relay and tunnel through it.
         if peer >= self.relays()
             && matches!(connected, Err(ConnectError::Handshake { .. }))
             && let Ok(tunnel) = tls.connect(to).await

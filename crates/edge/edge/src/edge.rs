@@ -389,8 +389,8 @@ impl Startup<'_> {
         let wall_clock = Arc::clone(self.clock);
 
         // The control plane may reject a certificate renewal because this node is revoked, but that response is
-        // unsigned. Trust it only after the certificate has expired, when a control node of an older release
-        // no longer sends the signed revocation.
+        // unsigned. Trust it only after the certificate has expired, when an upstream may reject the stream that
+        // would bring the signed revocation.
         let on_revoked = move || {
             if identity.read_certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
                 revoked.cancel();

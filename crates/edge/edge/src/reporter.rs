@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 use runtime::{config::HostPort, tls::ClientTls};
 use seams::{Clock, timeout};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Status, transport::Channel};
 use wire::{
     PublicError,
     internal::{UsageReport, usage_client::UsageClient},
@@ -38,7 +38,7 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(crate) async fn send_usage(&self, report: UsageReport) -> Result<(), String> {
-        let call = |channel, report| async { ignore_unimplemented(UsageClient::new(channel).report(report).await) };
+        let call = |channel, report| async { UsageClient::new(channel).report(report).await };
         self.send(&mut None, report, call).await
     }
 
@@ -76,13 +76,5 @@ impl Reporter {
             };
         }
         Err(error)
-    }
-}
-
-/// Treats `Unimplemented` as success, because a control node of an earlier release has no use for the report.
-fn ignore_unimplemented<R>(sent: Result<R, Status>) -> Result<(), Status> {
-    match sent {
-        Err(status) if status.code() != Code::Unimplemented => Err(status),
-        _ => Ok(()),
     }
 }

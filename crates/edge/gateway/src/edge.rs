@@ -75,7 +75,7 @@ impl Edge {
             return Err(RequestError::BadToken { reason: "this token belongs to another account".to_owned() });
         }
 
-        read_consumer(owner).ok_or_else(|| RequestError::from_edge(version_mismatch_error()))
+        read_consumer(owner).ok_or_else(|| RequestError::from_edge(invalid_identity_error()))
     }
 
     /// Reads all keys at the same position, so that secrets that changed together are never a mix of old and new
@@ -145,9 +145,8 @@ impl Edge {
         let identify = v1::IdentifyRequest { consumer: Some(self.consumer.clone()), token: token.to_owned() };
         let reply = self.link.call(v1::StreamRequest { identify: Some(identify), ..Default::default() }).await?;
         reply.identity.ok_or_else(|| match reply.outcome.unwrap_or_default().into_result() {
-            // `InvalidArgument` means that the edge is too old: it misreads this request as a lookup without a name.
-            Err(error) if error.kind != ErrorKind::InvalidArgument => error,
-            _ => version_mismatch_error(),
+            Err(error) => error,
+            Ok(_) => invalid_identity_error(),
         })
     }
 }
@@ -157,9 +156,6 @@ fn read_consumer(consumer: v1::ConsumerRef) -> Option<ConsumerRef> {
     Some(ConsumerRef { account: consumer.account.parse().ok()?, kind, name: consumer.name.try_into().ok()? })
 }
 
-fn version_mismatch_error() -> PublicError {
-    PublicError::new(
-        ErrorKind::InvalidArgument,
-        "the edge cannot identify this token: run the same version on the edge and the gateway",
-    )
+fn invalid_identity_error() -> PublicError {
+    PublicError::new(ErrorKind::InvalidArgument, "the edge returned no valid identity for this token")
 }

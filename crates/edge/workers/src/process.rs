@@ -114,15 +114,8 @@ pub(crate) async fn read_release_date(program: &Path, clock: &dyn Clock) -> Opti
     String::from_utf8_lossy(&output.stdout).split_whitespace().find(is_date).map(str::to_owned)
 }
 
-/// Finds a program as a shell does.
 fn find_program(program: &Path) -> io::Result<PathBuf> {
-    let dirs = std::env::var_os("PATH").unwrap_or_default();
-    let found = match program.components().count() {
-        // A path without a slash.
-        1 => std::env::split_paths(&dirs).map(|dir| dir.join(program)).find(|path| path.is_file()),
-        _ => Some(program.to_owned()).filter(|path| path.is_file()),
-    };
-    found.ok_or_else(|| io::ErrorKind::NotFound.into())
+    runtime::process::find_program(program, &std::env::var_os("PATH").unwrap_or_default())
 }
 
 /// Arranges for a program to be killed when its parent dies, even by SIGKILL. Part of util-linux.

@@ -3,7 +3,6 @@
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
-use hyper::StatusCode;
 use runtime::{
     config::WorkersConfig,
     follow::{Follower, Notice},
@@ -162,9 +161,8 @@ async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watc
         match edge.post_json("/v1/workers/report", json).await {
             Ok(()) if std::mem::take(&mut is_rejected) => tracing::info!("status reporting to the edge resumed"),
             Ok(()) => {}
-            // Log nothing: a 404 only means that the edge is too old for reports, and `follow_plans` already logs an
-            // unreachable, revoked or stale edge.
-            Err(SocketError::Rejected { status: StatusCode::NOT_FOUND, .. } | SocketError::Unreachable { .. }) => {}
+            // `follow_plans` already logs an unreachable, revoked or stale edge.
+            Err(SocketError::Unreachable { .. }) => {}
             Err(error) if error.is_edge_barred() || std::mem::replace(&mut is_rejected, true) => {}
             Err(error) => tracing::warn!(%error, "cannot report running versions to the edge; retrying"),
         }

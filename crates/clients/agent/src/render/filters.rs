@@ -64,7 +64,7 @@ fn quote_for_shell(text: String) -> Result<String, Error> {
     if text.contains('\0') {
         return Err(Error::new(REJECTED, "the value contains a NUL byte and cannot be quoted for a shell"));
     }
-    Ok(format!("'{}'", text.replace('\'', r"'\''")))
+    Ok(cli_core::system::quote_for_shell(&text))
 }
 
 /// `.env` parsers disagree on escapes. This picks quotes in which no parser alters the value, and in which a shell that

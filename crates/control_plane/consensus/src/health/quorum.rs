@@ -54,7 +54,7 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Fetches the other voters' health. Omits those that do not respond or run 0.2.0 or older.
+    /// Fetches the other voters' health. Omits those that do not respond.
     pub(super) async fn survey_voters(&self) -> BTreeMap<u64, PeerHealth> {
         let voters = self.members().voters;
         let others = voters.iter().filter(|(voter, _)| *voter != self.node);

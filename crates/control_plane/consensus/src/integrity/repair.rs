@@ -23,7 +23,7 @@
 //! Asking a quorum for the current term would not be enough. Of five voters, three can confirm the old leader while the
 //! forgotten vote is still helping the fourth to win.
 //!
-//! No step depends on timing, and the leader needs only RPCs that every release has.
+//! No step depends on timing.
 
 use std::{io, sync::Arc, sync::atomic::Ordering, time::Duration};
 

@@ -7,7 +7,7 @@
 //! different entries at one index. They exchange no Raft messages, because openraft would mix the histories.
 //!
 //! **Invariants**
-//! 1. A missing report is not evidence of a fault, whether the member is down or its release sends none.
+//! 1. A missing report is not evidence of a fault, because the member may be down.
 //! 2. A node is outvoted only by a quorum of the full membership whose members agree with each other.
 
 use std::{
@@ -104,7 +104,7 @@ struct LatestReport {
 
 impl PeerReports {
     /// Whether `node`, whose log now ends at `last_index`, is known to have had a longer log. Peers check this because
-    /// the node itself might not have noticed the loss, or might run an old release that ignores it.
+    /// the node itself might not have noticed the loss.
     pub(crate) fn is_rolled_back(&self, node: u64, last_index: Option<u64>) -> bool {
         let end = last_index.map_or(0, |last| last.saturating_add(1));
         self.log_ends.get(&node).is_some_and(|known| end < *known) && !mutation::is_on(Mutation::DataLossIgnored)

@@ -35,7 +35,7 @@ pub(crate) use registry::{PeerTrust, Registry};
 pub(crate) use service::RaftService;
 pub(crate) use transport::{Transport, classify_failure};
 
-/// The maximum size of a Raft message. It is large because older releases do not split large entries across messages.
+/// The maximum size of a Raft message. A large entry arrives in one message if its upload in parts is rejected.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The receiving half of a gRPC stream from another node.

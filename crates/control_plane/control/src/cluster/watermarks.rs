@@ -3,7 +3,7 @@
 //! An edge follows one control node, and only that node receives its acknowledgements. A receipt must count all edges,
 //! whichever node serves it. So each control node reports its own subscribers to the others ([`Reporter`]): first
 //! all rows, then changes, at most every 100 ms. It merges the reports of the others into [`feed::Acks`]
-//! ([`mod@listen`]). Receipts, the status of a secret, `status` and `fleet` are computed from that table, so they are
+//! ([`mod@listen`]). Receipts, the status of a secret and `status` are computed from that table, so they are
 //! the same at every node, apart from these 100 ms and the time on the network.
 //!
 //! Nodes behind relays report only on demand. So each message also carries the position that its sender is waiting for.
@@ -159,13 +159,7 @@ impl Exchange {
                 certificate_ends: parse_expiry(reported.certificate_ends_ms),
             };
 
-            match reported.wanted {
-                Some(wanted) => self.acks.want_for_other(wanted.into()),
-                // A peer on an older release does not report which position it wants edges to acknowledge. Assume that
-                // it wants its latest applied position. So while any control node runs such a release, the nodes behind
-                // relays are polled after every change, at the slower rate of status requests.
-                None => self.acks.want_sparingly(status.applied),
-            }
+            self.acks.want_for_other(reported.wanted.map(Into::into).unwrap_or_default());
 
             self.peer_reports.record_keepers(from, reported.keepers);
             self.peer_reports.record_condition(from, reported.condition);

@@ -138,7 +138,7 @@ async fn members(
     call: Call,
     _: v1::ClusterMembersRequest,
 ) -> Result<v1::ClusterMembersReply, ApiError> {
-    // Do not require a quorum, because operators need `cluster members` most when there is none.
+    // Do not require a quorum, because operators need the members most when there is none.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
 

@@ -28,7 +28,7 @@ pub(crate) static LIST: Operation<v1::ListFleetRequest, v1::ListFleetReply> =
 
 async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, ApiError> {
     let (after, size) = parse_page(message.page)?;
-    // Do not require a quorum, because operators need `fleet` most when there is none.
+    // Do not require a quorum, because operators need `status` most when there is none.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
 

@@ -12,9 +12,6 @@ use crate::{Cut, blocking::run_blocking, messages::ChainPoint, snapshot::Partial
 /// How long a snapshot is cached. Until then, a stream can resume it or get an incremental snapshot based on it. The
 /// limit exists because a snapshot keeps replaced records in memory, or a copy of a relay's replica on its disk.
 const CUT_TTL: Duration = Duration::from_secs(600);
-/// How long a snapshot stays cached if it is too large for a subscriber. Without this delay, a fleet of full edges would
-/// cause a new snapshot for each of their attempts.
-const OVERSIZED_CUT_TTL: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Cuts {
@@ -114,15 +111,6 @@ impl Fanout {
     pub(super) fn drop_old_cuts(&self) {
         let now = self.clock.monotonic();
         self.cuts.cached.lock().retain(|(created_at, _)| now.saturating_sub(*created_at) <= CUT_TTL);
-    }
-
-    /// Drops the cached snapshots that are too large for a subscriber, if the current state may be smaller.
-    pub(crate) fn drop_outdated_cuts_above(&self, bytes_max: u64) {
-        let now = self.clock.monotonic();
-        let head = self.head();
-        self.cuts.cached.lock().retain(|(created_at, cut)| {
-            cut.memory_bytes() <= bytes_max || cut.position() == head || now < *created_at + OVERSIZED_CUT_TTL
-        });
     }
 
     pub(crate) fn sort_snapshots_in(&self, scratch: Scratch) {

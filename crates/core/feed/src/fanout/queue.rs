@@ -2,7 +2,7 @@
 //! bandwidth, and the first download would finish as late as the last.
 //!
 //! A node sends eight snapshots at a time. A transfer releases its slot after 30 s, or if one message takes a second,
-//! and continues alongside the next. Edges of older releases bypass the queue (`serve/down.rs`).
+//! and continues alongside the next.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -11,8 +11,7 @@ use super::FollowerParts;
 /// How long a probe's response is held back. The follower's own stream may deliver the same checkpoint a moment later,
 /// and should not appear to lag.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
-/// The most messages that a probe reads. An older control node treats a probe as a subscription, and sends changes
-/// before the checkpoint.
+/// The most messages that a probe reads. The upstream may be faulty, and never send a checkpoint.
 const MESSAGES_MAX: usize = 32;
 
 /// The response to a probe. Nothing in it is verified.
@@ -65,7 +64,6 @@ async fn request_checkpoint(
                 response.welcome = None;
                 break;
             }
-            Message::SnapshotBegin(_) => break,
             _ => {}
         }
     }

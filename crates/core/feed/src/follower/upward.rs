@@ -41,8 +41,7 @@ impl Upward {
         hello
     }
 
-    /// Returns the hello message for a probe. It sets `held_back` so that its position does not count for receipts,
-    /// because a control node of an older release mistakes a probe for a subscription.
+    /// Returns the hello message for a probe. It sets `held_back` so that its position does not count for receipts.
     pub(super) fn make_probe(&self, core: &FollowerCore) -> proto::Hello {
         proto::Hello { probe: true, held_back: true, ..self.make_hello(core) }
     }

@@ -15,7 +15,7 @@ use crate::{
 pub(super) struct RelayHook {
     relay: Arc<Relay>,
     stream: u64,
-    /// Whether the upstream supports key requests. An older control node would close the stream.
+    /// Set once the upstream has accepted the subscription.
     may_request_keys: bool,
 }
 
@@ -54,9 +54,8 @@ impl StreamHook for RelayHook {
     fn observe(&mut self, message: &SubscribeDown) -> Result<(), FeedError> {
         match &message.message {
             Some(Message::Welcome(welcome)) => {
-                self.may_request_keys = !welcome.path.is_empty();
-                let only_sender = [welcome.node];
-                self.follow_path(if self.may_request_keys { &welcome.path[..] } else { &only_sender[..] })?;
+                self.may_request_keys = true;
+                self.follow_path(&welcome.path)?;
             }
             Some(Message::Path(path)) => self.follow_path(&path.nodes)?,
             Some(Message::KeysBelow(below)) => {

@@ -242,14 +242,6 @@ impl Reporter {
         self.stream.upstream = Some(Upstream { node: welcome.node, mode });
         self.stream.acks_on_demand = welcome.acks_on_demand;
         self.stream.is_announcement_due = self.collector.is_some() && mode == ReportMode::Direct;
-
-        if self.collector.is_some() && mode == ReportMode::Unspecified {
-            tracing::warn!(
-                upstream = welcome.node,
-                "the control node runs an older version that ignores reports from nodes behind this relay. They \
-                 receive changes but no wrapped KEKs, and appear unreachable: upgrade the control nodes"
-            );
-        }
     }
 
     fn handle_request(&mut self, request: &proto::AckWanted) {
@@ -368,8 +360,8 @@ impl Reporter {
         let (Some(current), Some(sent)) = (&self.condition, &self.stream.condition) else { return false };
 
         let current = truncate_condition(current.borrow().clone());
-        let NodeCondition { wall_ms, disk_free_bytes, index_bytes, .. } = *sent;
-        *sent != NodeCondition { wall_ms, disk_free_bytes, index_bytes, ..current }
+        let NodeCondition { wall_ms, disk_free_bytes, .. } = *sent;
+        *sent != NodeCondition { wall_ms, disk_free_bytes, ..current }
     }
 
     fn sign_report(&mut self, condition: Option<NodeCondition>) -> Option<proto::SignedReport> {

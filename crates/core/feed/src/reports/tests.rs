@@ -183,7 +183,7 @@ fn direct_edge_acknowledges_at_checkpoints_and_on_request() {
     assert_eq!(
         [2, 3].map(|revision| acknowledges(&mut edge, revision)),
         [true, true],
-        "an older control node sends no requests"
+        "this upstream sends no requests"
     );
 
     edge.begin(&mut proto::Hello::default());

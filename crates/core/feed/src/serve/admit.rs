@@ -42,13 +42,11 @@ pub(super) struct Greeting {
     pub(super) resume: Option<PartialSnapshot>,
     /// Without a disk, the subscriber cannot complete an incremental snapshot from its replica.
     pub(super) has_disk: bool,
-    /// Set if the changes after `held` have overflowed the subscriber's index: the largest snapshot that it accepts.
-    pub(super) snapshot_bytes_max: Option<u64>,
+    /// Whether the subscriber asks for a snapshot, although it has a position.
+    pub(super) needs_snapshot: bool,
     pub(super) level: FeatureLevel,
     /// The key epochs whose KEKs the subscriber already has.
     pub(super) holds: Vec<proto::KeyEpoch>,
-    /// Whether the subscriber supports messages about its position in the snapshot queue.
-    pub(super) queues: bool,
     pub(super) is_relay: bool,
     pub(super) is_probe: bool,
 }
@@ -86,10 +84,9 @@ impl Greeting {
             is_published: !hello.held_back,
             resume,
             has_disk: !hello.condition.as_ref().is_some_and(|node| node.cannot_store || node.disk_stalled),
-            snapshot_bytes_max: (hello.snapshot_bytes_max != 0).then_some(hello.snapshot_bytes_max),
+            needs_snapshot: hello.snapshot_bytes_max != 0,
             level: FeatureLevel::new(hello.feature_level),
             holds: hello.holds.clone(),
-            queues: hello.queues,
             is_relay: hello.below.is_some(),
             is_probe: hello.probe,
         })

@@ -102,7 +102,7 @@ impl<'a> Downward<'a> {
 
             // Send a snapshot instead of change sets that the subscriber could not use, because it has missed a key
             // epoch or has no room for them.
-            let needs_snapshot = self.keys.take_missed_epoch() || self.greeting.snapshot_bytes_max.is_some();
+            let needs_snapshot = self.keys.take_missed_epoch() || self.greeting.needs_snapshot;
             let skip_tail = needs_snapshot && matches!(after, After::Tail(_));
             let is_caught_up = match &after {
                 After::Current => true,
@@ -221,10 +221,7 @@ impl<'a> Downward<'a> {
         let mut turn = self.wait_for_turn().await?;
 
         // Get a snapshot from the cache, or plan a new one.
-        let bytes_max = self.greeting.snapshot_bytes_max.take();
-        if let Some(bytes_max) = bytes_max {
-            fanout.drop_outdated_cuts_above(bytes_max);
-        }
+        self.greeting.needs_snapshot = false;
         let resume = self.greeting.resume.take();
         let turn_deadline = fanout.clock.monotonic() + TURN_MAX;
         let mut planning = std::pin::pin!(fanout.plan_snapshot(resume, self.held, self.greeting.has_disk));
@@ -232,10 +229,9 @@ impl<'a> Downward<'a> {
             match timeout(&*fanout.clock, QUEUE_UPDATE_INTERVAL, &mut planning).await {
                 Some(cut) => break cut,
                 // Sorting a large replica takes a relay longer than a subscriber tolerates silence.
-                None if self.greeting.queues => {
+                None => {
                     self.sender.send_holding(Message::Queued(proto::Queued { place: 1 }).into(), &mut turn).await?;
                 }
-                None => {}
             }
         };
         let cut = cut.ok_or_else(|| reject(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
@@ -266,13 +262,6 @@ impl<'a> Downward<'a> {
         let begin = Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) });
         self.sender.send_holding(begin.into(), &mut turn).await?;
 
-        // A subscriber that has no room rejects the header, reports that, and closes the stream.
-        if bytes_max.is_some_and(|max| cut.memory_bytes() > max) {
-            drop(turn);
-            fanout.clock.sleep(STALLED_AFTER).await;
-            return Err(reject(RefusedKind::Unavailable, "the snapshot does not fit into the edge's index"));
-        }
-
         // Send the chunks.
         for index in first_chunk..cut.chunks() {
             let Some(chunk) = make_chunk(source, &cut, index).await else {
@@ -299,13 +288,12 @@ impl<'a> Downward<'a> {
         Ok(())
     }
 
-    /// Waits in the snapshot queue, and periodically sends the subscriber its position in the queue. An edge of an
-    /// older release skips the queue, because it does not support these updates and would time out.
+    /// Waits in the snapshot queue, and periodically sends the subscriber its position in the queue.
     async fn wait_for_turn(&mut self) -> Result<Option<Ticket<'a>>, ServeEnd> {
         let source = self.source;
         let fanout = source.fanout();
         let mut ticket = None;
-        while self.greeting.queues {
+        loop {
             let position = ticket.get_or_insert_with(|| fanout.queue.join()).position();
             if position == 0 {
                 break;

@@ -11,7 +11,7 @@ use wire::internal as proto;
 use super::PartialSnapshot;
 use crate::head;
 
-/// What a large value counts towards the memory limit of an edge of 0.3.0 or older.
+/// What a large value counts towards [`Cut::memory_bytes`].
 const LARGE_VALUE_WEIGHT: usize = 256;
 
 /// A snapshot that is ready to send: one immutable state at a signed position, divided into chunks. Streams share it.
@@ -139,7 +139,7 @@ impl Cut {
         Ok(Self { records, head, state_root, hashes, signed, base, chunks, records_bytes, memory_bytes })
     }
 
-    /// What an edge of 0.3.0 or older compares with its memory limit.
+    /// The size of the records without the large values.
     pub(crate) const fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
@@ -167,8 +167,7 @@ impl Cut {
 
     /// Whether this is the snapshot that a subscriber has partly received.
     pub(crate) fn continues(&self, begun: &PartialSnapshot) -> bool {
-        (self.position(), self.state_root()) == (begun.position, begun.state_root)
-            && [0, self.chunks()].contains(&begun.chunks)
+        (self.position(), self.state_root(), self.chunks()) == (begun.position, begun.state_root, begun.chunks)
     }
 
     /// Returns the snapshot's header, which announces the chunks from `first_chunk` on. The caller fills in `marks`.
@@ -180,7 +179,6 @@ impl Cut {
             first_chunk,
             seal_encoded: self.signed.clone(),
             records_bytes: self.records_bytes,
-            memory_bytes: self.memory_bytes,
             marks: Vec::new(),
         }
     }

@@ -30,8 +30,7 @@ pub struct RelayConfig {
     /// rollouts stall.
     #[serde(default = "tunnels_max")]
     pub tunnels_max: usize,
-    /// Forward only requests from nodes, and block the operator API (gRPC and REST). Control nodes and downstream edges
-    /// must run a release that supports this setting.
+    /// Forward only requests from nodes, and block the operator API (gRPC and REST).
     #[serde(default)]
     pub nodes_only: bool,
 }

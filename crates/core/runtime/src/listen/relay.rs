@@ -10,7 +10,7 @@
 //!    bytes, and a relay rejects one that it has already forwarded.
 //! 3. The number of tunnels is bounded. At the limit, a new tunnel evicts the oldest, by the rules for unauthenticated
 //!    connections in `slots.rs`.
-//! 4. With `nodes_only`, the ClientHello must offer only the node RPC protocol. A control node that is too old to
+//! 4. With `nodes_only`, the ClientHello must offer only the node RPC protocol. A server that does not
 //!    enforce the restriction does not know that protocol, and rejects the handshake.
 //!
 //! **Failure**: a client sends nothing after its ClientHello until the server responds. If an upstream times out or

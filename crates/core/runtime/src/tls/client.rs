@@ -207,21 +207,12 @@ impl ClientTls {
     /// Opens a connection, within 5 s.
     pub fn connect<'a>(&'a self, to: &'a HostPort) -> BoxFuture<'a, Result<ClientTlsStream, ConnectError>> {
         Box::pin(async move {
-            if self.is_nodes_only {
-                let unknown = Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
-                match self.connect_with_timeout(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
-                    // The control node runs an older release, so fall back to unrestricted gRPC.
-                    Err(ConnectError::Handshake { source, .. })
-                        if source.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&unknown) => {}
-                    result => return result,
-                }
-            }
-
-            self.connect_with_timeout(to, &[ALPN_H2], CONNECT_TIMEOUT).await
+            let protocol = if self.is_nodes_only { ALPN_NODE } else { ALPN_H2 };
+            self.connect_with_timeout(to, &[protocol], CONNECT_TIMEOUT).await
         })
     }
 
-    /// Opens a connection for the feed. The server chooses [`ALPN_FEED`], or gRPC if it is an older control node.
+    /// Opens a connection for the feed. A server without [`ALPN_FEED`] chooses gRPC.
     pub fn connect_for_feed<'a>(
         &'a self,
         to: &'a HostPort,

@@ -1,4 +1,4 @@
-//! Adapts tonic's `Subscribe` call to a [`Link`], for control nodes of an older release.
+//! Adapts tonic's `Subscribe` call to a [`Link`], for a stream that is tunnelled through a relay.
 //!
 //! Both directions are bounded. Outgoing messages wait in a channel of [`OUT_MAX`], and incoming ones in HTTP/2's
 //! window.
@@ -19,9 +19,6 @@ use wire::{
 
 /// The capacity of the outgoing queue, which holds a hello and acknowledgements. Only the last acknowledgement matters.
 const OUT_MAX: usize = 16;
-
-/// The delay before redialling a control node that reported this edge as revoked.
-const REVOKED_RETRY_MS: u64 = 60_000;
 
 pub(super) fn subscribe(stream: ClientTlsStream, to: &HostPort) -> Link<SubscribeUp, SubscribeDown> {
     let mut client = FeedClient::new(channel_over(stream, to)).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX);
@@ -52,19 +49,16 @@ enum Down {
 }
 
 impl Down {
-    /// Closes the stream after a gRPC error. A control node of the first release reports a revocation as an unsigned
-    /// gRPC status. The follower cannot verify that, so it tries another control node.
+    /// Closes the stream after a gRPC error.
     fn close(&mut self, status: &Status) -> Result<SubscribeDown, LinkClosed> {
         *self = Self::Closed;
 
         let error = PublicError::from_status(status);
-        let (kind, retry_after_ms) = match error.kind {
-            ErrorKind::Revoked => (RefusedKind::Revoked, REVOKED_RETRY_MS),
-            ErrorKind::Unauthenticated => (RefusedKind::Expired, 0),
-            _ => return Err(LinkClosed { reason: types::and_causes(error.to_string(), status) }),
-        };
+        if error.kind != ErrorKind::Unauthenticated {
+            return Err(LinkClosed { reason: types::and_causes(error.to_string(), status) });
+        }
 
-        let rejected = Refused { kind: kind.into(), message: error.message, retry_after_ms, ..Refused::default() };
+        let rejected = Refused { kind: RefusedKind::Expired.into(), message: error.message, ..Refused::default() };
         Ok(SubscribeDown { message: Some(Message::Refused(rejected)) })
     }
 }

@@ -98,8 +98,6 @@ impl Succession {
             let mut client = HistoryClient::new(tls.channel(&to));
             match timeout(&**clock, CALL_TIMEOUT, client.report_former_nodes(report.clone())).await {
                 Some(Ok(response)) => Ok(response.into_inner().replacements),
-                // An older release has no list.
-                Some(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok(Vec::new()),
                 Some(Err(status)) => Err(format!("{to}: {}", wire::PublicError::from_status(&status))),
                 None => Err(format!("{to}: no response")),
             }

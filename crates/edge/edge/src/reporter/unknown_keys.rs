@@ -7,7 +7,7 @@ use lookup::Serving;
 use runtime::jobs::{Job, JobResult, Jobs, Outcome, step};
 use wire::internal::{UnknownKeysReport, usage_client::UsageClient};
 
-use super::{Reporter, ignore_unimplemented};
+use super::Reporter;
 
 /// The minimum time between two reports. It is needed because unauthenticated clients can trigger them.
 const PAUSE_AFTER_REPORT: Duration = Duration::from_secs(5);
@@ -25,8 +25,7 @@ async fn send_if_due(reporter: &Reporter, serving: &Serving) -> JobResult {
         return Ok(Outcome::Done);
     }
 
-    let call =
-        |channel, report| async { ignore_unimplemented(UsageClient::new(channel).report_unknown_keys(report).await) };
+    let call = |channel, report| async { UsageClient::new(channel).report_unknown_keys(report).await };
     reporter.send(&mut None, UnknownKeysReport { issuers }, call).await?;
     Ok(Outcome::RunAgainIn(PAUSE_AFTER_REPORT))
 }

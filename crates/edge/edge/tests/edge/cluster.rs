@@ -348,7 +348,12 @@ impl TestCluster {
     pub(crate) async fn serve(&mut self) {
         let listener = TcpListener::bind(self.address).await.unwrap();
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
-        let incoming = accept_tls(listener, self.tls.clone(), AcceptLimits::from(&ConnectionLimits::default()), &tasks);
+        let incoming = accept_tls(
+            listener,
+            self.tls.clone().with_node_calls(),
+            AcceptLimits::from(&ConnectionLimits::default()),
+            &tasks,
+        );
 
         let service = FeedServer::new(FeedService {
             publisher: self.publisher.clone(),

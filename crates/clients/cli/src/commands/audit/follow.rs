@@ -179,12 +179,13 @@ fn lock_cursor(cursor_file: &Path) -> Result<File, Failure> {
 
 /// Reads `SEQUENCE:HASH`, the form that `audit verify --head` takes. Returns `None` if the file does not exist.
 fn read_cursor(path: &Path) -> Result<Option<v1::AuditHead>, Failure> {
-    let text = match fs::read_to_string(path) {
+    let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.map_err(|error| explain_cursor_error(path, &error))?,
     };
 
-    if let Some((sequence, hash)) = text.trim_start_matches('\u{feff}').trim().split_once(':')
+    let text = types::decode_text(&bytes).unwrap_or_default();
+    if let Some((sequence, hash)) = text.trim().split_once(':')
         && let Ok(sequence) = sequence.parse()
         && let Ok(hash) = hash.parse::<types::Hash>()
     {

@@ -1,5 +1,5 @@
 //! `Feed`: an edge subscribes to changes. This file connects its stream to the `feed` crate. The stream is a framed
-//! connection, or a gRPC call for an older edge. Both have the same admission checks.
+//! connection, or a gRPC call for an edge that tunnels through a relay. Both have the same admission checks.
 
 use std::{sync::Arc, time::Duration};
 

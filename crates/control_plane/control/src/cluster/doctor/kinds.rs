@@ -69,9 +69,6 @@ pub(super) const KINDS: &[Kind] = &[
          the node confirms no write."),
     fault(FindingKind::ClusterFull,
         "New secrets and bindings are rejected. Deletions and revocations pass, and new values use a reserve."),
-    fault(FindingKind::EdgeLimitLow,
-        "Its `limits.index_bytes_max` is too low for the cluster. While its index is full, it serves old values and \
-         accepts revoked tokens."),
     fault(FindingKind::RelaySilent,
         "The process is stopped or hung, the disk is failing, the machine is down, or no upstream is reachable. \
          Downstream nodes have found no other upstream and keep serving from their replicas."),
@@ -160,7 +157,7 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::RevocationUndone,
         "The token was revoked after the backup, and the restore had no record of that."),
     warning(FindingKind::FormerNodesRunning,
-        "The restore ran without --stop-former-nodes, or a former node runs 0.3.0 or older. A former control plane \
+        "The restore ran without --stop-former-nodes. A former control plane \
          accepts revoked tokens, and acknowledges writes that reach no edge."),
     warning(FindingKind::AuditCorrupt,
         "The disk is failing, or the files were changed. Exports take lost entries from other control nodes."),

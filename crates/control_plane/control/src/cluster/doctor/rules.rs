@@ -131,7 +131,7 @@ fn is_up_to_date(survey: &Survey, node: &Node) -> bool {
         || node.is_diverged
         || matches!(node.data_fault, Some(DataFault::Lost(_) | DataFault::Diverged(_)));
     let is_stuck = survey.stall.is_some() || node.lag.is_some() || node.machine.stale || node.machine.disk_stalled;
-    is_reachable && !has_bad_data && !is_stuck && !node.is_cloned && !node.machine.index_full
+    is_reachable && !has_bad_data && !is_stuck && !node.is_cloned
 }
 
 /// Returns how many more voters can fail without losing the quorum, or `None` if there is no working quorum.

@@ -104,7 +104,7 @@ pub(super) struct Node {
     /// If the node is behind, describes its actual and expected positions.
     pub(super) lag: Option<String>,
     pub(super) went_back: bool,
-    /// What is wrong with the node's data, if anything. Releases up to 0.2.0 report only `went_back`.
+    /// What is wrong with the node's data, if anything.
     pub(super) data_fault: Option<DataFault>,
     pub(super) corrupt_files: u32,
     pub(super) former_nodes: String,
@@ -133,16 +133,8 @@ impl Node {
     pub(super) fn has_stalled_disk(&self) -> bool {
         self.machine.disk_stalled && self.contact == Contact::Connected
     }
-
-    /// An edge with a full index connects only briefly, at each attempt to get a snapshot.
-    pub(super) fn has_full_index(&self) -> bool {
-        let is_gone = matches!(self.contact, Contact::Silent(time) if time.is_none_or(|time| time > FULL_EDGE_TIMEOUT));
-        self.machine.index_full && !is_gone
-    }
 }
 
-/// How long an edge with a full index may be away before it counts as silent.
-const FULL_EDGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new edge has to connect before it counts as silent.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -309,7 +301,7 @@ impl Surveyor<'_> {
                 Some(format!("has applied entry {} of at least {}", condition.applied_index, due.index))
             }
             (Some(_), _) => None,
-            // A node on an older release reports no Raft log index, so measure its lag by its position.
+            // Until the node has reported its Raft log index, measure its lag by its position.
             (None, _) => report.and_then(|report| describe_lag(Some(report.status.applied), self.due?.position)),
         };
 

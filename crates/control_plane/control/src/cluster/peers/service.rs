@@ -152,7 +152,7 @@ fn parse_rpc(call: RaftCall) -> Result<PeerRpc, Status> {
 fn to_status(error: PeerError) -> Status {
     match error {
         PeerError::Malformed { .. } => Status::invalid_argument(error.to_string()),
-        // `FAILED_PRECONDITION` makes a leader of any release back off.
+        // `FAILED_PRECONDITION` makes the leader back off.
         PeerError::Fenced => Status::failed_precondition(error.to_string()),
         PeerError::Stopped | PeerError::Unreachable { .. } | PeerError::Failed { .. } => {
             Status::unavailable(error.to_string())

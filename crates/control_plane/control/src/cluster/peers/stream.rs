@@ -17,8 +17,7 @@ use wire::internal::RaftRequest;
 
 /// At most this many appends are in flight. That is enough for several round trips, and bounds the memory.
 const IN_FLIGHT_MAX: usize = 16;
-/// The slowest assumed transfer rate, used to extend the deadline for a large message. A peer on 0.2.0 or older
-/// receives a large entry in one message.
+/// The slowest assumed transfer rate, used to extend the deadline for a large message.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 
 type Responses = BoxStream<'static, Result<Bytes, PeerError>>;

@@ -175,7 +175,6 @@ impl PeerReports {
         self.lock().keepers.get(&node).cloned()
     }
 
-    /// Records a control node's condition. Older releases send none.
     pub(crate) fn record_condition(&self, node: NodeId, condition: Option<ControlCondition>) {
         let mut inner = self.lock();
         inner.conditions.remove(&node);

@@ -203,11 +203,6 @@ async fn peers_learn_immediately_about_a_waiting_receipt() {
         .await;
     assert_eq!(cluster.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
 
-    // An older release does not report which position it is waiting for, so its applied position is assumed.
-    let older = internal::ControlStanding { applied: Some(at(9).into()), wanted: None, ..Default::default() };
-    cluster.exchanges[&A]
-        .merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
-    assert_eq!(cluster.acks(A).wanted(), at(9));
     stop.cancel();
 }
 

@@ -66,9 +66,9 @@ async fn restricted_tunnel_requires_server_support() {
     let files = pki.node(NodeId::new(1)).unwrap();
     let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
     let limits = AcceptLimits::from(&ConnectionLimits::default());
-    let older = ServerTls::load(&files, ClientCertificates::Optional).unwrap();
+    let unrestricted = ServerTls::load(&files, ClientCertificates::Optional).unwrap();
 
-    for (server, is_enforced) in [(older.clone().with_node_calls(), true), (older, false)] {
+    for (server, is_enforced) in [(unrestricted.clone().with_node_calls(), true), (unrestricted, false)] {
         let at_control = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at_relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let [control, relay] = [&at_control, &at_relay].map(|listener| HostPort::from(listener.local_addr().unwrap()));

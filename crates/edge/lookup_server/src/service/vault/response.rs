@@ -1,10 +1,7 @@
 //! Vault's response formats. Clients depend on details that Vault does not document, and each is noted where it
 //! applies.
 
-use std::{
-    fmt::{self, Display, Write},
-    time::{Duration, UNIX_EPOCH},
-};
+use std::fmt::{self, Display, Write};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::StatusCode;
@@ -144,7 +141,7 @@ fn describe_version(created: UnixMillis) -> Value {
 }
 
 fn format_time(time: UnixMillis) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.get())).to_string()
+    runtime::date_in_millis(time.get())
 }
 
 /// Builds one response with the fields of both `sys/health` and `sys/seal-status`.

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use consensus::DataFault;
-use types::{
-    roughly,
-    sizes::{describe_use, format_size, is_nearly_full},
-};
+use types::roughly;
 use wire::v1::{self, FindingKind};
 
 use super::{Cases, describe_expiry};
@@ -40,7 +37,6 @@ pub(super) fn check_nodes(survey: &Survey, cases: &mut Cases) {
         if !is_explained && !blame.excused.contains(&node.id) {
             check_contact(survey, node, blame.affected.get(&node.id).copied().unwrap_or(0), cases);
         }
-        check_index(survey, node, cases);
         check_machine(survey, node, cases);
         check_files(node, cases);
     }
@@ -102,10 +98,6 @@ fn check_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
         None if node.is_cloned => cases.add(FindingKind::EdgeCloned, name, "runs on several machines"),
         None if node.has_stalled_disk() => {
             cases.add(FindingKind::DiskStalled, name, "has a disk that hangs, or takes seconds to write")
-        }
-        None if node.has_full_index() => {
-            let limit = format_size(node.machine.index_bytes_max);
-            cases.add(FindingKind::EdgeLimitLow, name, format!("has a full index ({limit}), and gets no revocations"))
         }
         None => return false,
     }
@@ -184,29 +176,6 @@ fn check_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
 
     if !node.unreachable_peers.is_empty() {
         cases.add(FindingKind::LinkCut, name, format!("cannot reach {}", node.unreachable_peers.join(", ")));
-    }
-}
-
-/// Checks that an edge has room for what the cluster may hold. Only edges that run 0.3.0 report a limit.
-fn check_index(survey: &Survey, node: &Node, cases: &mut Cases) {
-    let bytes = node.machine.index_bytes;
-    let max = node.machine.index_bytes_max;
-    if max == 0 || node.has_full_index() {
-        return;
-    }
-
-    let room = format_size(max);
-    let cluster_max = survey.storage.map_or(0, |cluster| cluster.max);
-    if max < cluster_max {
-        let seen = format!("has room for {room}, but the cluster may hold {}", format_size(cluster_max));
-        cases.add(FindingKind::EdgeLimitLow, &node.name, seen);
-    } else if max / 2 < cluster_max {
-        let seen = format!("has room for {room}, but new values can take a full cluster to twice its limit");
-        cases.add(FindingKind::StorageLow, &node.name, seen);
-    }
-
-    if is_nearly_full(bytes, max) {
-        cases.add(FindingKind::StorageLow, &node.name, format!("has an index of {}", describe_use(bytes, max)));
     }
 }
 

@@ -71,42 +71,6 @@ fn each_injected_problem_produces_the_expected_findings() {
         (|survey| survey.storage = Some(StorageUse { bytes: 79, max: 100 }), ""),
         (|survey| survey.storage = Some(StorageUse { bytes: 80, max: 100 }), "storage_low:"),
         (|survey| survey.storage = Some(StorageUse { bytes: 95, max: 100 }), "cluster_full:"),
-        (
-            |survey| {
-                survey.storage = Some(StorageUse { bytes: 1, max: 100 });
-                survey.nodes[3].machine.index_bytes_max = 99;
-            },
-            "edge_limit_low:n3",
-        ),
-        (
-            |survey| {
-                survey.storage = Some(StorageUse { bytes: 1, max: 100 });
-                survey.nodes[3].machine.index_bytes_max = 199;
-            },
-            "storage_low:n3",
-        ),
-        (
-            |survey| {
-                survey.nodes[3].machine.index_bytes = 80;
-                survey.nodes[3].machine.index_bytes_max = 100;
-            },
-            "storage_low:n3",
-        ),
-        (
-            |survey| {
-                survey.nodes[3].machine.index_full = true;
-                survey.nodes[3].machine.stale = true;
-                survey.nodes[3].contact = Contact::Silent(Some(Duration::from_secs(9)));
-            },
-            "edge_limit_low:n3",
-        ),
-        (
-            |survey| {
-                survey.nodes[3].machine.index_full = true;
-                survey.nodes[3].contact = Contact::Silent(Some(HOUR));
-            },
-            "edge_silent:n3",
-        ),
         (|survey| survey.nodes[3].is_cloned = true, "edge_cloned:n3"),
         (|survey| survey.nodes[3].machine.disk_stalled = true, "disk_stalled:n3"),
         (|survey| survey.nodes[1].machine.disk_stalled = true, "no_spare_voter: disk_stalled:n1"),
