@@ -13,7 +13,7 @@ image:
   pullSecrets: []
 
 # Lets pods use the token audience `cinnabar:NAME:lookup`, which is known before the installation. Clusters must not share a name.
-# It takes effect at feature level 10, and comes from the installation that has the control nodes.
+# It comes from the installation that has the control nodes.
 clusterName: ""
 clusterDomain: cluster.local
 

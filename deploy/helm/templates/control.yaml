@@ -50,7 +50,6 @@ topologySpreadConstraints:
 {{- $ids := dict "runAsNonRoot" true "runAsUser" 7400 "runAsGroup" 7400 "fsGroup" 7400 "fsGroupChangePolicy" "OnRootMismatch" -}}
 {{- $audiences := printf "[audiences]\nname = %q" (.Values.clusterName | default "") -}}
 
-{{- /* 0.3.0 rejects this key, even with an empty list. */ -}}
 {{- $nodeLabels := "" -}}
 {{- with .Values.edge.nodeLabels }}{{ $nodeLabels = print "node_labels = " (toJson .) }}{{ end -}}
 {{- $checksum := print (include "cinnabar.control.toml" .) $audiences $nodeLabels | sha256sum -}}

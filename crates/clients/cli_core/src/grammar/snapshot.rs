@@ -124,10 +124,8 @@ pub struct SnapshotRestore {
     /// Read the recovery key from this file; `-` is stdin. Defaults to a hidden prompt
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
-    /// Restore the same cluster as a new generation, which existing edges follow. This is the default
-    #[arg(long, conflicts_with = "new_cluster")]
-    pub new_generation: bool,
-    /// Create an independent copy of the cluster, with a new CA and none of the old nodes
+    /// Create an independent copy of the cluster, with a new CA and none of the old nodes. By default, the existing
+    /// edges follow the restored cluster
     #[arg(long)]
     pub new_cluster: bool,
     /// Permanently stop the former control nodes whenever the restored one reaches them. Never use this in a rehearsal
