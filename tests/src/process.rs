@@ -40,7 +40,7 @@ mod wait;
 mod workload;
 
 pub use binary::binary;
-pub use clients::{CONSUMER, Operator, Reader, STORE, consumer_ref};
+pub use clients::{CONSUMER, Operator, Reader, STORE, build_write, consumer_ref, new_secret, new_value};
 pub use clock::WallClock;
 pub use cluster::Cluster;
 pub use command::{Cli, Run, run, run_within};

@@ -181,15 +181,8 @@ async fn create_and_bind(operator: Config, value: String) -> ReadAccess {
     let new = v1::CreateStoreRequest { account: account.clone(), name: store.store.clone(), ..Default::default() };
     client.create_store(new).await.expect("a store");
 
-    let secret = v1::NewSecret {
-        name: NAME.into(),
-        value: value.into_bytes(),
-        scopes: vec!["workers".into()],
-        comment: String::new(),
-        ..Default::default()
-    };
-    let create = v1::CreateSecretsRequest { store: Some(store.clone()), secrets: vec![secret], ..Default::default() };
-    client.create_secrets(create).await.expect("a secret");
+    let create = crate::process::build_write(store.clone(), [crate::process::new_secret(NAME, value.as_bytes())]);
+    client.write_secrets(create).await.expect("a secret");
 
     let consumer = Some(v1::ConsumerRef { account, kind: v1::ConsumerKind::Worker.into(), name: NAME.to_lowercase() });
     let new = v1::CreateConsumerRequest { consumer: consumer.clone(), ..Default::default() };

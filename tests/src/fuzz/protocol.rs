@@ -92,8 +92,10 @@ messages! {
     ConsumerRef => |message| describe(parse::ConsumerTarget::try_from(message)),
     Wanted => |message| describe(parse::LookupTarget::try_from(message)),
     NewSecret => |message| describe(parse::new_secret(message)),
-    SetValueRequest => |message: v1::SetValueRequest| {
-        describe(parse::request_id(&message.request_id).and(parse::value("value", &message.value)))
+    WriteSecretsRequest => |message: v1::WriteSecretsRequest| {
+        wire::requirement::Requirement::find("secrets.write", &message.encode_to_vec());
+        let values = message.put.iter().try_for_each(|put| parse::value("value", &put.value).map(drop));
+        describe(parse::request_id(&message.request_id).and(values))
     },
     ScopeList => |message: v1::ScopeList| describe(parse::scopes("scopes", &message.scopes)),
     ListSecretsRequest => |message: v1::ListSecretsRequest| {

@@ -60,17 +60,22 @@ impl Operator {
         consumer_ref(&self.account, v1::ConsumerKind::Worker, CONSUMER)
     }
 
+    /// Builds a write to the default store.
+    pub fn build_write(&self, put: impl IntoIterator<Item = v1::SecretPut>) -> v1::WriteSecretsRequest {
+        build_write(self.store(), put)
+    }
+
+    /// Writes to the default store.
+    pub async fn try_write(
+        &self,
+        put: impl IntoIterator<Item = v1::SecretPut>,
+    ) -> Result<v1::WriteSecretsReply, ClientError> {
+        record_error(self.client.write_secrets(self.build_write(put)).await)
+    }
+
     /// Creates a secret that workers may read.
     pub async fn try_create(&self, name: &str, value: &[u8]) -> Result<Position, ClientError> {
-        let item = v1::NewSecret {
-            name: name.into(),
-            value: value.into(),
-            scopes: vec!["workers".into()],
-            comment: String::new(),
-            ..Default::default()
-        };
-        let request = v1::CreateSecretsRequest { store: Some(self.store()), secrets: vec![item], ..Default::default() };
-        Ok(position(record_error(self.client.create_secrets(request).await)?.receipt))
+        Ok(position(self.try_write([new_secret(name, value)]).await?.receipt))
     }
 
     /// Creates a secret that workers may read, and binds it to the default consumer under its own name.
@@ -81,10 +86,9 @@ impl Operator {
 
     /// Sets a new value. Returns the new version and the write's position.
     pub async fn try_set(&self, name: &str, value: &[u8]) -> Result<(u64, Position), ClientError> {
-        let request =
-            v1::SetValueRequest { secret: Some(self.secret(name)), value: value.into(), ..Default::default() };
-        let reply = record_error(self.client.set_value(request).await)?;
-        Ok((reply.version, position(reply.receipt)))
+        let reply = self.try_write([new_value(name, value)]).await?;
+        assert!(!reply.secrets[0].created, "{name} did not exist");
+        Ok((reply.secrets[0].version, position(reply.receipt)))
     }
 
     /// Like [`try_set`](Self::try_set), but must succeed.
@@ -111,14 +115,15 @@ impl Operator {
     }
 
     /// Deletes a secret, even if it is bound.
+    pub async fn try_delete(&self, name: &str) -> Result<Position, ClientError> {
+        let delete = vec![v1::SecretDeletion { name: name.into(), ..Default::default() }];
+        let request = v1::WriteSecretsRequest { delete, force: true, ..self.build_write([]) };
+        Ok(position(self.client.write_secrets(request).await?.receipt))
+    }
+
+    /// Like [`try_delete`](Self::try_delete), but must succeed.
     pub async fn delete(&self, name: &str) -> Position {
-        let request = v1::DeleteSecretsRequest {
-            store: Some(self.store()),
-            secrets: vec![name.into()],
-            force: true,
-            ..Default::default()
-        };
-        position(self.client.delete_secrets(request).await.expect("no secret").receipt)
+        self.try_delete(name).await.expect("no secret")
     }
 
     /// Creates a token for the default consumer. Returns its id and its text.
@@ -179,6 +184,21 @@ impl Reader {
 /// Records an error for the canary search.
 fn record_error<T>(result: Result<T, ClientError>) -> Result<T, ClientError> {
     result.inspect_err(|error| record_client_output(&format!("{error:?}")))
+}
+
+pub fn build_write(store: v1::StoreRef, put: impl IntoIterator<Item = v1::SecretPut>) -> v1::WriteSecretsRequest {
+    v1::WriteSecretsRequest { store: Some(store), put: put.into_iter().collect(), ..Default::default() }
+}
+
+/// A put that creates a secret that workers may read.
+pub fn new_secret(name: &str, value: &[u8]) -> v1::SecretPut {
+    let scopes = Some(v1::ScopeList { scopes: vec!["workers".into()] });
+    v1::SecretPut { must_not_exist: true, scopes, ..new_value(name, value) }
+}
+
+/// A put without a precondition. The previous release understands it too.
+pub fn new_value(name: &str, value: &[u8]) -> v1::SecretPut {
+    v1::SecretPut { name: name.into(), value: value.into(), ..Default::default() }
 }
 
 pub fn consumer_ref(account: &str, kind: v1::ConsumerKind, name: &str) -> v1::ConsumerRef {

@@ -154,16 +154,14 @@ async fn run_writer(operator: &Operator, number: usize, sent: &Sent, gaps: &GapT
 
         let value = format!("{number}-{count}");
         locked(sent).insert(value.clone(), None);
-        let request = v1::SetValueRequest {
-            secret: Some(operator.secret(&secret(number))),
-            value: value.clone().into_bytes(),
+        let request = v1::WriteSecretsRequest {
             request_id: format!("{number:016x}{count:016x}"),
-            ..Default::default()
+            ..operator.build_write([super::new_value(&secret(number), value.as_bytes())])
         };
 
         let version = loop {
-            match operator.client.set_value(request.clone()).await {
-                Ok(reply) => break reply.version,
+            match operator.client.write_secrets(request.clone()).await {
+                Ok(reply) => break reply.secrets[0].version,
                 Err(error) if error.kind().retryable() => {}
                 Err(error) => panic!("{value} was rejected: {error}: {}", error.error),
             }

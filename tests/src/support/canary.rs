@@ -11,7 +11,7 @@ use wire::{ErrorKind, v1};
 use super::at_rest::assert_owner_only_permissions;
 use crate::{
     canary::{Needle, random_alphanumeric},
-    process::{Cli, Cluster, Operator, Reader, Run, TIMEOUT, raw},
+    process::{Cli, Cluster, Operator, Reader, Run, TIMEOUT, build_write, new_value, raw},
 };
 
 /// Log entries between Raft snapshots. This is the minimum that the configuration allows.
@@ -142,13 +142,8 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
     root.create_store(v1::CreateStoreRequest { account: account.clone(), name: "other".into(), ..Default::default() })
         .await
         .unwrap();
-    let create = vec![new_secret("HIDDEN", word), new_secret("PORT", b"port-8080")];
-    root.set_variables(
-        v1::SetValuesRequest { store: Some(source.clone()), create, ..Default::default() }
-            .with_plain(vec!["PORT".into()]),
-    )
-    .await
-    .unwrap();
+    let port = v1::SecretPut { plain: true, ..new_secret("PORT", b"port-8080") };
+    operator.try_write([new_secret("HIDDEN", word), port]).await.unwrap();
 
     for role in state::Role::ALL {
         let grants = vec![v1::TokenGrant { role: role.name().into(), ..Default::default() }];
@@ -160,13 +155,9 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
         let client = root.token(client::Token::new(token).unwrap());
 
         let names = || vec!["HIDDEN".to_owned(), "PORT".to_owned()];
-        let set = |name| v1::SetValueRequest {
-            secret: Some(operator.secret(name)),
-            value: word.to_vec(),
-            ..Default::default()
-        };
-        outputs.0.push(show(client.set_value(set("PORT")).await));
-        outputs.0.push(show(client.set_variables(set("HIDDEN").with_plain("HIDDEN".into())).await));
+        let set = |name, plain| operator.build_write([v1::SecretPut { plain, ..new_value(name, word) }]);
+        outputs.0.push(show(client.write_secrets(set("PORT", false)).await));
+        outputs.0.push(show(client.write_secrets(set("HIDDEN", true)).await));
         outputs.0.push(show(
             client
                 .copy_secrets(v1::CopySecretsRequest {
@@ -221,14 +212,8 @@ fn write_private(path: &PathBuf, text: &str) {
     file.write_all(text.as_bytes()).unwrap();
 }
 
-fn new_secret(name: &str, value: &[u8]) -> v1::NewSecret {
-    v1::NewSecret {
-        name: name.into(),
-        value: value.into(),
-        scopes: vec!["workers".into()],
-        comment: "a comment".into(),
-        ..Default::default()
-    }
+fn new_secret(name: &str, value: &[u8]) -> v1::SecretPut {
+    v1::SecretPut { comment: Some("a comment".into()), ..crate::process::new_secret(name, value) }
 }
 
 /// Sends the canary values through every kind of write: create, set, stage, promote, revert, duplicate and delete.
@@ -239,13 +224,7 @@ async fn write_values(cluster: &Cluster, operator: &Operator, canaries: &Canarie
         operator.create_bound(name, value).await;
         operator.set(name, b"something else").await;
 
-        let candidate = v1::SetValueRequest {
-            secret: Some(operator.secret(name)),
-            value: value.into(),
-            stage: v1::Stage::Candidate.into(),
-            ..Default::default()
-        };
-        operator.client.set_value(candidate).await.unwrap();
+        operator.try_write([v1::SecretPut { candidate: true, ..new_value(name, value) }]).await.unwrap();
         for r#move in [v1::PointerMove::Promote, v1::PointerMove::Revert, v1::PointerMove::Revert] {
             let request = v1::MovePointerRequest {
                 secret: Some(operator.secret(name)),
@@ -282,16 +261,13 @@ async fn send_invalid_requests(cluster: &Cluster, operator: &Operator, canaries:
     let value = canaries.text.as_bytes();
     let client =
         Client::new(cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE)).unwrap();
-    let create = |store: v1::StoreRef, items: Vec<v1::NewSecret>| {
-        let request = v1::CreateSecretsRequest { store: Some(store), secrets: items, ..Default::default() };
-        client.create_secrets(request)
-    };
+    let create = |store, put: Vec<v1::SecretPut>| client.write_secrets(build_write(store, put));
 
     let nowhere = v1::StoreRef { store: "nowhere".into(), ..operator.store() };
     outputs.error(
         "a taken name",
         create(operator.store(), vec![new_secret("TEXT", value)]).await,
-        &[ErrorKind::AlreadyExists],
+        &[ErrorKind::Precondition],
     );
     outputs.error(
         "a wrong name",
@@ -316,15 +292,8 @@ async fn send_invalid_requests(cluster: &Cluster, operator: &Operator, canaries:
     outputs.error("over the quota", create(operator.store(), many).await, &[ErrorKind::QuotaExceeded]);
 
     let set = |request_id: &str, value: &[u8], expect_version| {
-        let secret = Some(operator.secret("TEXT"));
-        let request_id = request_id.to_owned();
-        client.set_value(v1::SetValueRequest {
-            secret,
-            value: value.into(),
-            expect_version,
-            request_id,
-            ..Default::default()
-        })
+        let write = operator.build_write([v1::SecretPut { expect_version, ..new_value("TEXT", value) }]);
+        client.write_secrets(v1::WriteSecretsRequest { request_id: request_id.to_owned(), ..write })
     };
     outputs.error("another version", set("", value, Some(1)).await, &[ErrorKind::Precondition]);
 
@@ -358,20 +327,20 @@ async fn send_malformed_requests(cluster: &Cluster, canaries: &Canaries, outputs
     let mut channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), None);
     let token = cluster.operator_token();
     let not_text = [value, b"\xff\xfe"].concat();
+    let put = raw::field(2, &raw::field(2, value));
     for message in [
         raw::field(1, &raw::field(1, &not_text)),
-        raw::field(1, &raw::field(3, &not_text)),
-        [raw::field(2, value), vec![5 << 3 | 2, 32], canaries.word.as_bytes()[..16].to_vec()].concat(),
-        [raw::field(2, value), vec![0xff; 12]].concat(),
+        raw::field(2, &raw::field(1, &not_text)),
+        [put.clone(), vec![4 << 3 | 2, 32], canaries.word.as_bytes()[..16].to_vec()].concat(),
+        [put.clone(), vec![0xff; 12]].concat(),
     ] {
-        let response =
-            raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), raw::framed(&message)).await;
+        let response = raw::call(&mut channel, "/cinnabar.v1.Secrets/Write", Some(&token), raw::framed(&message)).await;
         outputs.raw("a broken message", &response);
     }
 
-    let frame = raw::framed(&raw::field(2, value));
+    let frame = raw::framed(&put);
     let response =
-        raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), frame[..frame.len() - 9].to_vec()).await;
+        raw::call(&mut channel, "/cinnabar.v1.Secrets/Write", Some(&token), frame[..frame.len() - 9].to_vec()).await;
     outputs.raw("a cut frame", &response);
 }
 

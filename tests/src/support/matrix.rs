@@ -18,7 +18,7 @@ use futures::future::join_all;
 use state::{Permission, Right, Role};
 use wire::{ErrorKind, v1};
 
-use crate::process::{Fleet, FleetOptions, raw};
+use crate::process::{Fleet, FleetOptions, build_write, new_secret, raw};
 
 /// The result of a call, as far as permissions are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,13 +67,8 @@ impl Tenant {
         let new = v1::CreateStoreRequest { account: account.clone(), name: "store".into(), ..Default::default() };
         let store = client.create_store(new).await.unwrap().store.unwrap().id;
 
-        let new = |name: &str| v1::NewSecret {
-            name: name.into(),
-            value: b"v".to_vec(),
-            scopes: vec!["workers".into()],
-            ..Default::default()
-        };
-        let deleted = Some(v1::StoreRef { account: account.clone(), store: DELETED_STORE.into() });
+        let new = |name| new_secret(name, b"v");
+        let deleted = v1::StoreRef { account: account.clone(), store: DELETED_STORE.into() };
         client
             .create_store(v1::CreateStoreRequest {
                 account: account.clone(),
@@ -82,18 +77,14 @@ impl Tenant {
             })
             .await
             .unwrap();
-        let create =
-            v1::CreateSecretsRequest { store: deleted.clone(), secrets: vec![new("KEPT")], ..Default::default() };
-        client.create_secrets(create).await.unwrap();
+        client.write_secrets(build_write(deleted.clone(), [new("KEPT")])).await.unwrap();
         client
-            .delete_store(v1::DeleteStoreRequest { store: deleted, force: true, ..Default::default() })
+            .delete_store(v1::DeleteStoreRequest { store: Some(deleted), force: true, ..Default::default() })
             .await
             .unwrap();
 
-        let at = Some(v1::StoreRef { account: account.clone(), store: store.clone() });
-        let secrets = vec![new("KEPT"), new(TAKEN)];
-        let created =
-            client.create_secrets(v1::CreateSecretsRequest { store: at, secrets, ..Default::default() }).await.unwrap();
+        let at = v1::StoreRef { account: account.clone(), store: store.clone() };
+        let created = client.write_secrets(build_write(at, [new("KEPT"), new(TAKEN)])).await.unwrap();
         let secret = created.secrets[0].id.clone();
 
         let mut tenant = Self { account, store, secret, consumer, binding, token: String::new(), member, worker };
@@ -153,21 +144,20 @@ impl Tenant {
         fleet.operator().client.bind(bind).await.unwrap();
     }
 
+    fn build_put(&self, put: v1::SecretPut) -> v1::WriteSecretsRequest {
+        v1::WriteSecretsRequest { store: self.store(), put: vec![put], ..Default::default() }
+    }
+
+    fn build_deletion(&self, id: &str) -> v1::WriteSecretsRequest {
+        let delete = vec![v1::SecretDeletion { secret: id.into(), ..Default::default() }];
+        v1::WriteSecretsRequest { store: self.store(), delete, ..Default::default() }
+    }
+
     /// Creates and deletes a secret, and returns its id.
     async fn create_deleted_secret(&self, fleet: &Fleet, name: &str) -> String {
         let client = fleet.operator().client;
-        let new = v1::NewSecret {
-            name: name.into(),
-            value: b"v".to_vec(),
-            scopes: vec!["workers".into()],
-            ..Default::default()
-        };
-        let create = v1::CreateSecretsRequest { store: self.store(), secrets: vec![new], ..Default::default() };
-        let created = client.create_secrets(create).await.unwrap().secrets[0].id.clone();
-
-        let delete =
-            v1::DeleteSecretsRequest { store: self.store(), secrets: vec![created.clone()], ..Default::default() };
-        client.delete_secrets(delete).await.unwrap();
+        let created = client.write_secrets(self.build_put(new_secret(name, b"v"))).await.unwrap().secrets.remove(0).id;
+        client.write_secrets(self.build_deletion(&created)).await.unwrap();
         created
     }
 

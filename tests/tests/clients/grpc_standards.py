@@ -6,7 +6,7 @@ from pathlib import Path
 import grpc
 from cinnabar.v1.receipts_pb2 import WaitLiveRequest
 from cinnabar.v1.receipts_pb2_grpc import ReceiptsStub
-from cinnabar.v1.secrets_pb2 import SetValueRequest, WriteSecretsRequest
+from cinnabar.v1.secrets_pb2 import WriteSecretsRequest
 from cinnabar.v1.secrets_pb2_grpc import SecretsStub
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.rpc.error_details_pb2 import ErrorInfo
@@ -33,7 +33,8 @@ for channel, size, compression, kind in [
     (control, 1000, grpc.Compression.Gzip, "unsupported"),
     (edge, 1, None, "unsupported"),
 ]:
-    error, info = SecretsStub(channel).SetValue.future(SetValueRequest(value=bytes(size)), compression=compression).exception(), ErrorInfo()
+    request = WriteSecretsRequest(put=[{"value": bytes(size)}])
+    error, info = SecretsStub(channel).Write.future(request, compression=compression).exception(), ErrorInfo()
     assert "cinnabar-error-bin" in dict(error.trailing_metadata()), error
     assert rpc_status.from_call(error).details[0].Unpack(info) and info.metadata["error_kind"] == kind, info
 

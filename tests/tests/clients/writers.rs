@@ -225,7 +225,7 @@ async fn heavy_go_example_and_grpcurl_work() {
             grpcurl -cacert ca.pem -expand-headers -H 'authorization: Bearer ${TOKEN}' "${CONTROL%%,*}" $what
         done"#;
     let run = run_script(&programs, 0, script).await;
-    assert!(run.stdout.contains("rpc SetValue") && run.stdout.contains("\"SERVING\""), "{run:?}");
+    assert!(run.stdout.contains("rpc Write") && run.stdout.contains("\"SERVING\""), "{run:?}");
 
     // Debian's gRPC for Go is from before retries were on by default.
     run_through_faults(&mut fleet, &programs.with(&[("GRPC_GO_RETRY", "on")]), &[("go", "./*")]).await;

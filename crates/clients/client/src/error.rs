@@ -49,7 +49,7 @@ pub enum ConfigError {
 #[derive(Debug, thiserror::Error)]
 #[error("{call} at {server} failed")]
 pub struct ClientError {
-    /// The name of the call, such as `secrets.create`.
+    /// The name of the call, such as `secrets.write`.
     pub call: &'static str,
     /// The server used for the last attempt.
     pub server: String,

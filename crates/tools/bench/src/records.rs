@@ -122,17 +122,18 @@ impl Records {
 
     /// Creates secrets with one call. Returns the position of the change.
     pub(crate) async fn create(&self, client: &Client, numbers: Range<u32>) -> Result<Position> {
-        let created = numbers.map(|number| v1::NewSecret {
+        let created = numbers.map(|number| v1::SecretPut {
             name: self.name(number),
             value: random_bytes(self.value_bytes as usize),
-            scopes: vec!["workers".into()],
-            comment: self.comment.into(),
+            must_not_exist: true,
+            scopes: Some(v1::ScopeList { scopes: vec!["workers".into()] }),
+            comment: Some(self.comment.into()),
             ..Default::default()
         });
         let store = Some(self.store_ref());
-        let request = v1::CreateSecretsRequest { store, secrets: created.collect(), ..Default::default() };
+        let request = v1::WriteSecretsRequest { store, put: created.collect(), ..Default::default() };
 
-        let reply = client.create_secrets(request).await.context("cannot create the secrets")?;
+        let reply = client.write_secrets(request).await.context("cannot create the secrets")?;
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     }
 
@@ -256,26 +257,22 @@ impl Records {
 
     /// Like [`Records::set`], but uses `client`.
     pub async fn set_through(&self, client: &Client, number: u32) -> Result<Position> {
-        let request = v1::SetValueRequest {
-            secret: Some(self.secret(number)),
-            value: random_bytes(self.value_bytes as usize),
-            ..Default::default()
-        };
-
-        let reply = client.set_value(request).await.context("a write failed")?;
+        let reply = client.write_secrets(self.build_rewrite(number..number + 1)).await.context("a write failed")?;
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     }
 
     /// Writes new values to the first `secrets` secrets with one call.
     pub async fn set_batch(&self, client: &Client, secrets: u32) -> Result<()> {
-        let values = (0..secrets).map(|number| v1::NewValue {
-            secret: self.name(number),
+        client.write_secrets(self.build_rewrite(0..secrets)).await.map(drop).context("a batch failed")
+    }
+
+    fn build_rewrite(&self, numbers: Range<u32>) -> v1::WriteSecretsRequest {
+        let put = numbers.map(|number| v1::SecretPut {
+            name: self.name(number),
             value: random_bytes(self.value_bytes as usize),
             ..Default::default()
         });
-        let store = Some(self.store_ref());
-        let request = v1::SetValuesRequest { store, values: values.collect(), ..Default::default() };
-        client.set_values(request).await.map(drop).context("a batch failed")
+        v1::WriteSecretsRequest { store: Some(self.store_ref()), put: put.collect(), ..Default::default() }
     }
 
     /// Returns the lookup request for a bound secret.

@@ -6,7 +6,7 @@ use prost::Message;
 use wire::v1;
 
 use super::{DELETED_STORE, TAKEN, Tenant, grant};
-use crate::process::Fleet;
+use crate::process::{Fleet, new_secret, new_value};
 
 /// The object to create before each call, because an allowed call consumes it.
 #[derive(Clone, Copy, Debug)]
@@ -149,37 +149,14 @@ fn accounts() -> Vec<Call> {
 
 fn secrets() -> Vec<Call> {
     vec![
-        call("Secrets.Create", |tenant, _| {
-            let new = v1::NewSecret {
-                name: TAKEN.into(),
-                value: b"v".to_vec(),
-                scopes: vec!["workers".into()],
-                ..Default::default()
-            };
-            v1::CreateSecretsRequest { store: tenant.store(), secrets: vec![new], ..Default::default() }.encode_to_vec()
-        }),
-        call("Secrets.SetValue", |tenant, _| {
-            let secret = tenant.secret();
-            let value = b"other".to_vec();
-            v1::SetValueRequest { secret, value, expect_version: Some(999), ..Default::default() }.encode_to_vec()
-        }),
-        call("Secrets.SetValues", |tenant, _| {
-            let new = v1::NewValue {
-                secret: TAKEN.into(),
-                value: b"other".to_vec(),
-                expect_version: Some(999),
-                ..Default::default()
-            };
-            v1::SetValuesRequest { store: tenant.store(), values: vec![new], ..Default::default() }.encode_to_vec()
+        call("Secrets.Write", |tenant, _| tenant.build_put(new_secret(TAKEN, b"other")).encode_to_vec()),
+        call("Secrets.Write", |tenant, _| {
+            let put =
+                v1::SecretPut { secret: tenant.secret.clone(), expect_version: Some(999), ..new_value("", b"other") };
+            tenant.build_put(put).encode_to_vec()
         }),
         call("Secrets.Write", |tenant, _| {
-            let put = v1::SecretPut {
-                name: TAKEN.into(),
-                value: b"other".to_vec(),
-                must_not_exist: true,
-                ..Default::default()
-            };
-            v1::WriteSecretsRequest { store: tenant.store(), put: vec![put], ..Default::default() }.encode_to_vec()
+            tenant.build_put(v1::SecretPut { expect_version: Some(999), ..new_value(TAKEN, b"other") }).encode_to_vec()
         }),
         call("Secrets.Edit", |tenant, _| {
             v1::EditSecretRequest { secret: tenant.secret(), comment: Some("the same".into()), ..Default::default() }
@@ -209,14 +186,7 @@ fn secrets() -> Vec<Call> {
         call("Secrets.Versions", |tenant, _| v1::ListVersionsRequest { secret: tenant.secret() }.encode_to_vec()),
         call("Secrets.Readers", |tenant, _| v1::ListReadersRequest { secret: tenant.secret() }.encode_to_vec()),
         // Rejected, because the secret is bound.
-        call("Secrets.Delete", |tenant, _| {
-            v1::DeleteSecretsRequest {
-                store: tenant.store(),
-                secrets: vec![tenant.secret.clone()],
-                ..Default::default()
-            }
-            .encode_to_vec()
-        }),
+        call("Secrets.Write", |tenant, _| tenant.build_deletion(&tenant.secret).encode_to_vec()),
         call("Secrets.ListDeleted", |tenant, _| {
             v1::ListDeletedSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()
         }),
@@ -257,14 +227,12 @@ fn secrets() -> Vec<Call> {
 
 fn environments() -> Vec<Call> {
     vec![
-        call("Secrets.SetVariables", |tenant, _| {
-            v1::SetValueRequest { secret: tenant.secret(), value: b"v".to_vec(), ..Default::default() }
-                .with_plain("KEPT".into())
-                .encode_to_vec()
+        call("Secrets.Write", |tenant, _| {
+            tenant.build_put(v1::SecretPut { plain: true, ..new_value("KEPT", b"v") }).encode_to_vec()
         }),
-        call("Secrets.SetField", |tenant, _| {
-            let write = Some(v1::SetValueRequest { secret: tenant.secret(), ..Default::default() });
-            v1::SetFieldRequest { write, field: "a".into(), remove: true, ..Default::default() }.encode_to_vec()
+        call("Secrets.Write", |tenant, _| {
+            let put = v1::SecretPut { field: Some("a".into()), remove_field: true, ..new_value("KEPT", b"") };
+            tenant.build_put(put).encode_to_vec()
         }),
         call("Secrets.ReadVariables", |tenant, _| {
             v1::ReadVariablesRequest { store: tenant.store(), variables: vec![TAKEN.into()] }.encode_to_vec()
@@ -302,13 +270,9 @@ fn environments() -> Vec<Call> {
         call("Secrets.ChangeAsPreviewed", |tenant, _| {
             v1::ChangeAsPreviewedRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.DeleteAsPreviewed", |tenant, _| {
-            v1::DeleteAsPreviewedRequest {
-                store: tenant.store(),
-                secrets: vec![tenant.secret.clone()],
-                ..Default::default()
-            }
-            .encode_to_vec()
+        call("Secrets.Write", |tenant, _| {
+            v1::WriteSecretsRequest { lost_access_tag: Some(0), ..tenant.build_deletion(&tenant.secret) }
+                .encode_to_vec()
         }),
         call("Bindings.CreateApp", |tenant, _| {
             let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: "store".into(), ..consumer });

@@ -96,16 +96,16 @@ pub fn all() -> Vec<Route> {
         // Rejected, because the store holds secrets.
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}", "Stores.Delete"),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.List"),
-        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Create")
+        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Write")
             .body(|_| json!([{ "name": TAKEN, "value": "v", "scopes": ["workers"] }])),
         // Rejected, because the secret is bound.
-        route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Delete")
+        route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Write")
             .body(|tenant| json!({ "ids": [tenant.secret] })),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Show"),
-        // With a value this is `Secrets.SetValue`, which requires the same permission.
+        // With a value this is `Secrets.Write`, which requires the same permission.
         route("PATCH", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Edit")
             .body(|_| json!({ "comment": "the same" })),
-        route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Delete"),
+        route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Write"),
         route(
             "POST",
             "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate",
@@ -174,7 +174,7 @@ pub fn all() -> Vec<Route> {
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Versions"),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Versions")
             .consuming(Fresh::Binding),
-        // Setting a per-Worker secret also requires the permission for `Secrets.SetValue`.
+        // Setting a per-Worker secret also requires the permission for `Secrets.Write`.
         route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Upload")
             .with_value(|_| json!({ "name": "OWN", "text": "v" })),
         route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Upload")

@@ -7,7 +7,7 @@ use client::Client;
 use seams::{Entropy, sim::SimEntropy};
 use tests::{
     drill_parameter,
-    process::{Fleet, Readers, Role, Writers, until},
+    process::{Fleet, Readers, Role, Writers, new_value, until},
     support::fleet::{
         AFTER_EXIT, AFTER_SILENCE, client_without_retries, clients, fail_over, other_controls, until_all_unreachable,
         until_failover, until_silent, until_writes_resume, verify_workload,
@@ -169,19 +169,21 @@ async fn check_frozen_node_finds_recreated_secret(fleet: &mut Fleet) {
         at_leader.delete("A").await;
         at_leader.try_create("A", b"anew").await.unwrap();
 
-        let request = v1::SetValueRequest {
-            secret: Some(at_frozen.secret("A")),
-            value: b"2".to_vec(),
+        let request = v1::WriteSecretsRequest {
             // This prefix avoids collisions with the writers' sequential request ids.
             request_id: format!("face{round:028x}"),
-            ..Default::default()
+            ..at_frozen.build_write([v1::SecretPut { secret: "A".into(), ..new_value("", b"2") }])
         };
         let client = at_frozen.client.clone();
-        let set = tokio::spawn(async move { client.set_value(request).await });
+        let set = tokio::spawn(async move { client.write_secrets(request).await });
         tokio::task::yield_now().await;
         fleet.thaw(&frozen);
 
         let set = set.await.unwrap();
-        assert_eq!(set.unwrap_or_else(|error| panic!("round {round}: {}", error.error)).version, 2, "round {round}");
+        assert_eq!(
+            set.unwrap_or_else(|error| panic!("round {round}: {}", error.error)).secrets[0].version,
+            2,
+            "round {round}"
+        );
     }
 }

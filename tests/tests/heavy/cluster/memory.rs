@@ -3,7 +3,7 @@
 use std::fs;
 
 use tests::{
-    process::{Fleet, FleetOptions, Operator},
+    process::{Fleet, FleetOptions, Operator, build_write, new_value},
     support::{apps::AppCluster, fleet::until_healthy, stalls::until_denied},
 };
 use wire::{ErrorKind, v1};
@@ -37,9 +37,10 @@ impl Filler {
     }
 
     /// Returns false if the cluster is full.
-    async fn write(&self, create: Vec<v1::NewSecret>, values: Vec<v1::NewValue>) -> bool {
-        let request = v1::SetValuesRequest { store: Some(self.store.clone()), create, values, ..Default::default() };
-        match self.operator.client.set_values(request).await {
+    async fn write(&self, batch: usize, byte: u8, must_not_exist: bool) -> bool {
+        let value = vec![byte; self.value_bytes];
+        let put = self.list_names(batch).map(|name| v1::SecretPut { must_not_exist, ..new_value(&name, &value) });
+        match self.operator.client.write_secrets(build_write(self.store.clone(), put)).await {
             Ok(_) => true,
             Err(error) if error.error.reason == "cluster_full" => false,
             Err(error) => panic!("{error}"),
@@ -47,13 +48,11 @@ impl Filler {
     }
 
     async fn create(&self, batch: usize) -> bool {
-        let new = |name| v1::NewSecret { name, value: vec![b'0'; self.value_bytes], ..Default::default() };
-        self.write(self.list_names(batch).map(new).collect(), Vec::new()).await
+        self.write(batch, b'0', true).await
     }
 
     async fn replace(&self, batch: usize, byte: u8) -> bool {
-        let new = |secret| v1::NewValue { secret, value: vec![byte; self.value_bytes], ..Default::default() };
-        self.write(Vec::new(), self.list_names(batch).map(new).collect()).await
+        self.write(batch, byte, false).await
     }
 
     /// Creates secrets up to the limit, and then uses the overdraft of each. That is the most that a cluster can hold.

@@ -15,7 +15,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tests::{
     drill_parameter,
-    process::{Fleet, FleetOptions, Operator, Role, TIMEOUT, until},
+    process::{Fleet, FleetOptions, Operator, Role, TIMEOUT, new_secret, until},
     support::fleet::{clients, verify_workload},
 };
 use wire::v1;
@@ -38,13 +38,8 @@ async fn fill_store(operator: &Operator, count: usize) {
     operator.client.set_quota(quota).await.unwrap();
 
     for first in (0..count).step_by(500) {
-        let item = |number| v1::NewSecret { name: format!("S{number}"), value: value_of(number), ..Default::default() };
-        let secrets = (first..count.min(first + 500)).map(item).collect();
-        operator
-            .client
-            .create_secrets(v1::CreateSecretsRequest { store: Some(operator.store()), secrets, ..Default::default() })
-            .await
-            .unwrap();
+        let put = (first..count.min(first + 500)).map(|number| new_secret(&format!("S{number}"), &value_of(number)));
+        operator.try_write(put).await.unwrap();
     }
 
     let target = Some(v1::bind_request::Target::Store(operator.store()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use runtime::RealClock;
 use seams::Clock;
 use tests::{
-    process::{Disks, Fleet, FleetOptions, Operator, until, until_within},
+    process::{Disks, Fleet, FleetOptions, Operator, new_secret, until, until_within},
     support::{
         fleet::log,
         stalls::{HUNG, stall_quorum, start_cluster, until_denied},
@@ -78,12 +78,8 @@ async fn fill_store(operator: &Operator, count: u64) {
         v1::SetQuotaRequest { account: Fleet::ACCOUNT.into(), secrets_max: Some(2 * count), ..Default::default() };
     operator.client.set_quota(quota).await.unwrap();
 
-    let template = v1::NewSecret { value: b"value".into(), scopes: vec!["workers".into()], ..Default::default() };
-    let secrets: Vec<_> =
-        (0..count).map(|number| v1::NewSecret { name: format!("KEY_{number}"), ..template.clone() }).collect();
+    let secrets: Vec<_> = (0..count).map(|number| new_secret(&format!("KEY_{number}"), b"value")).collect();
     for batch in secrets.chunks(100) {
-        let request =
-            v1::CreateSecretsRequest { store: Some(operator.store()), secrets: batch.to_vec(), ..Default::default() };
-        operator.client.create_secrets(request).await.unwrap();
+        operator.try_write(batch.to_vec()).await.unwrap();
     }
 }

@@ -364,7 +364,7 @@ async fn check_malformed_and_oversized_input(cluster: &Cluster) {
 
     let socket = cluster.edge_config(1).listen.unix.path;
     for (address, path) in [
-        (control, "/cinnabar.v1.Secrets/SetValue"),
+        (control, "/cinnabar.v1.Secrets/Write"),
         (control, "/cinnabar.internal.v1.Enrol/Join"),
         (control, "/cinnabar.internal.v1.Raft/Call"),
         (control, "/cinnabar.internal.v1.Peers/Watermarks"),

@@ -2,7 +2,7 @@
 
 use client::{Client, ClientError, Token};
 use proptest::{collection::vec, prelude::*, sample::select, strategy::ValueTree, test_runner::TestRunner};
-use tests::process::{Fleet, consumer_ref};
+use tests::process::{Fleet, build_write, consumer_ref, new_value};
 use wire::{
     ErrorKind,
     v1::{self, bind_request, list_access_request::Target},
@@ -120,15 +120,7 @@ impl Account {
                 })
                 .await
                 .unwrap();
-            let secrets = vec![v1::NewSecret { name: "KEY".into(), value: "v".into(), ..Default::default() }];
-            self.root
-                .create_secrets(v1::CreateSecretsRequest {
-                    store: Some(self.store(store)),
-                    secrets,
-                    ..Default::default()
-                })
-                .await
-                .unwrap();
+            self.root.write_secrets(build_write(self.store(store), [new_value("KEY", b"v")])).await.unwrap();
         }
         for consumer in CONSUMERS.into_iter().chain(["probe"]) {
             self.root
@@ -270,12 +262,8 @@ async fn review_matches_what_the_api_and_the_edge_allow() {
                     let unbind = v1::UnbindRequest { consumer, name: store.into(), ..Default::default() };
                     account.root.unbind(unbind).await.unwrap();
                 }
-                let write = v1::SetValueRequest {
-                    secret: Some(account.secret(store)),
-                    value: "new".into(),
-                    ..Default::default()
-                };
-                let changes = allowed(client.set_value(write).await).is_some();
+                let write = build_write(account.store(store), [new_value("KEY", b"new")]);
+                let changes = allowed(client.write_secrets(write).await).is_some();
                 assert_eq!(
                     account.review(store, &created.token_id).await,
                     [binds || read.contains(&store), changes],

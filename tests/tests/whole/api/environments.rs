@@ -2,7 +2,7 @@
 
 use client::{Client, Token};
 use serde_json::Value;
-use tests::process::{Fleet, Run};
+use tests::process::{Fleet, Run, new_value};
 use wire::{ErrorKind, v1};
 
 async fn run(fleet: &Fleet, stdin: &str, line: &str) -> Run {
@@ -52,9 +52,8 @@ async fn secrets_and_plain_variables_never_change_kind() {
 
     succeed(fleet, "81", "secret set default/PORT --plain").await;
     let ana = connect_with(fleet, &[("admin", "default")]).await;
-    let write =
-        v1::SetValueRequest { secret: Some(fleet.operator().secret("PORT")), value: "82".into(), ..Default::default() };
-    ana.set_variables(write.with_plain("PORT".into())).await.unwrap();
+    let put = v1::SecretPut { plain: true, ..new_value("PORT", b"82") };
+    ana.write_secrets(fleet.operator().build_write([put])).await.unwrap();
 
     // Rollback, copy and undelete preserve the kind.
     for name in ["PORT", "DB"] {

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use serde_json::{Map, Value, json};
 use tests::{
-    process::{Fleet, Role, Run},
+    process::{Fleet, Role, Run, new_value},
     support::api::{TestCluster, text},
 };
 use wire::{ErrorKind, v1};
@@ -22,10 +22,8 @@ async fn create_login(fleet: &Fleet) {
     run(fleet, 0, "", "consumer bind worker/web DB=default/DB --wait").await;
 }
 
-fn set_field(fleet: &Fleet, field: &str, value: &str) -> v1::SetFieldRequest {
-    let secret = Some(fleet.operator().secret("DB"));
-    let write = Some(v1::SetValueRequest { secret, value: value.into(), ..Default::default() });
-    v1::SetFieldRequest { write, field: field.into(), ..Default::default() }
+fn set_field(field: &str, value: &str) -> v1::SecretPut {
+    v1::SecretPut { field: Some(field.into()), ..new_value("DB", value.as_bytes()) }
 }
 
 async fn read(fleet: &Fleet) -> String {
@@ -40,12 +38,11 @@ async fn twenty_concurrent_field_writes_all_survive() {
     let operators: Vec<_> = fleet.names(Role::Control).iter().map(|name| fleet.operator_at(&[name])).collect();
     let names: Vec<_> = (0..20).map(|number| format!("field{number}")).collect();
     let writes = names.iter().zip(operators.iter().cycle());
-    let replies =
-        join_all(writes.map(|(name, operator)| operator.client.set_field(set_field(&fleet, name, name)))).await;
+    let replies = join_all(writes.map(|(name, operator)| operator.try_write([set_field(name, name)]))).await;
 
     let mut replies: Vec<_> = replies.into_iter().map(Result::unwrap).collect();
-    replies.sort_by_key(|reply| reply.version);
-    assert!(replies.iter().map(|reply| reply.version).eq(2..=21));
+    replies.sort_by_key(|reply| reply.secrets[0].version);
+    assert!(replies.iter().map(|reply| reply.secrets[0].version).eq(2..=21));
 
     let position = replies[19].receipt.unwrap().position.unwrap().into();
     let value = fleet.reader("edge-1").get_at("DB", position).await.unwrap().value;
@@ -67,10 +64,8 @@ async fn every_api_rejects_a_value_that_is_not_an_object() {
     run(fleet, 2, "DB=text\nOTHER=text", "secret import default - --update").await;
     run(fleet, 2, "[]", "secret create default/OTHER --json-object").await;
 
-    let secret = Some(operator.secret("DB"));
-    let stage = v1::Stage::Candidate.into();
-    let candidate = v1::SetValueRequest { secret, value: BROKEN.into(), stage, ..Default::default() };
-    assert_eq!(operator.client.set_value(candidate).await.unwrap_err().error.reason, "value_not_json_object");
+    let candidate = v1::SecretPut { candidate: true, ..new_value("DB", BROKEN.as_bytes()) };
+    assert_eq!(operator.try_write([candidate]).await.unwrap_err().error.reason, "value_not_json_object");
 
     let path = format!("/client/v4/accounts/{}/secrets_store/stores/default/secrets/DB", Fleet::ACCOUNT);
     let response = cluster.rest("control-1").request("PATCH", &path, &json!({ "value": BROKEN })).await;
@@ -122,13 +117,12 @@ async fn one_field_is_set_generated_removed_and_read() {
     run(&fleet, 2, "", "secret set default/DB --field password").await;
     run(&fleet, 5, "x", "secret set default/DB --field password --cas 1").await;
 
-    let error = fleet.operator().client.set_field(set_field(&fleet, "big", &"x".repeat(65_530))).await.unwrap_err();
+    let error = fleet.operator().try_write([set_field("big", &"x".repeat(65_530))]).await.unwrap_err();
     assert!(error.kind() == ErrorKind::TooLarge && error.error.message.contains("exceed 65536 bytes"), "{error:?}");
 
     // A write that is certain to fail must not tell whether it would have fitted.
-    let mut probe = set_field(&fleet, "big", &"x".repeat(65_530));
-    probe.write.as_mut().unwrap().expect_version = Some(999);
-    assert_eq!(fleet.operator().client.set_field(probe).await.unwrap_err().error.reason, "version_not_expected");
+    let probe = v1::SecretPut { expect_version: Some(999), ..set_field("big", &"x".repeat(65_530)) };
+    assert_eq!(fleet.operator().try_write([probe]).await.unwrap_err().error.reason, "version_not_expected");
     run(&fleet, 2, "DB=text", "secret import default - --update --dry-run").await;
 }
 
@@ -177,14 +171,13 @@ async fn field_write_during_a_rollout_keeps_the_candidates_change() {
 #[tokio::test(flavor = "multi_thread")]
 async fn field_write_is_not_lost_to_a_candidate_without_a_rollout() {
     let fleet = Fleet::start(1, 0).await;
-    let client = fleet.operator().client;
+    let operator = fleet.operator();
     run(&fleet, 0, LOGIN, "secret create default/DB --json-object").await;
 
-    let mut request = set_field(&fleet, "user", "{}");
-    request.write.as_mut().unwrap().stage = v1::Stage::Candidate.into();
-    assert_eq!(client.set_field(request.clone()).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    let put = v1::SecretPut { candidate: true, ..set_field("user", "{}") };
+    assert_eq!(operator.try_write([put.clone()]).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
 
-    client.set_value(request.write.unwrap()).await.unwrap();
+    operator.try_write([v1::SecretPut { field: None, ..put }]).await.unwrap();
     assert!(run(&fleet, 5, "app", "secret set default/DB --field user").await.stderr.contains("--cas 1"));
     run(&fleet, 0, "app", "secret set default/DB --field user --cas 1").await;
 }

@@ -164,26 +164,21 @@ impl Caller {
         let operator = &self.operator;
         let client = &self.operator.client;
         Ok(match op {
-            Op::Create { value } => {
-                Outcome::Written { version: 1, position: operator.try_create(&name(key), &text(value)).await? }
-            }
+            Op::Create { value } => match operator.try_create(&name(key), &text(value)).await {
+                Err(error) if error.error.reason == "condition_failed" => Outcome::Exists,
+                position => Outcome::Written { version: 1, position: position? },
+            },
             Op::Set { value, expect } => {
-                let secret = Some(operator.secret(&name(key)));
-                let request =
-                    v1::SetValueRequest { secret, value: text(value), expect_version: expect, ..Default::default() };
-                let reply = client.set_value(request).await?;
-                Outcome::Written { version: reply.version, position: position(reply.receipt) }
-            }
-            Op::Delete => {
-                let secrets = vec![name(key)];
-                let request = v1::DeleteSecretsRequest {
-                    store: Some(operator.store()),
-                    secrets,
-                    force: true,
+                let put = v1::SecretPut {
+                    secret: name(key),
+                    value: text(value),
+                    expect_version: expect,
                     ..Default::default()
                 };
-                Outcome::Deleted { position: position(client.delete_secrets(request).await?.receipt) }
+                let reply = operator.try_write([put]).await?;
+                Outcome::Written { version: reply.secrets[0].version, position: position(reply.receipt) }
             }
+            Op::Delete => Outcome::Deleted { position: operator.try_delete(&name(key)).await? },
             Op::Read => {
                 let request = v1::ShowSecretRequest { secret: Some(operator.secret(&name(key))) };
                 Outcome::Seen(client.show_secret(request).await?.current_version)

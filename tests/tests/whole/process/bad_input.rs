@@ -3,7 +3,7 @@
 use ErrorKind::{InvalidArgument, NotFound, TooLarge};
 use client::ClientError;
 use prost::Message;
-use tests::process::{Cluster, Operator, Reader, raw};
+use tests::process::{Cluster, Operator, Reader, new_secret, new_value, raw};
 use wire::{ErrorKind, v1};
 
 /// A description, the request's result, the expected error kind, and text that the message must contain.
@@ -28,19 +28,12 @@ fn assert_errors(cases: Vec<Case>) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-fn item(name: &str) -> v1::NewSecret {
-    v1::NewSecret {
-        name: name.into(),
-        value: b"v".to_vec(),
-        scopes: vec!["workers".into()],
-        comment: String::new(),
-        ..Default::default()
-    }
+fn item(name: &str) -> v1::SecretPut {
+    new_secret(name, b"v")
 }
 
-async fn create(operator: &Operator, items: Vec<v1::NewSecret>) -> Result<(), ClientError> {
-    let request = v1::CreateSecretsRequest { store: Some(operator.store()), secrets: items, ..Default::default() };
-    operator.client.create_secrets(request).await.map(drop)
+async fn create(operator: &Operator, items: Vec<v1::SecretPut>) -> Result<(), ClientError> {
+    operator.try_write(items).await.map(drop)
 }
 
 #[tokio::test]
@@ -64,10 +57,11 @@ async fn check_control_node_validation(cluster: &Cluster) {
     let operator = cluster.operator();
     let long = "n".repeat(256);
     let one = |item| vec![item];
+    let unknown_scope = v1::ScopeList { scopes: vec!["workers".into(), "moon".into()] };
     let client = &operator.client;
 
     assert_errors(vec![
-        ("an empty name", create(&operator, one(item(""))).await, InvalidArgument, "secrets[0].name"),
+        ("an empty name", create(&operator, one(item(""))).await, InvalidArgument, "put[0].name"),
         ("a name with a blank", create(&operator, one(item("a b"))).await, InvalidArgument, "' ' at position 2"),
         (
             "a name with a letter that only looks right",
@@ -76,33 +70,33 @@ async fn check_control_node_validation(cluster: &Cluster) {
             "position 1",
         ),
         ("a name that is too long", create(&operator, one(item(&long))).await, InvalidArgument, "at most 255"),
-        ("a name with a line break", create(&operator, one(item("a\nb"))).await, InvalidArgument, "secrets[0].name"),
+        ("a name with a line break", create(&operator, one(item("a\nb"))).await, InvalidArgument, "put[0].name"),
         (
             "an unknown scope",
-            create(&operator, one(v1::NewSecret { scopes: vec!["workers".into(), "moon".into()], ..item("A") })).await,
+            create(&operator, one(v1::SecretPut { scopes: Some(unknown_scope), ..item("A") })).await,
             InvalidArgument,
             "scopes[1]",
         ),
         (
             "a comment that is too long",
-            create(&operator, one(v1::NewSecret { comment: "c".repeat(1025), ..item("A") })).await,
+            create(&operator, one(v1::SecretPut { comment: Some("c".repeat(1025)), ..item("A") })).await,
             InvalidArgument,
-            "secrets[0].comment",
+            "put[0].comment",
         ),
         (
             "a value that is too long",
-            create(&operator, one(v1::NewSecret { value: vec![b'v'; 65_537], ..item("A") })).await,
+            create(&operator, one(v1::SecretPut { value: vec![b'v'; 65_537], ..item("A") })).await,
             TooLarge,
             "at most 65536",
         ),
+        ("the second of two", create(&operator, vec![item("A"), item("a b")]).await, InvalidArgument, "put[1].name"),
         (
-            "the second of two",
-            create(&operator, vec![item("A"), item("a b")]).await,
+            "the same name twice",
+            create(&operator, vec![item("A"), item("A")]).await,
             InvalidArgument,
-            "secrets[1].name",
+            "A is listed twice",
         ),
-        ("the same name twice", create(&operator, vec![item("A"), item("A")]).await, ErrorKind::AlreadyExists, "A"),
-        ("no secrets at all", create(&operator, vec![]).await, InvalidArgument, "secrets"),
+        ("no secrets at all", create(&operator, vec![]).await, InvalidArgument, "put"),
         (
             "more secrets than one command takes",
             create(&operator, (0..1001).map(|number| item(&format!("N{number}"))).collect()).await,
@@ -120,7 +114,7 @@ async fn check_control_node_validation(cluster: &Cluster) {
             create(
                 &operator,
                 (0..160)
-                    .map(|number| v1::NewSecret { value: vec![b'v'; 65_000], ..item(&format!("N{number}")) })
+                    .map(|number| v1::SecretPut { value: vec![b'v'; 65_000], ..item(&format!("N{number}")) })
                     .collect(),
             )
             .await,
@@ -144,10 +138,10 @@ async fn check_control_node_validation(cluster: &Cluster) {
 async fn other_invalid_requests(operator: &Operator, long: &str) -> Vec<Case> {
     let client = &operator.client;
     let secret = || Some(operator.secret("API_KEY"));
-    let set = |change: fn(&mut v1::SetValueRequest)| {
-        let mut request = v1::SetValueRequest { secret: secret(), value: b"v".to_vec(), ..Default::default() };
+    let set = |change: fn(&mut v1::WriteSecretsRequest)| {
+        let mut request = operator.build_write([new_value("API_KEY", b"v")]);
         change(&mut request);
-        async { client.set_value(request).await.map(drop) }
+        async { client.write_secrets(request).await.map(drop) }
     };
     let move_pointer = |r#move: i32, version| {
         let request = v1::MovePointerRequest { secret: secret(), r#move, version, ..Default::default() };
@@ -181,18 +175,28 @@ async fn other_invalid_requests(operator: &Operator, long: &str) -> Vec<Case> {
     let show = |secret| async { client.show_secret(v1::ShowSecretRequest { secret }).await.map(drop) };
 
     vec![
-        ("no secret named", set(|request| request.secret = None).await, InvalidArgument, "secret"),
-        ("an unknown stage", set(|request| request.stage = 99).await, InvalidArgument, "stage"),
+        ("no store named", set(|request| request.store = None).await, InvalidArgument, "store"),
+        (
+            "a removal without a field",
+            set(|request| request.put[0].remove_field = true).await,
+            InvalidArgument,
+            "field",
+        ),
         (
             "a request id of another form",
             set(|request| request.request_id = "x".into()).await,
             InvalidArgument,
             "request_id",
         ),
-        ("a value that is too long", set(|request| request.value = vec![0; 65_537]).await, TooLarge, "at most 65536"),
+        (
+            "a value that is too long",
+            set(|request| request.put[0].value = vec![0; 65_537]).await,
+            TooLarge,
+            "at most 65536",
+        ),
         (
             "another version than expected",
-            set(|request| request.expect_version = Some(9)).await,
+            set(|request| request.put[0].expect_version = Some(9)).await,
             ErrorKind::Precondition,
             "",
         ),
@@ -314,14 +318,12 @@ async fn check_malformed_messages(cluster: &Cluster) {
     operator.until_live(operator.set("API_KEY", b"s3cret").await.1).await;
     let operator_token = cluster.operator_token();
 
-    let set =
-        v1::SetValueRequest { secret: Some(operator.secret("API_KEY")), value: b"lost".to_vec(), ..Default::default() }
-            .encode_to_vec();
+    let set = operator.build_write([new_value("API_KEY", b"lost")]).encode_to_vec();
     let get = v1::GetRequest { consumer: None, ..cluster.reader(1).request("API_KEY") }.encode_to_vec();
     let ca = cluster.ca_pem();
 
     for (address, path, token, message) in [
-        (cluster.control_config().listen.grpc, "/cinnabar.v1.Secrets/SetValue", operator_token.as_str(), &set),
+        (cluster.control_config().listen.grpc, "/cinnabar.v1.Secrets/Write", operator_token.as_str(), &set),
         (cluster.edge_config(1).listen.grpc, "/cinnabar.v1.Lookup/Get", consumer_token.as_str(), &get),
     ] {
         let mut channel = raw::connect(address, &ca, None);

@@ -2,7 +2,7 @@
 //! once. A client that waits for a stopped edge must get an error that names it.
 
 use client::{Client, ClientError, Retries};
-use tests::process::{Cluster, Writers};
+use tests::process::{Cluster, Writers, new_value};
 use wire::{ErrorKind, v1};
 
 /// Number of writers. Each has a secret of its own.
@@ -17,26 +17,24 @@ async fn acknowledged_writes_survive_killing_the_control_node() {
     operator.create_defaults().await;
     operator.create_bound("API_KEY", b"first").await;
 
-    let set = |value: &[u8]| v1::SetValueRequest {
-        secret: Some(operator.secret("API_KEY")),
-        value: value.into(),
+    let set = |value: &[u8]| v1::WriteSecretsRequest {
         request_id: "00112233445566778899aabbccddeeff".into(),
-        ..Default::default()
+        ..operator.build_write([new_value("API_KEY", value)])
     };
-    let first = operator.client.set_value(set(b"second")).await.unwrap();
+    let first = operator.client.write_secrets(set(b"second")).await.unwrap();
     let mut writers = Writers::start((0..WRITERS).map(|_| cluster.operator()).collect()).await;
     writers.until_acknowledged(WRITES).await;
 
     cluster.take_control().kill();
     let config = cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE);
-    let down: ClientError = Client::new(config).unwrap().set_value(set(b"second")).await.unwrap_err();
+    let down: ClientError = Client::new(config).unwrap().write_secrets(set(b"second")).await.unwrap_err();
     assert_eq!(down.kind(), ErrorKind::Unavailable);
     cluster.start_control().await;
 
     // A repeated request gets its first reply. The same request id with other content is rejected.
-    let again = operator.client.set_value(set(b"second")).await.unwrap();
-    assert_eq!((again.version, again.receipt), (first.version, first.receipt));
-    let other = operator.client.set_value(set(b"third")).await.unwrap_err();
+    let again = operator.client.write_secrets(set(b"second")).await.unwrap();
+    assert_eq!((again.secrets[0].version, again.receipt), (first.secrets[0].version, first.receipt));
+    let other = operator.client.write_secrets(set(b"third")).await.unwrap_err();
     assert_eq!(other.kind(), ErrorKind::RequestReused, "{}", other.error);
 
     writers.until_acknowledged(WRITES).await;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use client::{Client, Retries};
-use tests::process::{Cli, Cluster, Server, binary, until};
+use tests::process::{Cli, Cluster, Server, binary, build_write, new_value, until};
 use tokio::task::JoinSet;
 use wire::ErrorKind;
 
@@ -26,14 +26,13 @@ async fn sigterm_drains_control_node_without_losing_writes() {
         operator.create_bound(&name, b"0").await;
         let config = cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE);
         let client = Client::new(config).unwrap();
-        let secret = operator.secret(&name);
+        let store = operator.store();
         let acknowledged = acknowledged.clone();
         writers.spawn(async move {
             for count in 1.. {
                 let value = format!("{number}-{count}").into_bytes();
-                let request = wire::v1::SetValueRequest { secret: Some(secret.clone()), value, ..Default::default() };
-                match client.set_value(request).await {
-                    Ok(reply) => acknowledged.lock().unwrap().push((number, count, reply.version)),
+                match client.write_secrets(build_write(store.clone(), [new_value(&name, &value)])).await {
+                    Ok(reply) => acknowledged.lock().unwrap().push((number, count, reply.secrets[0].version)),
                     Err(error) => return error,
                 }
             }

@@ -202,7 +202,7 @@ async fn incomplete_request_times_out_and_frees_its_stream() {
         let mut channel = channel.clone();
         let token = token.clone();
         calls.spawn(async move {
-            raw::send_partial(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), vec![0, 0, 0x7f, 0, 0]).await
+            raw::send_partial(&mut channel, "/cinnabar.v1.Secrets/Write", Some(&token), vec![0, 0, 0x7f, 0, 0]).await
         });
     }
     while let Some(response) = calls.join_next().await {

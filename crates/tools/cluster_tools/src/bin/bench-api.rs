@@ -19,7 +19,7 @@ use seams::Clock;
 use serde_json::json;
 use tests::{
     clients::Rest,
-    process::{Fleet, FleetOptions, Operator, Role, STORE},
+    process::{Fleet, FleetOptions, Operator, Role, STORE, new_secret},
 };
 use tokio::task::JoinSet;
 use wire::v1;
@@ -129,16 +129,10 @@ impl Bench {
 
     async fn fill(&self, operator: &Operator, from: usize, to: usize) {
         for start in (from..to).step_by(BATCH) {
-            let new_secret = |number: usize| {
-                let name = format!("LISTED_{number:07}");
-                let value = vec![b'v'; VALUE_BYTES];
-                let scopes = vec!["workers".to_owned()];
-                v1::NewSecret { name, value, scopes, ..Default::default() }
-            };
-
-            let secrets = (start..to.min(start + BATCH)).map(new_secret).collect();
-            let request = v1::CreateSecretsRequest { store: listed(), secrets, ..Default::default() };
-            operator.client.create_secrets(request).await.expect("secrets");
+            let numbers = start..to.min(start + BATCH);
+            let put = numbers.map(|number| new_secret(&format!("LISTED_{number:07}"), &[b'v'; VALUE_BYTES])).collect();
+            let request = v1::WriteSecretsRequest { store: listed(), put, ..Default::default() };
+            operator.client.write_secrets(request).await.expect("secrets");
         }
     }
 

@@ -42,16 +42,15 @@ fn name_secret(number: usize) -> String {
 async fn fill(operator: &Operator, count: usize) {
     for start in (0..count).step_by(BATCH) {
         let comment = "The key with which this service calls its payment provider";
-        let new_secret = |number| v1::NewSecret {
+        let new_secret = |number| v1::SecretPut {
             name: name_secret(number),
             value: vec![b'v'; 64],
-            comment: comment.into(),
+            must_not_exist: true,
+            comment: Some(comment.into()),
             ..Default::default()
         };
 
-        let secrets = (start..count.min(start + BATCH)).map(new_secret).collect();
-        let request = v1::CreateSecretsRequest { store: Some(operator.store()), secrets, ..Default::default() };
-        operator.client.create_secrets(request).await.expect("secrets");
+        operator.try_write((start..count.min(start + BATCH)).map(new_secret)).await.expect("secrets");
     }
 }
 

@@ -253,12 +253,10 @@ async fn add_imported_secrets(cinnabar: &Cinnabar, value: &str) -> Vec<String> {
     client.create_store(v1::CreateStoreRequest { account, name, ..Default::default() }).await.expect("a store");
 
     let value = serde_json::json!({ "value": value }).to_string();
-    let new_secret = |number| v1::NewSecret { name: key(number), value: value.clone().into(), ..Default::default() };
-    let secrets = (0..BINDINGS[1]).map(new_secret).collect();
-    client
-        .create_secrets(v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() })
-        .await
-        .expect("secrets");
+    let new_secret = |number| v1::SecretPut { name: key(number), value: value.clone().into(), ..Default::default() };
+    let put = (0..BINDINGS[1]).map(new_secret).collect();
+    let request = v1::WriteSecretsRequest { store: Some(store.clone()), put, ..Default::default() };
+    client.write_secrets(request).await.expect("secrets");
 
     let mut tokens = Vec::new();
     for bindings in BINDINGS {
