@@ -105,8 +105,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Correct the node's clock with `chronyc makestep`. The certificate renews automatically; `journalctl -u \
              'cinnabar-*' -g certificate` shows failures.",
         FindingKind::KeyReplacementDue =>
-            "Below feature level 9, run `cinnabar cluster level raise`. Running nodes then rotate their keys. Check \
-             `cinnabar key status` for progress and the nodes' logs for errors.",
+            "Running nodes rotate their keys by themselves. Check `cinnabar key status` for progress and the nodes' \
+             logs for errors.",
         FindingKind::OldKeysHoldCa =>
             "Run `cinnabar cluster ca rotate`, distribute the new CA to external clients, then run `cinnabar cluster \
              ca finish`",

@@ -38,8 +38,7 @@ use crate::{
 const OFFLINE: &str = "offline";
 const OBJECTS_MOVED: &str = "objects may have moved between access files after the backup: repeat `cinnabar apply \
      --take-from` before their former file prunes them";
-const CA_ROTATED: &str =
-    "the CA was rotated after the backup: clients need the restored one, and edges that run 0.3.0 must rejoin";
+const CA_ROTATED: &str = "the CA was rotated after the backup: clients need the restored one";
 
 #[derive(Default)]
 pub(crate) struct Withdrawals {

@@ -2,21 +2,13 @@
 
 /// Writes two lowercase digits for each byte.
 pub fn to_hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 0xf])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    hex::encode(bytes)
 }
 
 /// Reads pairs of digits in either case, into a vector or an array. Returns none for any other text, or if the length
 /// does not fit.
 pub fn from_hex<T: TryFrom<Vec<u8>>>(text: &str) -> Option<T> {
-    // Parse each digit by itself, because `u8::from_str_radix` would accept a sign.
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    bytes?.try_into().ok()
+    hex::decode(text).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

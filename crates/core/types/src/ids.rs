@@ -15,23 +15,9 @@ pub struct ParseIdError {
 }
 
 fn parse_hex<const N: usize>(what: &'static str, text: &str) -> Result<[u8; N], ParseIdError> {
-    let reject = || ParseIdError {
-        what,
-        form: if N == 16 { "32 hex digits" } else { "64 hex digits" },
-        got: text.chars().count(),
-    };
-    if text.len() != 2 * N {
-        return Err(reject());
-    }
-
+    let form = if N == 16 { "32 hex digits" } else { "64 hex digits" };
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        let digit = |c: u8| (c as char).to_digit(16).map(|d| d as u8);
-        *byte = match (digit(pair[0]), digit(pair[1])) {
-            (Some(high), Some(low)) => high << 4 | low,
-            _ => return Err(reject()),
-        };
-    }
+    hex::decode_to_slice(text, &mut bytes).map_err(|_| ParseIdError { what, form, got: text.chars().count() })?;
     Ok(bytes)
 }
 

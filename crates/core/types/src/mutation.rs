@@ -19,9 +19,6 @@ use std::cell::Cell;
 pub enum Mutation {
     /// A voter reports an append as durable as soon as it can be read back.
     AppendAcknowledgedEarly,
-    /// No longer injects a bug, and is not in [`Mutation::ALL`].
-    #[deprecated(note = "this mutation has no effect")]
-    LeaderRestored,
     /// A voter writes a snapshot before the audit entries that it covers are durable.
     AuditLeftBehind,
     /// A voter never writes its vote to disk, so the vote is lost at a restart.

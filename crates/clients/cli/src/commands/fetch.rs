@@ -1,8 +1,8 @@
 //! Reads the records and lists that several commands need from the cluster.
 
-use cli_core::{Failure, fetch_all_pages};
+use cli_core::fetch_all_pages;
 use client::{Client, ClientError};
-use wire::{ErrorKind, v1};
+use wire::v1;
 
 pub(super) async fn stores(client: &Client, account: &str) -> Result<Vec<v1::Store>, ClientError> {
     fetch_all_pages(|page| {
@@ -72,16 +72,4 @@ pub(super) async fn store(client: &Client, store: v1::StoreRef) -> Result<v1::St
 
 pub(super) async fn secret(client: &Client, secret: v1::SecretRef) -> Result<v1::Secret, ClientError> {
     client.show_secret(v1::ShowSecretRequest { secret: Some(secret) }).await
-}
-
-/// Explains the error of an RPC that older control nodes do not support. `action` completes "too old to".
-pub(super) fn explain_old_node(error: ClientError, action: &str) -> Failure {
-    if error.kind() == ErrorKind::Unsupported { reject_old_node(action) } else { error.into() }
-}
-
-pub(super) fn reject_old_node(action: &str) -> Failure {
-    Failure::with_kind(
-        ErrorKind::Unsupported,
-        format!("the control node is too old to {action}: upgrade it, or use a matching version of `cinnabar`"),
-    )
 }
