@@ -28,7 +28,7 @@ async fn heavy_sparse_audit_search_returns_no_empty_pages() {
     let quota = v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(2000), ..Default::default() };
     operator.set_quota(quota).await.unwrap();
     let items = (0..SECRETS).map(|number| item(&format!("KEY{number:04}"), "v")).collect();
-    let made = operator.create_secrets(create(items)).await.unwrap().secrets;
+    let made = operator.write_secrets(create(items)).await.unwrap().secrets;
     crate::harness::create_consumer(&operator, "shop").await;
     operator.bind(crate::harness::bind("shop", "BOUND", "KEY0000")).await.unwrap();
     node.stop().await;

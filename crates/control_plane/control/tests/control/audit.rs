@@ -38,10 +38,10 @@ async fn audit_log_supports_filters_and_pagination() {
     let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
-    operator.create_secrets(create(vec![item("KEY", "swordfish-1"), item("OTHER", "swordfish-2")])).await.unwrap();
-    let request = v1::SetValueRequest { request_id: "ab".repeat(16), ..set("KEY", "swordfish-3") };
-    operator.set_value(request).await.unwrap();
-    rejected(operator.create_secrets(create(vec![item("KEY", "swordfish-4")])).await, ErrorKind::AlreadyExists);
+    operator.write_secrets(create(vec![item("KEY", "swordfish-1"), item("OTHER", "swordfish-2")])).await.unwrap();
+    let request = v1::WriteSecretsRequest { request_id: "ab".repeat(16), ..set("KEY", "swordfish-3") };
+    operator.write_secrets(request).await.unwrap();
+    rejected(operator.write_secrets(create(vec![item("KEY", "swordfish-4")])).await, ErrorKind::Precondition);
 
     let all = operator.list_audit(v1::ListAuditRequest::default()).await.unwrap();
     let head = all.head.clone().unwrap();
@@ -156,7 +156,7 @@ async fn reading_audit_log_requires_super_administrator_role() {
         operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
     let other_store = v1::CreateStoreRequest { account: "other".into(), name: "default".into(), ..Default::default() };
     operator.create_store(other_store).await.unwrap();
-    operator.create_secrets(create(vec![item("KEY", "v")])).await.unwrap();
+    operator.write_secrets(create(vec![item("KEY", "v")])).await.unwrap();
 
     for role in ["admin", "deployer", "reporter"] {
         let created = token(&operator, role, role, "", "").await;
@@ -290,7 +290,7 @@ async fn audit_export_forms_a_hash_chain() {
     let operator = node.operator();
     with_store(&operator).await;
     for number in 0..20 {
-        operator.create_secrets(create(vec![item(&format!("KEY{number}"), "swordfish")])).await.unwrap();
+        operator.write_secrets(create(vec![item(&format!("KEY{number}"), "swordfish")])).await.unwrap();
     }
 
     let parts = async |client: &Client, filter: v1::AuditFilter| {
@@ -418,7 +418,7 @@ async fn audit_notes_summarise_reads_and_rejections() {
         .await
         .unwrap();
     for _ in 0..5 {
-        rejected(curious.create_secrets(create(vec![item("KEY", "swordfish")])).await, ErrorKind::Denied);
+        rejected(curious.write_secrets(create(vec![item("KEY", "swordfish")])).await, ErrorKind::Denied);
     }
     rejected(curious.show_account(v1::ShowAccountRequest { account: "other".into() }).await, ErrorKind::NotFound);
 
@@ -436,7 +436,7 @@ async fn audit_notes_summarise_reads_and_rejections() {
     .await;
 
     let denied = rows.iter().find(|row| row.refusal == "denied").unwrap();
-    assert_eq!((denied.call.as_str(), denied.store_id.as_str()), ("secrets.create", store.id.as_str()));
+    assert_eq!((denied.call.as_str(), denied.store_id.as_str()), ("secrets.write", store.id.as_str()));
     assert_eq!(denied.principal.as_ref().unwrap().token_id, created.token_id);
     assert!(denied.peer.starts_with("127.0.0.1:") && denied.first_ms <= denied.last_ms);
 
@@ -487,7 +487,7 @@ async fn audit_notes_summarise_reads_and_rejections() {
         );
         kinds.insert(row.call.clone(), event["action"]["type"].as_str().unwrap().to_owned());
     }
-    assert_eq!((&*kinds["secrets.create"], &*kinds["stores.preview_delete"]), ("create", "view"));
+    assert_eq!((&*kinds["secrets.write"], &*kinds["stores.preview_delete"]), ("update", "view"));
     node.stop().await;
 }
 
@@ -498,7 +498,7 @@ async fn rest_audit_log_serves_v1_and_v2_formats() {
     let operator = node.operator();
     let store = with_store(&operator).await;
 
-    operator.create_secrets(create(vec![item("KEY", "swordfish")])).await.unwrap();
+    operator.write_secrets(create(vec![item("KEY", "swordfish")])).await.unwrap();
     let request = v1::DuplicateSecretRequest {
         source: crate::harness::secret("KEY"),
         name: "COPY".into(),
@@ -506,8 +506,8 @@ async fn rest_audit_log_serves_v1_and_v2_formats() {
         ..Default::default()
     };
     let copy = operator.duplicate_secret(request).await.unwrap().secret.unwrap();
-    operator.set_value(set("COPY", "swordfish-2")).await.unwrap();
-    rejected(operator.create_secrets(create(vec![item("KEY", "swordfish-3")])).await, ErrorKind::AlreadyExists);
+    operator.write_secrets(set("COPY", "swordfish-2")).await.unwrap();
+    rejected(operator.write_secrets(create(vec![item("KEY", "swordfish-3")])).await, ErrorKind::Precondition);
 
     let rest = crate::http::Rest::operator(&fixture, &node);
     let account = format!("/accounts/{}", store.account_id);

@@ -15,10 +15,10 @@ async fn browse_returns_one_sorted_page_and_total_count() {
     let client = node.operator();
     with_store(&client).await;
     client
-        .create_secrets(create(["G", "F_SHOP", "E_SHOP", "D", "C", "B_SHOP", "A"].map(|name| item(name, "v")).into()))
+        .write_secrets(create(["G", "F_SHOP", "E_SHOP", "D", "C", "B_SHOP", "A"].map(|name| item(name, "v")).into()))
         .await
         .unwrap();
-    client.delete_secrets(delete(&["G", "F_SHOP"], false)).await.unwrap();
+    client.write_secrets(delete(&["G", "F_SHOP"], false)).await.unwrap();
     client.change_secret(change("C", v1::secret_edit::Edit::RotateEveryMs(10 * DAY_MS))).await.unwrap();
 
     let all = || v1::BrowseSecretsRequest { store: store("default"), take: 10, ..Default::default() };
@@ -44,8 +44,8 @@ async fn browse_returns_one_sorted_page_and_total_count() {
     let due_and_deleted = v1::BrowseSecretsRequest { deleted: true, due_within_ms: Some(0), ..all() };
     rejected(client.browse_secrets(due_and_deleted).await, ErrorKind::InvalidArgument);
 
-    let written = client.set_value(set("A", "new")).await.unwrap().receipt.unwrap().position;
-    client.set_value(set("D", "new")).await.unwrap();
+    let written = client.write_secrets(set("A", "new")).await.unwrap().receipt.unwrap().position;
+    client.write_secrets(set("D", "new")).await.unwrap();
     assert_eq!(show(&client, "A").await.unwrap().changed, written);
     node.stop().await;
 }
@@ -59,10 +59,10 @@ async fn dashboard_queries_respect_the_token_reach() {
     create_store(&client, "other").await;
     for (name, secrets) in [("default", ["A", "B", "B2"]), ("other", ["B", "C", "a"])] {
         let request =
-            v1::CreateSecretsRequest { store: store(name), ..create(secrets.map(|name| item(name, "v")).into()) };
-        client.create_secrets(request).await.unwrap();
+            v1::WriteSecretsRequest { store: store(name), ..create(secrets.map(|name| item(name, "v")).into()) };
+        client.write_secrets(request).await.unwrap();
     }
-    client.set_value(set("B", "new")).await.unwrap();
+    client.write_secrets(set("B", "new")).await.unwrap();
 
     let stores = vec!["default".into(), "other".into()];
     let all = v1::CompareManyStoresRequest { account: ACCOUNT.into(), stores, take: 10, ..Default::default() };
@@ -92,23 +92,19 @@ async fn dashboard_queries_respect_the_token_reach() {
 
     let location = |account: &str, store: &str| v1::ListAllowedRequest { account: account.into(), store: store.into() };
     for (caller, location, expected) in [
-        (
-            &client,
-            location(ACCOUNT, "other"),
-            &["fleet.list", "members.allowed", "secrets.create", "tokens.create"][..],
-        ),
-        (&narrow, location("", ""), &["members.allowed", "secrets.create"]),
-        (&narrow, location(ACCOUNT, "default"), &["members.allowed", "secrets.create"]),
+        (&client, location(ACCOUNT, "other"), &["fleet.list", "members.allowed", "secrets.write", "tokens.create"][..]),
+        (&narrow, location("", ""), &["members.allowed", "secrets.write"]),
+        (&narrow, location(ACCOUNT, "default"), &["members.allowed", "secrets.write"]),
         (&narrow, location(ACCOUNT, ""), &["members.allowed"]),
     ] {
         let mut allowed = caller.list_allowed(location.clone()).await.unwrap().operations;
         allowed.retain(|name| {
-            ["fleet.list", "members.allowed", "secrets.create", "tokens.create"].contains(&name.as_str())
+            ["fleet.list", "members.allowed", "secrets.write", "tokens.create"].contains(&name.as_str())
         });
         assert_eq!(allowed, expected, "{location:?}");
     }
 
-    assert!(narrow.list_allowed(location(ACCOUNT, "")).await.unwrap().within.contains(&"secrets.create".to_owned()));
+    assert!(narrow.list_allowed(location(ACCOUNT, "")).await.unwrap().within.contains(&"secrets.write".to_owned()));
     rejected(narrow.list_allowed(location(ACCOUNT, "other")).await, ErrorKind::NotFound);
     node.stop().await;
 }

@@ -18,7 +18,7 @@ use wire::v1;
 use crate::harness::{change, create, item, show};
 
 async fn create_secret(operator: &Client, name: &str) -> v1::Secret {
-    operator.create_secrets(create(vec![item(name, "value")])).await.unwrap().secrets.remove(0)
+    operator.write_secrets(create(vec![item(name, "value")])).await.unwrap().secrets.remove(0).secret.unwrap()
 }
 
 async fn holds(operator: &Client, name: &str) -> bool {

@@ -4,8 +4,8 @@ use client::Client;
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store,
-    with_store,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, metadata, rejected, secret, set, show,
+    store, with_store,
 };
 
 async fn deleted(client: &Client) -> Vec<v1::Secret> {
@@ -27,12 +27,12 @@ async fn deleted_secret_can_be_undeleted_or_destroyed() {
     let node = fixture.start().await;
     let client = node.operator();
     let in_store = with_store(&client).await;
-    let created = client.create_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap().secrets;
-    client.set_value(set("A", "two")).await.unwrap();
+    let created = metadata(&client.write_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap());
+    client.write_secrets(set("A", "two")).await.unwrap();
     create_consumer(&client, "web").await;
     client.bind(bind("web", "KEY", "A")).await.unwrap();
 
-    client.delete_secrets(delete(&["A"], true)).await.unwrap();
+    client.write_secrets(delete(&["A"], true)).await.unwrap();
     rejected(show(&client, "A").await, ErrorKind::NotFound);
     let kept = deleted(&client).await;
     assert_eq!((kept.len(), kept[0].id.as_str(), kept[0].name.as_str()), (1, created[0].id.as_str(), "A"));
@@ -63,15 +63,15 @@ async fn deleted_secret_can_be_undeleted_or_destroyed() {
     client.destroy_secret(destroy("A", 1)).await.unwrap();
     let versions = client.list_versions(v1::ListVersionsRequest { secret: secret("A") }).await.unwrap().versions;
     assert_eq!(versions.iter().map(|version| version.version).collect::<Vec<_>>(), [2]);
-    client.delete_secrets(delete(&["B"], false)).await.unwrap();
+    client.write_secrets(delete(&["B"], false)).await.unwrap();
     client.destroy_secret(destroy("B", 0)).await.unwrap();
     rejected(client.undelete_secret(undelete("B")).await, ErrorKind::NotFound);
     assert_eq!(deleted(&client).await, []);
 
     // Two deleted secrets had the same name, so the caller must give the id.
     for _ in 0..2 {
-        client.create_secrets(create(vec![item("C", "c")])).await.unwrap();
-        client.delete_secrets(delete(&["C"], false)).await.unwrap();
+        client.write_secrets(create(vec![item("C", "c")])).await.unwrap();
+        client.write_secrets(delete(&["C"], false)).await.unwrap();
     }
     let message = rejected(client.undelete_secret(undelete("C")).await, ErrorKind::Precondition);
     let both = deleted(&client).await;
@@ -92,10 +92,10 @@ async fn undeleted_store_keeps_its_id_and_restorable_secrets() {
     let node = fixture.start().await;
     let client = node.operator();
     let created = with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap();
     create_consumer(&client, "web").await;
     client.bind(bind("web", "KEY", "B")).await.unwrap();
-    client.delete_secrets(delete(&["A"], false)).await.unwrap();
+    client.write_secrets(delete(&["A"], false)).await.unwrap();
 
     let deletion = |force| v1::DeleteStoreRequest { store: store("default"), force, request_id: "d".repeat(32) };
     rejected(
@@ -161,8 +161,8 @@ async fn delete_preview_counts_which_secrets_stay_recoverable() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "a"), item("B", "b"), item("C", "c"), item("D", "d")])).await.unwrap();
-    client.delete_secrets(delete(&["A"], false)).await.unwrap();
+    client.write_secrets(create(vec![item("A", "a"), item("B", "b"), item("C", "c"), item("D", "d")])).await.unwrap();
+    client.write_secrets(delete(&["A"], false)).await.unwrap();
     let quota = v1::SetQuotaRequest { account: ACCOUNT.into(), undelete_secrets_max: Some(2), ..Default::default() };
     client.set_quota(quota).await.unwrap();
 
@@ -200,8 +200,8 @@ async fn undelete_window_is_set_cluster_wide_or_per_account() {
     );
     rejected(client.set_quota(v1::SetQuotaRequest { secrets_max: Some(1), ..all }).await, ErrorKind::InvalidArgument);
 
-    client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
-    client.delete_secrets(delete(&["A"], false)).await.unwrap();
+    client.write_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
+    client.write_secrets(delete(&["A"], false)).await.unwrap();
     assert_eq!(deleted(&client).await, []);
 
     let own = v1::SetQuotaRequest {
@@ -212,7 +212,7 @@ async fn undelete_window_is_set_cluster_wide_or_per_account() {
     };
     let quota = client.set_quota(own).await.unwrap().quota.unwrap();
     assert_eq!((quota.undelete_window_ms, quota.secrets_max, quota.tokens_max), (60_000, 5, 7));
-    client.delete_secrets(delete(&["B"], false)).await.unwrap();
+    client.write_secrets(delete(&["B"], false)).await.unwrap();
     assert_eq!(deleted(&client).await.len(), 1);
     node.stop().await;
 }

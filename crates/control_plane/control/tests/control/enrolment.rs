@@ -304,7 +304,7 @@ async fn node_revocation_rotates_keys_and_lists_exposed_secrets() {
     let operator = Operator(&node);
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
     JoiningNode::new().join(&node, &operator.edge_token().await, "edge-1").await.unwrap();
 
     let names = |exposed: Vec<v1::ExposedSecret>| -> Vec<(String, Vec<u64>, bool)> {
@@ -321,8 +321,8 @@ async fn node_revocation_rotates_keys_and_lists_exposed_secrets() {
     assert_eq!(operator.revoke("edge-9").await.unwrap_err().kind, ErrorKind::NotFound);
 
     // New values are sealed under keys that the revoked node never had. This control node can use them immediately.
-    client.set_value(set("A", "a2")).await.unwrap();
-    client.create_secrets(create(vec![item("C", "c1")])).await.unwrap();
+    client.write_secrets(set("A", "a2")).await.unwrap();
+    client.write_secrets(create(vec![item("C", "c1")])).await.unwrap();
     assert_eq!(names(operator.exposure("2").await), [row("A", &[1], false), row("B", &[1], true)]);
 
     // Deleted secrets stay at the end of the list of exposed secrets, because they could be restored with the exposed
@@ -331,10 +331,10 @@ async fn node_revocation_rotates_keys_and_lists_exposed_secrets() {
         let exposed = operator.exposure("2").await;
         exposed.into_iter().map(|secret| (secret.secret_name, secret.versions, secret.deleted_ms > 0)).collect()
     };
-    client.delete_secrets(delete(&["A", "C"], true)).await.unwrap();
+    client.write_secrets(delete(&["A", "C"], true)).await.unwrap();
     assert_eq!(deleted().await, [row("B", &[1], false), row("A", &[1], true)]);
 
-    client.delete_secrets(delete(&["B"], true)).await.unwrap();
+    client.write_secrets(delete(&["B"], true)).await.unwrap();
     let mut both = deleted().await;
     both.sort();
     assert_eq!(both, [row("A", &[1], true), row("B", &[1], true)]);
@@ -370,7 +370,7 @@ async fn node_revocation_rotates_keys_and_lists_exposed_secrets() {
     config.keys.root = fixture.at("no-root.key");
     let node = fixture.start_with(config).await;
     assert!(node.control.readiness().is_ready(), "{}", node.control.readiness().report());
-    assert_eq!(node.operator().set_value(set("B", "b2")).await.unwrap().version, 2);
+    assert_eq!(node.operator().write_secrets(set("B", "b2")).await.unwrap().secrets[0].version, 2);
     node.stop().await;
 }
 
@@ -401,7 +401,7 @@ async fn key_epoch_limit_does_not_block_revocations() {
     let operator = Operator(&node);
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("OLD", "v1")])).await.unwrap();
+    client.write_secrets(create(vec![item("OLD", "v1")])).await.unwrap();
     for name in ["edge-1", "edge-2"] {
         JoiningNode::new().join(&node, &operator.edge_token().await, name).await.unwrap();
     }

@@ -6,7 +6,10 @@ use serde_json::json;
 use wire::{ErrorKind, v1};
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Fixture, change, create, delete, item, rejected, secret, set, show, with_store},
+    harness::{
+        ACCOUNT, Cluster, Fixture, change, create, delete, item, metadata, rejected, secret, set, show, update,
+        with_store, write_one,
+    },
     http::Rest,
 };
 
@@ -42,9 +45,9 @@ async fn no_earlier_etag_passes_after_any_change() {
 
     // The second round repeats the name, the values and the version numbers.
     for _ in 0..2 {
-        client.create_secrets(create(vec![item("K", "1")])).await.unwrap();
-        let update = async |etag| client.set_value(v1::SetValueRequest { etag, ..set("K", "2") }).await;
-        assert_conditional(&client, earlier, update).await;
+        client.write_secrets(create(vec![item("K", "1")])).await.unwrap();
+        let write = async |etag| client.write_secrets(write_one(v1::SecretPut { etag, ..update("K", "2") })).await;
+        assert_conditional(&client, earlier, write).await;
 
         let back = |etag| v1::MovePointerRequest { etag, ..move_pointer(v1::PointerMove::Rollback, 1) };
         assert_conditional(&client, earlier, async |etag| client.move_pointer(back(etag)).await).await;
@@ -56,8 +59,12 @@ async fn no_earlier_etag_passes_after_any_change() {
         let destroy = |etag| v1::DestroySecretRequest { secret: secret("K"), version: 2, etag, ..Default::default() };
         assert_conditional(&client, earlier, async |etag| client.destroy_secret(destroy(etag)).await).await;
 
-        let remove = |etag| v1::DeleteSecretsRequest { etags: vec![etag], ..delete(&["K"], false) };
-        assert_conditional(&client, earlier, async |etag| client.delete_secrets(remove(etag)).await).await;
+        let remove = |etag| {
+            let mut request = delete(&["K"], false);
+            request.delete[0].etag = etag;
+            request
+        };
+        assert_conditional(&client, earlier, async |etag| client.write_secrets(remove(etag)).await).await;
     }
     node.stop().await;
 }
@@ -68,14 +75,20 @@ async fn retry_does_not_get_the_etag_of_a_later_write() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("K", "1")])).await.unwrap();
-    let request = v1::SetValueRequest { etag: read_etag(&client).await, request_id: "1".repeat(32), ..set("K", "2") };
-    let first = client.set_value(request.clone()).await.unwrap();
-    assert_eq!(first.secret.unwrap().etag, read_etag(&client).await);
+    client.write_secrets(create(vec![item("K", "1")])).await.unwrap();
+    let request = v1::WriteSecretsRequest {
+        request_id: "1".repeat(32),
+        ..write_one(v1::SecretPut { etag: read_etag(&client).await, ..update("K", "2") })
+    };
+    let first = client.write_secrets(request.clone()).await.unwrap();
+    assert_eq!(metadata(&first)[0].etag, read_etag(&client).await);
 
-    client.set_value(set("K", "3")).await.unwrap();
-    let etag = client.set_value(request).await.unwrap().secret.unwrap().etag;
-    rejected(client.set_value(v1::SetValueRequest { etag, ..set("K", "4") }).await, ErrorKind::Precondition);
+    client.write_secrets(set("K", "3")).await.unwrap();
+    let etag = client.write_secrets(request).await.unwrap().secrets.remove(0).secret.unwrap().etag;
+    rejected(
+        client.write_secrets(write_one(v1::SecretPut { etag, ..update("K", "4") })).await,
+        ErrorKind::Precondition,
+    );
     node.stop().await;
 }
 
@@ -85,9 +98,9 @@ async fn promoting_a_named_version_never_promotes_another() {
     let node = cluster.start(1).await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("K", "1")])).await.unwrap();
+    client.write_secrets(create(vec![item("K", "1")])).await.unwrap();
     for value in ["2", "3"] {
-        client.set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set("K", value) }).await.unwrap();
+        client.write_secrets(write_one(v1::SecretPut { candidate: true, ..update("K", value) })).await.unwrap();
     }
 
     rejected(client.move_pointer(move_pointer(v1::PointerMove::Promote, 2)).await, ErrorKind::Precondition);
@@ -102,7 +115,7 @@ async fn rest_obeys_if_match_and_warns_about_unknown_fields() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("K", "1")])).await.unwrap();
+    client.write_secrets(create(vec![item("K", "1")])).await.unwrap();
     let rest = Rest::operator(&fixture, &node);
     let path = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets/K");
     let send = async |method, etag: &str, body| rest.send(method, &path, &[("if-match", etag)], body).await;

@@ -225,11 +225,11 @@ async fn pipeline_rerun_with_unchanged_value_adds_no_version() {
     let operator = node.operator();
     let anonymous = node.client("nobody");
     provider.register(&operator, like_github(), "repository_id").await;
-    operator.create_secrets(create(vec![item("A", "same")])).await.unwrap();
+    operator.write_secrets(create(vec![item("A", "same")])).await.unwrap();
 
     for _ in 0..2 {
         let login = log_in(&anonymous, provider.sign_job(&signer, "42")).await.unwrap();
-        assert_eq!(node.client(&login.token).set_value(set("A", "same")).await.unwrap().version, 2);
+        assert_eq!(node.client(&login.token).write_secrets(set("A", "same")).await.unwrap().secrets[0].version, 2);
     }
     node.stop().await;
 }

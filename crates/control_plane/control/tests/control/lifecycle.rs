@@ -12,8 +12,8 @@ use wire::{
 };
 
 use crate::harness::{
-    CLUSTER, EDGE, Fixture, TIMEOUT, bind, create, create_consumer, files, item, rejected, set, show, until,
-    with_store, worker,
+    CLUSTER, EDGE, Fixture, TIMEOUT, bind, create, create_consumer, files, item, rejected, scope_list, set, show,
+    until, update, with_store, worker, write_one,
 };
 
 async fn status(client: &client::Client) -> v1::NodeStatus {
@@ -28,7 +28,7 @@ async fn restart_preserves_cluster_and_data() {
 
     let client = node.operator();
     with_store(&client).await;
-    let before = client.create_secrets(create(vec![item("A", "one")])).await.unwrap().secrets.remove(0);
+    let before = client.write_secrets(create(vec![item("A", "one")])).await.unwrap().secrets.remove(0).secret.unwrap();
     let token = fixture.first_token();
     let old_status = status(&client).await;
     node.stop().await;
@@ -43,7 +43,7 @@ async fn restart_preserves_cluster_and_data() {
     );
     assert_eq!((new_status.cluster_id, new_status.unlocked, new_status.problems.len()), (CLUSTER.to_string(), true, 0));
     assert_eq!(show(&client, "A").await.unwrap().id, before.id);
-    assert_eq!(client.set_value(set("A", "two")).await.unwrap().version, 2);
+    assert_eq!(client.write_secrets(set("A", "two")).await.unwrap().secrets[0].version, 2);
     node.stop().await;
 }
 
@@ -112,7 +112,7 @@ async fn node_with_wrong_keys_starts_locked() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one")])).await.unwrap();
     create_consumer(&client, "web").await;
     node.stop().await;
 
@@ -136,8 +136,8 @@ async fn node_with_wrong_keys_starts_locked() {
     );
     assert_eq!(show(&client, "A").await.unwrap().current_version, 1);
 
-    rejected(client.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
-    rejected(client.set_value(set("A", "two")).await, ErrorKind::Locked);
+    rejected(client.write_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
+    rejected(client.write_secrets(set("A", "two")).await, ErrorKind::Locked);
     let copy =
         v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "C".into(), ..Default::default() };
     rejected(client.duplicate_secret(copy).await, ErrorKind::Locked);
@@ -153,8 +153,8 @@ async fn node_with_wrong_keys_starts_locked() {
     rejected(client.create_consumer(other).await, ErrorKind::RequestReused);
 
     // A locked node cannot check a retry that contains a secret value, because comparing the requests needs the keys.
-    let with_value = v1::SetValueRequest { request_id: "a".repeat(32), ..set("A", "two") };
-    rejected(client.set_value(with_value).await, ErrorKind::Locked);
+    let with_value = v1::WriteSecretsRequest { request_id: "a".repeat(32), ..set("A", "two") };
+    rejected(client.write_secrets(with_value).await, ErrorKind::Locked);
     node.stop().await;
 
     // Either the root key or the node's own key unlocks the node, because the KEK is sealed for both.
@@ -169,7 +169,7 @@ async fn node_with_wrong_keys_starts_locked() {
     let node = fixture.start_with(config).await;
     assert!(node.control.readiness().is_ready(), "the right key unlocks again");
     let client = node.operator();
-    assert_eq!(client.set_value(set("A", "two")).await.unwrap().version, 2);
+    assert_eq!(client.write_secrets(set("A", "two")).await.unwrap().secrets[0].version, 2);
     assert_eq!(
         client.create_consumer(request("a")).await.unwrap(),
         created,
@@ -185,17 +185,17 @@ async fn data_key_is_replaced_at_usage_limit() {
     let node = fixture.start().await;
     let client = node.operator();
     let store = with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
 
     // These two secrets exceed the first data key's remaining uses. Sequential and concurrent writes follow.
-    client.create_secrets(create(vec![item("C", "c1"), item("D", "d1")])).await.unwrap();
+    client.write_secrets(create(vec![item("C", "c1"), item("D", "d1")])).await.unwrap();
     for version in 2..=8 {
-        assert_eq!(client.set_value(set("A", format!("a{version}"))).await.unwrap().version, version);
+        assert_eq!(client.write_secrets(set("A", format!("a{version}"))).await.unwrap().secrets[0].version, version);
     }
 
     let racing = (0..6).map(|n| {
         let client = client.clone();
-        tokio::spawn(async move { client.create_secrets(create(vec![item(&format!("R{n}"), format!("r{n}"))])).await })
+        tokio::spawn(async move { client.write_secrets(create(vec![item(&format!("R{n}"), format!("r{n}"))])).await })
     });
     let mut failed = 0;
     for task in racing.collect::<Vec<_>>() {
@@ -245,7 +245,7 @@ async fn receipt_stays_pending_until_an_edge_reports() {
         let node = fixture.start_with(if with_edge { fixture.config_with_edge() } else { fixture.config() }).await;
         let client = node.operator();
         with_store(&client).await;
-        let receipt = client.create_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap();
+        let receipt = client.write_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap();
         let position = receipt.position.unwrap();
 
         // A 0 ms wait returns immediately. A 50 ms wait returns on time, although no edge reports anything.
@@ -271,8 +271,7 @@ async fn shutdown_aborts_pending_calls_in_time() {
     let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();
     with_store(&client).await;
-    let position =
-        client.create_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap().position.unwrap();
+    let position = client.write_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap().position.unwrap();
 
     let mut health = Grpc::new(node.channel(None));
     health.ready().await.unwrap();
@@ -324,10 +323,10 @@ async fn values_and_tokens_never_appear_in_errors_or_files() {
     let client = node.operator();
     with_store(&client).await;
     create_consumer(&client, "web").await;
-    client.create_secrets(create(vec![item("A", canary)])).await.unwrap();
+    client.write_secrets(create(vec![item("A", canary)])).await.unwrap();
 
     client
-        .set_value(v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", format!("2{canary}")) })
+        .write_secrets(v1::WriteSecretsRequest { request_id: "1".repeat(32), ..set("A", format!("2{canary}")) })
         .await
         .unwrap();
     let copy =
@@ -345,21 +344,21 @@ async fn values_and_tokens_never_appear_in_errors_or_files() {
         vec![item("", canary)],
         vec![item("D", long.clone())],
         vec![item("D", canary), item("D", canary)],
-        vec![v1::NewSecret { scopes: vec!["nowhere".into()], ..item("D", canary) }],
+        vec![v1::SecretPut { scopes: Some(scope_list(&["nowhere"])), ..item("D", canary) }],
     ] {
-        record(client.create_secrets(create(items)).await.unwrap_err());
+        record(client.write_secrets(create(items)).await.unwrap_err());
     }
 
     for request in [
         set("NONE", canary),
         set("A", long),
-        v1::SetValueRequest { expect_version: Some(77), ..set("A", canary) },
-        v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", canary) },
-        v1::SetValueRequest { request_id: "no id".into(), ..set("A", canary) },
-        v1::SetValueRequest { stage: 9, ..set("A", canary) },
-        v1::SetValueRequest { secret: None, ..set("A", canary) },
+        write_one(v1::SecretPut { expect_version: Some(77), ..update("A", canary) }),
+        v1::WriteSecretsRequest { request_id: "1".repeat(32), ..set("A", canary) },
+        v1::WriteSecretsRequest { request_id: "no id".into(), ..set("A", canary) },
+        write_one(v1::SecretPut { remove_field: true, ..update("A", canary) }),
+        v1::WriteSecretsRequest { store: None, ..set("A", canary) },
     ] {
-        record(client.set_value(request).await.unwrap_err());
+        record(client.write_secrets(request).await.unwrap_err());
     }
     record(client.bind(bind("none", "DB", "A")).await.unwrap_err());
 

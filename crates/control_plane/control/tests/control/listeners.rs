@@ -12,8 +12,8 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, CONTROL, EDGE, Fixture, Node, TIMEOUT, create, create_store, item, rejected, secret, set, show, store,
-    with_store,
+    ACCOUNT, CONTROL, EDGE, Fixture, Node, TIMEOUT, change, create, create_store, item, rejected, secret, set, show,
+    store, with_store,
 };
 
 /// The path of every method of the public API, the feed and reflection. Omits lookups, which only edges serve, and
@@ -193,12 +193,12 @@ async fn roles_limit_operations_and_reach() {
     let request =
         v1::CreateStoreRequest { account: their_account.clone(), name: "default".into(), ..Default::default() };
     let their_store = client.create_store(request).await.unwrap().store.unwrap().id;
-    client.create_secrets(create(vec![item("A", "a")])).await.unwrap();
-    let their = v1::CreateSecretsRequest {
+    client.write_secrets(create(vec![item("A", "a")])).await.unwrap();
+    let their = v1::WriteSecretsRequest {
         store: Some(v1::StoreRef { account: their_account.clone(), store: their_store.clone() }),
         ..create(vec![item("T", "t")])
     };
-    let their_secret = client.create_secrets(their).await.unwrap().secrets[0].id.clone();
+    let their_secret = client.write_secrets(their).await.unwrap().secrets[0].id.clone();
     node.stop().await;
 
     let account: AccountId = mine.account_id.parse().unwrap();
@@ -215,11 +215,11 @@ async fn roles_limit_operations_and_reach() {
 
     assert_eq!(reporter.list_accounts(v1::ListAccountsRequest { page: None }).await.unwrap().accounts.len(), 1);
     assert!(show(&reporter, "A").await.is_ok());
-    rejected(reporter.set_value(set("A", "x")).await, ErrorKind::Denied);
-    rejected(reporter.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
-    rejected(reporter.delete_secrets(crate::harness::delete(&["A"], true)).await, ErrorKind::Denied);
+    rejected(reporter.write_secrets(set("A", "x")).await, ErrorKind::Denied);
+    rejected(reporter.write_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
+    rejected(reporter.write_secrets(crate::harness::delete(&["A"], true)).await, ErrorKind::Denied);
 
-    admin.set_value(set("A", "x")).await.unwrap();
+    admin.write_secrets(set("A", "x")).await.unwrap();
     crate::harness::create_consumer(&node.operator(), "web").await;
     rejected(admin.bind(crate::harness::bind("web", "DB", "A")).await, ErrorKind::Denied);
     let token = v1::CreateConsumerTokenRequest { consumer: crate::harness::worker("web"), ..Default::default() };
@@ -233,7 +233,7 @@ async fn roles_limit_operations_and_reach() {
         ErrorKind::Denied,
     );
 
-    narrow.set_value(set("A", "y")).await.unwrap();
+    narrow.write_secrets(set("A", "y")).await.unwrap();
     let stores =
         narrow.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
     assert!(matches!(&stores[..], [one] if one.id == mine.id), "{stores:?}");
@@ -287,9 +287,9 @@ async fn secret_id_is_not_mistaken_for_a_name() {
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "decoys").await;
-    let real = client.create_secrets(create(vec![item("A", "a")])).await.unwrap().secrets.remove(0);
-    let decoy = v1::CreateSecretsRequest { store: store("decoys"), ..create(vec![item(&real.id, "decoy")]) };
-    let decoy = client.create_secrets(decoy).await.unwrap().secrets.remove(0);
+    let real = client.write_secrets(create(vec![item("A", "a")])).await.unwrap().secrets.remove(0).secret.unwrap();
+    let decoy = v1::WriteSecretsRequest { store: store("decoys"), ..create(vec![item(&real.id, "decoy")]) };
+    let decoy = client.write_secrets(decoy).await.unwrap().secrets.remove(0).secret.unwrap();
     assert_eq!(decoy.name, real.id);
 
     assert_eq!(show_by_id(&node, &real.id).await.unwrap().name, "A");
@@ -301,15 +301,23 @@ async fn secret_id_is_not_mistaken_for_a_name() {
     );
 
     // Within one store, an id wins over a name.
-    client.create_secrets(create(vec![item(&decoy.id, "other")])).await.unwrap();
-    let same = client.create_secrets(create(vec![item(&real.id, "same store")])).await.unwrap().secrets.remove(0);
+    client.write_secrets(create(vec![item(&decoy.id, "other")])).await.unwrap();
+    let same = client
+        .write_secrets(create(vec![item(&real.id, "same store")]))
+        .await
+        .unwrap()
+        .secrets
+        .remove(0)
+        .secret
+        .unwrap();
     assert_eq!(show(&client, &real.id).await.unwrap().name, "A");
 
-    client.delete_secrets(crate::harness::delete(&["A"], false)).await.unwrap();
+    client.write_secrets(crate::harness::delete(&["A"], false)).await.unwrap();
     rejected(show_by_id(&node, &real.id).await, ErrorKind::NotFound);
     let alone = Some(v1::SecretRef { account: ACCOUNT.into(), secret: real.id.clone(), ..Default::default() });
-    let setting = v1::SetValueRequest { secret: alone, ..set("A", "stray") };
-    rejected(client.set_value(setting).await, ErrorKind::NotFound);
+    let stray =
+        v1::ChangeSecretRequest { secret: alone, ..change("A", v1::secret_edit::Edit::Comment("stray".into())) };
+    rejected(client.change_secret(stray).await, ErrorKind::NotFound);
 
     let by_own_id = show_by_id(&node, &same.id).await.unwrap();
     assert_eq!((&by_own_id.name, by_own_id.current_version), (&real.id, 1));

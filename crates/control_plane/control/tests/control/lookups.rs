@@ -120,7 +120,7 @@ async fn until_served(fixture: &Fixture, token: &str) -> v1::Found {
 /// Lets the worker `web` read the secret `A` as `DB`. Returns the worker's token and the account's id.
 async fn create_binding(client: &client::Client) -> (String, String) {
     with_store(client).await;
-    client.create_secrets(create(vec![item("A", "one"), item("B", "two")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one"), item("B", "two")])).await.unwrap();
     create_consumer(client, "web").await;
     client.bind(bind("web", "DB", "A")).await.unwrap();
 
@@ -136,7 +136,8 @@ async fn lookups_never_return_older_data_after_restart() {
     let client = node.operator();
     let (token, account) = create_binding(&client).await;
     until_served(&fixture, &token).await;
-    let written: Position = client.set_value(set("A", "new")).await.unwrap().receipt.unwrap().position.unwrap().into();
+    let written: Position =
+        client.write_secrets(set("A", "new")).await.unwrap().receipt.unwrap().position.unwrap().into();
 
     let found =
         read(unix(&fixture), with_freshness(get("DB", Some(&token)), Some(written), Some(30_000))).await.unwrap();

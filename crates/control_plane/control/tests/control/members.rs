@@ -3,7 +3,9 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Fixture, Node, bind, create, create_store, item, rejected, show, with_store};
+use crate::harness::{
+    ACCOUNT, Fixture, Node, bind, create, create_store, item, rejected, scope_list, show, with_store,
+};
 
 fn role(role: &str, account: &str, store: &str) -> v1::TokenGrant {
     v1::TokenGrant { role: role.into(), account: account.into(), store: store.into(), ..Default::default() }
@@ -56,26 +58,29 @@ async fn tokens_inherit_the_roles_of_their_member() {
     let (_, reads) = client_with_new_token(&node, &operator, token_request(ann.clone(), "read", &[])).await;
     let (narrow, side) =
         client_with_new_token(&node, &operator, token_request(ann.clone(), "", &[(ACCOUNT, "side")])).await;
-    rejected(edits.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::Denied);
+    rejected(edits.write_secrets(create(vec![item("A", "a")])).await, ErrorKind::Denied);
 
     // Grant the member another role. Each of its tokens gains the role immediately, within the token's permission and
     // reach.
     operator.grant_role(grant(ann.clone(), role("admin", ACCOUNT, ""))).await.unwrap();
-    edits.create_secrets(create(vec![item("A", "a")])).await.unwrap();
+    edits.write_secrets(create(vec![item("A", "a")])).await.unwrap();
 
     // A caller who may not bind gets the permission error, even if the secret also lacks the scope.
-    edits.create_secrets(create(vec![v1::NewSecret { scopes: vec!["dex".into()], ..item("D", "d") }])).await.unwrap();
+    edits
+        .write_secrets(create(vec![v1::SecretPut { scopes: Some(scope_list(&["dex"])), ..item("D", "d") }]))
+        .await
+        .unwrap();
     let message = rejected(edits.bind(bind("web", "D", "D")).await, ErrorKind::Denied);
     assert!(message.contains("may not bind"), "{message}");
 
-    let message = rejected(reads.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
+    let message = rejected(reads.write_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
     assert!(message.contains("this token is read-only, so it may not manage secrets"), "{message}");
     show(&reads, "A").await.unwrap();
 
     rejected(show(&side, "A").await, ErrorKind::NotFound);
-    rejected(side.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::NotFound);
-    let in_side = v1::CreateSecretsRequest { store: crate::harness::store("side"), ..create(vec![item("B", "b")]) };
-    side.create_secrets(in_side).await.unwrap();
+    rejected(side.write_secrets(create(vec![item("B", "b")])).await, ErrorKind::NotFound);
+    let in_side = v1::WriteSecretsRequest { store: crate::harness::store("side"), ..create(vec![item("B", "b")]) };
+    side.write_secrets(in_side).await.unwrap();
 
     let who = reads.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     assert_eq!((who.name.as_str(), who.permission.as_str()), ("ann@example.com", "read"));
@@ -92,7 +97,7 @@ async fn tokens_inherit_the_roles_of_their_member() {
         v1::RevokeRoleRequest { member: ann.clone(), role: Some(role("admin", ACCOUNT, "")), ..Default::default() };
     assert_eq!(operator.revoke_role(revoke.clone()).await.unwrap().member.unwrap().roles.len(), 1);
     rejected(operator.revoke_role(revoke).await, ErrorKind::NotFound);
-    rejected(edits.create_secrets(create(vec![item("C", "c")])).await, ErrorKind::Denied);
+    rejected(edits.write_secrets(create(vec![item("C", "c")])).await, ErrorKind::Denied);
 
     let gone =
         operator.delete_member(v1::DeleteMemberRequest { member: ann.clone(), ..Default::default() }).await.unwrap();

@@ -42,17 +42,17 @@ async fn check_rule(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &s
     match rule {
         // A read-only token cannot write, even with the admin role.
         Mutation::ReadPermissionIgnored => {
-            operator.create_secrets(create(vec![item(name, "v")])).await.unwrap();
+            operator.write_secrets(create(vec![item(name, "v")])).await.unwrap();
             let reader = node.client(&token(&operator, "admin", "", "read").await);
             assert_eq!(show(&reader, name).await.unwrap().current_version, 1);
-            rejected(reader.set_value(set(name, "w")).await, ErrorKind::Denied);
+            rejected(reader.write_secrets(set(name, "w")).await, ErrorKind::Denied);
         }
         Mutation::ReachIgnored => {
             create_store(&operator, name).await;
-            operator.create_secrets(create(vec![item(name, "v")])).await.unwrap();
+            operator.write_secrets(create(vec![item(name, "v")])).await.unwrap();
             let narrow = node.client(&token(&operator, "admin", name, "").await);
             rejected(show(&narrow, name).await, ErrorKind::NotFound);
-            rejected(narrow.set_value(set(name, "w")).await, ErrorKind::NotFound);
+            rejected(narrow.write_secrets(set(name, "w")).await, ErrorKind::NotFound);
         }
         // A foreign account looks the same as one that does not exist.
         Mutation::ForeignAccountShown => {
@@ -71,9 +71,9 @@ async fn check_rule(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &s
             operator.create_store(created).await.unwrap();
 
             let there = Some(v1::StoreRef { account, store: "default".into() });
-            let one = |name| v1::CreateSecretsRequest { store: there.clone(), ..create(vec![item(name, "v")]) };
-            operator.create_secrets(one("ONE")).await.unwrap();
-            rejected(operator.create_secrets(one("TWO")).await, ErrorKind::QuotaExceeded);
+            let one = |name| v1::WriteSecretsRequest { store: there.clone(), ..create(vec![item(name, "v")]) };
+            operator.write_secrets(one("ONE")).await.unwrap();
+            rejected(operator.write_secrets(one("TWO")).await, ErrorKind::QuotaExceeded);
         }
         // A retry gets the first response.
         Mutation::RepetitionUnseen => {
@@ -89,7 +89,7 @@ async fn check_rule(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &s
             let busy = node.client(&token(&operator, "admin", "", "").await);
             let mut waits = 0;
             for _ in 0..BURST + 20 {
-                let error = busy.set_value(set("NONE", "x")).await.expect_err("there is none");
+                let error = busy.write_secrets(set("NONE", "x")).await.expect_err("there is none");
                 waits += u32::from(error.kind() == ErrorKind::Busy);
             }
             assert!(waits > 0, "nobody was told to wait");
@@ -107,7 +107,7 @@ async fn rejection_is_noted_over_a_restart() {
     with_store(&operator).await;
 
     let curious = node.client(&token(&operator, "reporter", "", "").await);
-    rejected(curious.create_secrets(create(vec![item("KEY", "v")])).await, ErrorKind::Denied);
+    rejected(curious.write_secrets(create(vec![item("KEY", "v")])).await, ErrorKind::Denied);
     curious.list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() }).await.unwrap();
     node.stop().await;
 
@@ -121,7 +121,7 @@ async fn rejection_is_noted_over_a_restart() {
         rows.iter().any(|row| row.call == "secrets.list").then_some(rows)
     })
     .await;
-    assert!(rows.iter().any(|row| row.refusal == "denied" && row.call == "secrets.create"), "{rows:?}");
+    assert!(rows.iter().any(|row| row.refusal == "denied" && row.call == "secrets.write"), "{rows:?}");
     node.stop().await;
 }
 

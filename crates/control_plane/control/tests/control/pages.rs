@@ -46,7 +46,7 @@ async fn paginated_lists_return_each_item_once() {
     for name in names("store") {
         create_store(&client, &name).await;
     }
-    client.create_secrets(create(names("S").iter().map(|name| item(name, "v")).collect())).await.unwrap();
+    client.write_secrets(create(names("S").iter().map(|name| item(name, "v")).collect())).await.unwrap();
     for name in names("web") {
         create_consumer(&client, &name).await;
     }
@@ -86,12 +86,12 @@ async fn forged_page_token_is_rejected() {
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "other").await;
-    let create_in = |name: &str| v1::CreateSecretsRequest {
+    let create_in = |name: &str| v1::WriteSecretsRequest {
         store: store(name),
         ..create((0..3).map(|n| item(&format!("{name}{n}"), "v")).collect())
     };
-    client.create_secrets(create_in("default")).await.unwrap();
-    client.create_secrets(create_in("other")).await.unwrap();
+    client.write_secrets(create_in("default")).await.unwrap();
+    client.write_secrets(create_in("other")).await.unwrap();
 
     let secrets = async |name: &str, token: &str| {
         client

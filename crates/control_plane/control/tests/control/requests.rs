@@ -3,8 +3,8 @@
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store,
-    with_store, worker,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, metadata, rejected, secret, set, show,
+    store, update, with_store, worker, write_one,
 };
 
 fn id(n: u8) -> String {
@@ -19,34 +19,41 @@ async fn retried_secret_write_gets_the_original_response() {
     let client = node.operator();
     with_store(&client).await;
 
-    let creating = v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item("A", "one"), item("B", "two")]) };
-    let created = client.create_secrets(creating.clone()).await.unwrap();
-    assert_eq!(client.create_secrets(creating.clone()).await.unwrap(), created);
+    let creating = v1::WriteSecretsRequest { request_id: id(1), ..create(vec![item("A", "one"), item("B", "two")]) };
+    let created = client.write_secrets(creating.clone()).await.unwrap();
+    assert_eq!(client.write_secrets(creating.clone()).await.unwrap(), created);
 
-    let setting = v1::SetValueRequest { request_id: id(2), expect_version: Some(1), ..set("A", "three") };
-    let first = client.set_value(setting.clone()).await.unwrap();
-    let again = client.set_value(setting.clone()).await.unwrap();
-    assert_eq!((again.version, again.receipt), (2, first.receipt), "not a third version, and no failed expectation");
+    let setting = v1::WriteSecretsRequest {
+        request_id: id(2),
+        ..write_one(v1::SecretPut { expect_version: Some(1), ..update("A", "three") })
+    };
+    let first = client.write_secrets(setting.clone()).await.unwrap();
+    let again = client.write_secrets(setting.clone()).await.unwrap();
+    assert_eq!(
+        (again.secrets[0].version, again.receipt),
+        (2, first.receipt),
+        "not a third version, and no failed expectation"
+    );
 
     let copying =
         v1::DuplicateSecretRequest { source: secret("A"), name: "C".into(), request_id: id(3), ..Default::default() };
     let copied = client.duplicate_secret(copying.clone()).await.unwrap();
     assert_eq!(client.duplicate_secret(copying.clone()).await.unwrap(), copied);
 
-    let deleting = v1::DeleteSecretsRequest { request_id: id(4), ..delete(&["A", "B"], false) };
-    let deleted = client.delete_secrets(deleting.clone()).await.unwrap();
-    assert_eq!(client.delete_secrets(deleting.clone()).await.unwrap(), deleted, "what it names is gone");
+    let deleting = v1::WriteSecretsRequest { request_id: id(4), ..delete(&["A", "B"], false) };
+    let deleted = client.write_secrets(deleting.clone()).await.unwrap();
+    assert_eq!(client.write_secrets(deleting.clone()).await.unwrap(), deleted, "what it names is gone");
 
-    let again = client.create_secrets(creating.clone()).await.unwrap();
-    let ids = |reply: &v1::CreateSecretsReply| reply.secrets.iter().map(|secret| secret.id.clone()).collect::<Vec<_>>();
+    let again = client.write_secrets(creating.clone()).await.unwrap();
+    let ids = |reply: &v1::WriteSecretsReply| reply.secrets.iter().map(|secret| secret.id.clone()).collect::<Vec<_>>();
     assert_eq!(
         (ids(&again), again.receipt),
         (ids(&created), created.receipt),
         "the first response, and nothing made again"
     );
-    assert!(again.secrets.iter().all(|secret| secret.status() == v1::SecretStatus::Deleted));
+    assert!(metadata(&again).iter().all(|secret| secret.status() == v1::SecretStatus::Deleted));
     rejected(show(&client, "A").await, ErrorKind::NotFound);
-    assert_eq!(client.set_value(setting.clone()).await.unwrap().version, 2);
+    assert_eq!(client.write_secrets(setting.clone()).await.unwrap().secrets[0].version, 2);
 
     // The stored responses survive the deletion of the store, and a restart.
     let dropping = v1::DeleteStoreRequest { store: store("default"), force: true, request_id: id(5) };
@@ -56,10 +63,10 @@ async fn retried_secret_write_gets_the_original_response() {
     let node = fixture.start().await;
     let client = node.operator();
     assert_eq!(client.delete_store(dropping).await.unwrap(), dropped);
-    let again = client.create_secrets(creating).await.unwrap();
+    let again = client.write_secrets(creating).await.unwrap();
     assert_eq!((ids(&again), again.receipt), (ids(&created), created.receipt));
-    assert_eq!(client.set_value(setting).await.unwrap().receipt, first.receipt);
-    assert_eq!(client.delete_secrets(deleting).await.unwrap(), deleted);
+    assert_eq!(client.write_secrets(setting).await.unwrap().receipt, first.receipt);
+    assert_eq!(client.write_secrets(deleting).await.unwrap(), deleted);
     assert_eq!(client.duplicate_secret(copying).await.unwrap().receipt, copied.receipt);
     node.stop().await;
 }
@@ -84,7 +91,7 @@ async fn retried_metadata_write_gets_the_original_response() {
     let stored = client.create_store(store.clone()).await.unwrap();
     assert_eq!(client.create_store(store).await.unwrap(), stored);
 
-    client.create_secrets(create(vec![item("A", "a")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "a")])).await.unwrap();
     let consumer = v1::CreateConsumerRequest { consumer: worker("web"), request_id: id(3) };
     let consumed = client.create_consumer(consumer.clone()).await.unwrap();
     assert_eq!(client.create_consumer(consumer.clone()).await.unwrap(), consumed);
@@ -253,10 +260,10 @@ async fn different_request_cannot_reuse_a_request_id() {
     with_store(&client).await;
 
     let creating =
-        |name: &str, value: &str| v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item(name, value)]) };
-    client.create_secrets(creating("A", "one")).await.unwrap();
-    rejected(client.create_secrets(creating("A", "two")).await, ErrorKind::RequestReused);
-    rejected(client.create_secrets(creating("B", "one")).await, ErrorKind::RequestReused);
+        |name: &str, value: &str| v1::WriteSecretsRequest { request_id: id(1), ..create(vec![item(name, value)]) };
+    client.write_secrets(creating("A", "one")).await.unwrap();
+    rejected(client.write_secrets(creating("A", "two")).await, ErrorKind::RequestReused);
+    rejected(client.write_secrets(creating("B", "one")).await, ErrorKind::RequestReused);
 
     // The id was used for another operation, though the message encodes to the same bytes.
     let store =
@@ -264,20 +271,20 @@ async fn different_request_cannot_reuse_a_request_id() {
     rejected(client.create_store(store).await, ErrorKind::RequestReused);
 
     for value in ["two", "three"] {
-        let setting = v1::SetValueRequest { request_id: id(2), ..set("A", value) };
+        let setting = v1::WriteSecretsRequest { request_id: id(2), ..set("A", value) };
         match value {
-            "two" => assert_eq!(client.set_value(setting).await.unwrap().version, 2),
-            _ => drop(rejected(client.set_value(setting).await, ErrorKind::RequestReused)),
+            "two" => assert_eq!(client.write_secrets(setting).await.unwrap().secrets[0].version, 2),
+            _ => drop(rejected(client.write_secrets(setting).await, ErrorKind::RequestReused)),
         }
     }
 
-    let malformed = v1::SetValueRequest { request_id: "short".into(), ..set("A", "x") };
-    let message = rejected(client.set_value(malformed).await, ErrorKind::InvalidArgument);
+    let malformed = v1::WriteSecretsRequest { request_id: "short".into(), ..set("A", "x") };
+    let message = rejected(client.write_secrets(malformed).await, ErrorKind::InvalidArgument);
     assert!(message.contains("request_id"), "{message}");
 
     // Request ids are scoped to a token, so they reveal nothing about another token's requests.
     let other = node.client(&second);
-    other.create_secrets(creating("B", "two")).await.unwrap();
+    other.write_secrets(creating("B", "two")).await.unwrap();
     create_store(&other, "more").await;
     node.stop().await;
 }

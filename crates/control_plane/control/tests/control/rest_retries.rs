@@ -179,7 +179,7 @@ async fn bindings_list_is_paginated() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("KEY", "v")])).await.unwrap();
+    client.write_secrets(create(vec![item("KEY", "v")])).await.unwrap();
     for (consumer, number) in [("shop", 23), ("till", 2)] {
         create_consumer(&client, consumer).await;
         for index in 0..number {
@@ -230,7 +230,7 @@ async fn quota_is_visible_only_with_account_wide_access() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
 
     let grant = |store: &str| v1::TokenGrant {
         role: "reporter".into(),
@@ -271,7 +271,7 @@ async fn malformed_name_gets_same_error_as_missing_object() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("KEY", "v")])).await.unwrap();
+    client.write_secrets(create(vec![item("KEY", "v")])).await.unwrap();
     create_consumer(&client, "shop").await;
     let rest = Rest::operator(&fixture, &node);
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use client::Client;
+use client::{Client, ClientError};
 use futures::future::LocalBoxFuture;
 use hyper::Method;
 use serde_json::json;
@@ -11,10 +11,11 @@ use wire::v1;
 
 use crate::{
     harness::{
-        ACCOUNT, Cluster, Fixture, bind, change, create, create_store, delete, item, secret, set, store, with_store,
-        worker,
+        ACCOUNT, Cluster, Fixture, bind, change, create, create_store, delete, item, secret, set, store, update,
+        with_store, worker, write_one,
     },
     http::Rest,
+    store_writes::write,
 };
 
 macro_rules! list_methods {
@@ -68,6 +69,21 @@ async fn retry_all(client: &Client, sent: &[Sent]) {
     }
 }
 
+trait WriteBatch {
+    /// Leaves out the metadata, which a retry of a write with several entries gets from the present state.
+    async fn write_batch(&self, request: v1::WriteSecretsRequest) -> Result<v1::WriteSecretsReply, ClientError>;
+}
+
+impl WriteBatch for Client {
+    async fn write_batch(&self, request: v1::WriteSecretsRequest) -> Result<v1::WriteSecretsReply, ClientError> {
+        let mut reply = self.write_secrets(request).await?;
+        for written in &mut reply.secrets {
+            written.secret = None;
+        }
+        Ok(reply)
+    }
+}
+
 /// Sends a write with a new request id, and keeps it in `$sent` for later retries.
 macro_rules! send {
     ($client:ident, $sent:ident, $method:ident, $request:ident { $($field:ident: $value:expr),* }) => {
@@ -98,12 +114,12 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, edit_store, EditStoreRequest { store: store("default"), scopes: ["workers".to_owned()] });
     send!(client, sent, move_store, MoveStoreRequest { store: store("default"), domain: "global" });
 
-    send!(client, sent, create_secrets, create(vec![item("A", "1"), item("B", "1")]));
-    send!(client, sent, set_value, set("A", "2"));
-    assert_eq!(send!(client, sent, set_value, set("A", "2")).version, 2);
+    send!(client, sent, write_secrets, create(vec![item("A", "1"), item("B", "1")]));
+    send!(client, sent, write_secrets, set("A", "2"));
+    assert_eq!(send!(client, sent, write_secrets, set("A", "2")).secrets[0].version, 2);
     send!(client, sent, edit_secret, EditSecretRequest { secret: secret("A"), comment: "edited".to_owned() });
     send!(client, sent, change_secret, change("A", v1::secret_edit::Edit::Comment("changed".into())));
-    send!(client, sent, set_value, SetValueRequest { secret: secret("A"), value: "3", stage: v1::Stage::Candidate });
+    send!(client, sent, write_secrets, write_one(v1::SecretPut { candidate: true, ..update("A", "3") }));
     send!(client, sent, move_pointer, MovePointerRequest { secret: secret("A"), r#move: v1::PointerMove::Promote });
 
     send!(client, sent, duplicate_secret, DuplicateSecretRequest { source: secret("A"), name: "COPY" });
@@ -114,44 +130,35 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
         CopySecretsRequest { source: store("default"), target: "default", secrets: ["A".to_owned()], name: "ACROSS" }
     );
 
-    send!(client, sent, create_secrets, create(vec![v1::NewSecret { json_object: true, ..item("JSON", "{}") }]));
-    send!(client, sent, set_field, SetFieldRequest { write: set("JSON", "text"), field: "a" });
+    send!(client, sent, write_secrets, create(vec![v1::SecretPut { json_object: true, ..item("JSON", "{}") }]));
+    send!(client, sent, write_secrets, write_one(v1::SecretPut { field: Some("a".into()), ..update("JSON", "text") }));
     send!(client, sent, set_version_limit, SetVersionLimitRequest { store: store("default"), versions_max: 60_u64 });
     let mount = v1::VaultMount { path: "old".into(), kv_version: 1 };
     send!(client, sent, set_vault_mount, SetVaultMountRequest { mount: mount });
 
-    let write =
-        v1::SetValuesRequest { store: store("default"), create: vec![item("PORT", "80")], ..Default::default() };
-    send!(client, sent, set_variables, SetVariablesRequest { write: write, plain: ["PORT".to_owned()] });
+    send!(client, sent, write_secrets, create(vec![v1::SecretPut { plain: true, ..item("PORT", "80") }]));
     send!(client, sent, change_as_previewed, ChangeAsPreviewedRequest { secret: secret("PORT") });
     send!(
         client,
         sent,
-        delete_as_previewed,
-        DeleteAsPreviewedRequest { store: store("default"), secrets: ["PORT".to_owned()] }
+        write_secrets,
+        v1::WriteSecretsRequest { lost_access_tag: Some(0), ..delete(&["PORT"], false) }
     );
 
-    let values =
-        ["A", "COPY"].map(|name| v1::NewValue { secret: name.into(), value: "4".into(), ..Default::default() });
-    send!(
-        client,
-        sent,
-        set_values,
-        SetValuesRequest { store: store("default"), values: values, create: [item("C", "1")] }
-    );
-
-    let put =
-        ["A", "WRITTEN"].map(|name| v1::SecretPut { name: name.into(), value: b"w".into(), ..Default::default() });
-    send!(client, sent, write_secrets, WriteSecretsRequest { store: store("default"), put: put });
+    send!(client, sent, write_secrets, create(vec![item("C", "1")]));
+    let now = Some(v1::RolloutPlan::default());
+    send!(client, sent, write_secrets, v1::WriteSecretsRequest { plan: now, ..set("COPY", "now") });
+    send!(client, sent, write_batch, write(&[("A", "4"), ("COPY", "4")], &[]));
+    send!(client, sent, write_batch, write(&[("A", "w"), ("WRITTEN", "w")], &[]));
 
     send!(client, sent, destroy_secret, DestroySecretRequest { secret: secret("A"), version: 2_u64 });
-    send!(client, sent, delete_secrets, delete(&["B"], false));
+    send!(client, sent, write_secrets, delete(&["B"], false));
     send!(client, sent, undelete_secret, UndeleteSecretRequest { secret: secret("B") });
-    send!(client, sent, set_value, set("B", "2"));
+    send!(client, sent, write_secrets, set("B", "2"));
 
     let plan = v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 3_600_000, ..Default::default() };
     send!(client, sent, set_default_plan, SetDefaultPlanRequest { store: store("default"), plan: plan });
-    send!(client, sent, set_value, set("C", "staged"));
+    send!(client, sent, write_secrets, set("C", "staged"));
     send!(client, sent, steer_rollout, SteerRolloutRequest { secret: secret("C"), action: v1::RolloutAction::Abort });
     send!(client, sent, retry_rollout, RetryRolloutRequest { secret: secret("C") });
     send!(client, sent, steer_rollout, SteerRolloutRequest { secret: secret("C"), action: v1::RolloutAction::Promote });
@@ -361,7 +368,7 @@ async fn retry_over_rest_matches_the_first_response() {
     };
 
     let first = send_all().await;
-    client.set_value(set("A", "theirs")).await.unwrap();
+    client.write_secrets(set("A", "theirs")).await.unwrap();
     assert_eq!(send_all().await, first);
 
     client
@@ -371,7 +378,7 @@ async fn retry_over_rest_matches_the_first_response() {
     assert_eq!(send_all().await, first);
 
     create_store(&client, "default").await;
-    client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "new")])).await.unwrap();
     assert_eq!(send_all().await, first);
     node.stop().await;
 }

@@ -9,7 +9,9 @@ use wire::{
     v1::{self, RolloutAction, RolloutState},
 };
 
-use crate::harness::{ACCOUNT, Cluster, create, item, rejected, secret, set, show, store, until, with_store};
+use crate::harness::{
+    ACCOUNT, Cluster, create, item, metadata, rejected, secret, set, show, store, until, update, with_store, write_one,
+};
 
 fn plan(stages: &[&str]) -> Option<v1::RolloutPlan> {
     Some(v1::RolloutPlan {
@@ -68,7 +70,7 @@ async fn edge_health_reports_drive_the_rollout() {
     let mut nodes = cluster.start_three_voters().await;
     let client = cluster.client(&[2, 3]);
     let account: AccountId = with_store(&client).await.account_id.parse().unwrap();
-    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one")])).await.unwrap();
 
     let labels = [("canary".to_owned(), "true".to_owned())].into();
     client
@@ -84,16 +86,14 @@ async fn edge_health_reports_drive_the_rollout() {
         failure: None,
     };
 
-    let staged = |stages: &[&str]| v1::SetValueRequest {
-        stage: v1::Stage::Planned.into(),
-        plan: plan(stages),
-        ..set("A", "two")
-    };
-    rejected(client.set_value(staged(&["half"])).await, ErrorKind::InvalidArgument);
-    rejected(client.set_value(v1::SetValueRequest { stage: 0, ..staged(&["50%"]) }).await, ErrorKind::InvalidArgument);
+    let staged = |stages: &[&str]| v1::WriteSecretsRequest { plan: plan(stages), ..set("A", "two") };
+    rejected(client.write_secrets(staged(&["half"])).await, ErrorKind::InvalidArgument);
+    let mut both = staged(&["50%"]);
+    both.put[0].candidate = true;
+    rejected(client.write_secrets(both).await, ErrorKind::InvalidArgument);
 
-    let reply = client.set_value(staged(&["canary=true", "100%"])).await.unwrap();
-    assert_eq!((reply.version, reply.secret.unwrap().current_version), (2, 1));
+    let reply = client.write_secrets(staged(&["canary=true", "100%"])).await.unwrap();
+    assert_eq!((reply.secrets[0].version, metadata(&reply)[0].current_version), (2, 1));
     assert!(wait_for(&client, 1, RolloutState::Waiting).await.reason.contains("edge-101"));
     report_until_applied(&cluster, 2, &[101], health(reply.rollout.unwrap(), 1)).await;
 
@@ -110,7 +110,7 @@ async fn edge_health_reports_drive_the_rollout() {
         })
         .await
         .unwrap();
-    let id = client.set_value(set("A", "wrong")).await.unwrap().rollout.unwrap();
+    let id = client.write_secrets(set("A", "wrong")).await.unwrap().rollout.unwrap();
     let failure =
         Some(internal::TrialFailure { consumer_kind: 0, consumer_name: "web".into(), reason: "exit code 3".into() });
     report_until_applied(&cluster, 2, &[102], internal::TrialReport { healthy: false, failure, ..health(id, 1) }).await;
@@ -132,25 +132,25 @@ async fn edge_health_reports_drive_the_rollout() {
         || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
     rejected(client.steer_rollout(abort()).await, ErrorKind::Precondition);
 
-    let first = client.set_value(set("A", "doubtful")).await.unwrap();
-    let expecting = |version, value| v1::SetValueRequest { expect_version: Some(version), ..set("A", value) };
-    rejected(client.set_value(expecting(2, "of a second writer")).await, ErrorKind::Precondition);
+    let first = client.write_secrets(set("A", "doubtful")).await.unwrap();
+    let expecting = |version, value| write_one(v1::SecretPut { expect_version: Some(version), ..update("A", value) });
+    rejected(client.write_secrets(expecting(2, "of a second writer")).await, ErrorKind::Precondition);
     let again =
-        client.set_value(expecting(show(&client, "A").await.unwrap().staged_version, "doubtful")).await.unwrap();
+        client.write_secrets(expecting(show(&client, "A").await.unwrap().staged_version, "doubtful")).await.unwrap();
     assert_eq!(
-        (again.version, again.rollout),
-        (first.version, first.rollout),
+        (again.secrets[0].version, again.rollout),
+        (first.secrets[0].version, first.rollout),
         "a repeated write leaves its rollout alone"
     );
     assert_eq!(client.steer_rollout(abort()).await.unwrap().rollout.unwrap().state(), RolloutState::Aborted);
 
-    client.set_value(set("A", "doubtful")).await.unwrap();
+    client.write_secrets(set("A", "doubtful")).await.unwrap();
     let same = client
-        .set_value(v1::SetValueRequest { plan: Some(v1::RolloutPlan::default()), ..set("A", "two") })
+        .write_secrets(v1::WriteSecretsRequest { plan: Some(v1::RolloutPlan::default()), ..set("A", "two") })
         .await
         .unwrap();
     assert_eq!(
-        (same.version, show(&client, "A").await.unwrap().candidate_version),
+        (same.secrets[0].version, show(&client, "A").await.unwrap().candidate_version),
         (2, 0),
         "the old value overtakes, too"
     );

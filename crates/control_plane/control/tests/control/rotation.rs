@@ -37,11 +37,11 @@ async fn reseal_covers_old_versions_and_deleted_secrets() {
     let client = node.operator();
     let store = with_store(&client).await.id.parse().unwrap();
 
-    client.create_secrets(create(vec![item("LARGE", vec![1; 65_536]), item("GONE", "deleted")])).await.unwrap();
+    client.write_secrets(create(vec![item("LARGE", vec![1; 65_536]), item("GONE", "deleted")])).await.unwrap();
     for version in 2..=20 {
-        client.set_value(set("LARGE", vec![version; 65_536])).await.unwrap();
+        client.write_secrets(set("LARGE", vec![version; 65_536])).await.unwrap();
     }
-    client.delete_secrets(delete(&["GONE"], false)).await.unwrap();
+    client.write_secrets(delete(&["GONE"], false)).await.unwrap();
     let quota = v1::SetQuotaRequest { account: "acme".into(), value_bytes_max: Some(100), ..Default::default() };
     client.set_quota(quota).await.unwrap();
 
@@ -55,7 +55,7 @@ async fn reseal_covers_old_versions_and_deleted_secrets() {
 
     client.undelete_secret(v1::UndeleteSecretRequest { secret: secret("GONE"), ..Default::default() }).await.unwrap();
     assert_eq!(
-        client.set_value(set("GONE", "deleted")).await.unwrap().version,
+        client.write_secrets(set("GONE", "deleted")).await.unwrap().secrets[0].version,
         1,
         "the writer still recognises its own value"
     );
@@ -73,7 +73,7 @@ async fn reseal_leaves_a_corrupt_value_unchanged() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await.id.parse().unwrap();
-    node.operator().create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    node.operator().write_secrets(create(vec![item("A", "one")])).await.unwrap();
     node.stop().await;
 
     let log = fixture.log().await;
@@ -112,7 +112,7 @@ async fn exposed_value_stays_exposed_after_copy_or_reseal() {
     let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("KNOWN", "one"), item("REPLACED", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("KNOWN", "one"), item("REPLACED", "one")])).await.unwrap();
 
     let revoked = client.revoke_node(v1::RevokeNodeRequest { node: "101".into(), ..Default::default() }).await.unwrap();
     let revoked_ms = revoked.node.unwrap().revoked_ms;
@@ -121,12 +121,12 @@ async fn exposed_value_stays_exposed_after_copy_or_reseal() {
     })
     .await;
 
-    client.set_value(set("REPLACED", "two")).await.unwrap();
+    client.write_secrets(set("REPLACED", "two")).await.unwrap();
     for (source, name) in [("KNOWN", "COPY"), ("COPY", "COPY_OF_COPY"), ("REPLACED", "CLEAN")] {
         let request = v1::DuplicateSecretRequest { source: secret(source), name: name.into(), ..Default::default() };
         client.duplicate_secret(request).await.unwrap();
     }
-    client.delete_secrets(delete(&["COPY"], false)).await.unwrap();
+    client.write_secrets(delete(&["COPY"], false)).await.unwrap();
 
     let list_exposed = async || {
         let reply = client.node_exposure(v1::ExposureRequest { node: "101".into(), page: None }).await.unwrap();
@@ -162,7 +162,7 @@ async fn kek_is_rotated_on_schedule() {
     };
 
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one")])).await.unwrap();
     let status = read_status(&client).await;
     assert_eq!(
         status.rotation.unwrap().next_rotation_ms - status.domains[0].epochs[0].created_ms,
@@ -172,7 +172,7 @@ async fn kek_is_rotated_on_schedule() {
     client.change_key_settings(every).await.unwrap();
 
     advance_time(1, 1);
-    client.set_value(set("A", "two")).await.unwrap();
+    client.write_secrets(set("A", "two")).await.unwrap();
     assert_eq!(list_epochs(&client).await, [(1, EpochState::Active, 2)], "a data key lasts a day");
 
     advance_time(1, 2);

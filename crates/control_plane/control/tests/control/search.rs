@@ -16,9 +16,9 @@ async fn search_returns_full_pages_and_echoes_its_filter() {
     with_store(&client).await;
     let mut items: Vec<_> =
         ["A", "B_SHOP", "C", "D", "E_SHOP", "F_SHOP", "G"].iter().map(|name| item(name, "v")).collect();
-    items[3].comment = "of the Shop".into();
-    client.create_secrets(create(items)).await.unwrap();
-    client.delete_secrets(delete(&["F_SHOP", "G"], false)).await.unwrap();
+    items[3].comment = Some("of the Shop".into());
+    client.write_secrets(create(items)).await.unwrap();
+    client.write_secrets(delete(&["F_SHOP", "G"], false)).await.unwrap();
 
     let filter = Some(v1::SecretFilter { search: "shOp".into(), unused_for_ms: None });
     let request =

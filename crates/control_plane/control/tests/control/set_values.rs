@@ -1,22 +1,16 @@
-//! The `SetValues` call, which changes several secrets atomically. The golden script `values_together` in `state` tests
-//! its rules.
+//! A write that changes several secrets atomically. The golden script `values_together` in `state` tests its rules.
 
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{Fixture, create, delete, item, rejected, show, store, with_store};
+use crate::harness::{Fixture, create, delete, item, metadata, rejected, show, with_store};
 
-fn set_values(values: &[(&str, &str)]) -> v1::SetValuesRequest {
-    let new = |(name, value): &(&str, &str)| v1::NewValue {
-        secret: (*name).into(),
-        value: value.as_bytes().into(),
-        ..Default::default()
-    };
-    v1::SetValuesRequest { store: store("default"), values: values.iter().map(new).collect(), ..Default::default() }
+fn set_values(values: &[(&str, &str)]) -> v1::WriteSecretsRequest {
+    crate::store_writes::write(values, &[])
 }
 
-async fn versions_after(client: &Client, request: v1::SetValuesRequest) -> Vec<u64> {
-    client.set_values(request).await.unwrap().secrets.iter().map(|secret| secret.current_version).collect()
+async fn versions_after(client: &Client, request: v1::WriteSecretsRequest) -> Vec<u64> {
+    client.write_secrets(request).await.unwrap().secrets.iter().map(|secret| secret.version).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,18 +19,16 @@ async fn set_values_is_atomic_and_idempotent() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    let before = client.create_secrets(create(vec![item("CERT", "c1"), item("KEY", "k1")])).await.unwrap();
+    let before = client.write_secrets(create(vec![item("CERT", "c1"), item("KEY", "k1")])).await.unwrap();
     let revision = |receipt: Option<v1::Receipt>| receipt.unwrap().position.unwrap().revision;
 
     let pair = set_values(&[("CERT", "c2"), ("KEY", "k2")]);
-    let request =
-        v1::SetValuesRequest { create: vec![item("CHAIN", "ca")], request_id: "1".repeat(32), ..pair.clone() };
-    let first = client.set_values(request.clone()).await.unwrap();
+    let mut request = v1::WriteSecretsRequest { request_id: "1".repeat(32), ..pair.clone() };
+    request.put.push(item("CHAIN", "ca"));
+    let first = client.write_secrets(request.clone()).await.unwrap();
     assert_eq!(revision(first.receipt), revision(before.receipt) + 1);
-    assert_eq!(
-        (&*first.secrets[1].name, first.secrets[1].current_version, &*first.created[0].name),
-        ("KEY", 2, "CHAIN")
-    );
+    let written = metadata(&first);
+    assert_eq!((&*written[1].name, written[1].current_version, &*written[2].name), ("KEY", 2, "CHAIN"));
 
     let filter = v1::AuditFilter { actions: vec!["set-values".into()], ..Default::default() };
     let entries =
@@ -50,20 +42,25 @@ async fn set_values_is_atomic_and_idempotent() {
     );
 
     let mut stale = pair.clone();
-    stale.values[1].expect_version = Some(1);
-    rejected(client.set_values(stale).await, ErrorKind::Precondition);
-    rejected(client.set_values(set_values(&[("CERT", "c4"), ("NONE", "x")])).await, ErrorKind::NotFound);
-    rejected(client.set_values(set_values(&[("CERT", "c4"), ("KEY", &"k".repeat(65_537))])).await, ErrorKind::TooLarge);
-    rejected(client.set_values(set_values(&[])).await, ErrorKind::InvalidArgument);
-    rejected(client.set_values(set_values(&vec![("CERT", "c4"); 1001])).await, ErrorKind::TooLarge);
+    stale.put[1].expect_version = Some(1);
+    rejected(client.write_secrets(stale).await, ErrorKind::Precondition);
+    let mut missing = set_values(&[("CERT", "c4"), ("NONE", "x")]);
+    missing.put[1].expect_version = Some(1);
+    rejected(client.write_secrets(missing).await, ErrorKind::NotFound);
     rejected(
-        client.set_values(v1::SetValuesRequest { request_id: "1".repeat(32), ..pair }).await,
+        client.write_secrets(set_values(&[("CERT", "c4"), ("KEY", &"k".repeat(65_537))])).await,
+        ErrorKind::TooLarge,
+    );
+    rejected(client.write_secrets(set_values(&[])).await, ErrorKind::InvalidArgument);
+    rejected(client.write_secrets(set_values(&vec![("CERT", "c4"); 1001])).await, ErrorKind::TooLarge);
+    rejected(
+        client.write_secrets(v1::WriteSecretsRequest { request_id: "1".repeat(32), ..pair }).await,
         ErrorKind::RequestReused,
     );
 
-    client.delete_secrets(delete(&["KEY"], false)).await.unwrap();
-    let again = client.set_values(request).await.unwrap();
-    assert_eq!((again.receipt, &*again.secrets[0].name, again.secrets[0].current_version), (first.receipt, "CERT", 2));
+    client.write_secrets(delete(&["KEY"], false)).await.unwrap();
+    let again = client.write_secrets(request).await.unwrap();
+    assert_eq!((again.receipt, &*again.secrets[0].name, again.secrets[0].version), (first.receipt, "CERT", 2));
     assert_eq!(
         show(&client, "CERT").await.unwrap().current_version,
         3,
@@ -82,7 +79,7 @@ async fn batch_write_cannot_confirm_a_guessed_value() {
     let reader = node.operator();
     let writer = node.client(&token);
     with_store(&reader).await;
-    reader.create_secrets(create(vec![item("CERT", "c1"), item("KEY", "k1")])).await.unwrap();
+    reader.write_secrets(create(vec![item("CERT", "c1"), item("KEY", "k1")])).await.unwrap();
 
     let guess = set_values(&[("CERT", "c1"), ("KEY", "wrong")]);
     assert_eq!(versions_after(&writer, guess.clone()).await, [2, 2], "a right guess looks like a wrong one");

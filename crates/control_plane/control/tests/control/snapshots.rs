@@ -46,7 +46,7 @@ async fn backup_is_complete_and_encrypted() {
 
     // These values fill several chunks.
     let items = (0..20).map(|number| item(&format!("HIDDEN-NAME-{number}"), vec![b'v'; 30_000])).collect();
-    let receipt = client.create_secrets(create(items)).await.unwrap().receipt.unwrap();
+    let receipt = client.write_secrets(create(items)).await.unwrap().receipt.unwrap();
 
     let (begin, bytes) = save(&client).await;
     assert!(begin.bytes_about.abs_diff(bytes.len() as u64) < 1000, "{} is about {}", begin.bytes_about, bytes.len());
@@ -93,7 +93,7 @@ async fn backup_stream_aborts_when_token_or_role_is_revoked() {
     // Far more data than the stream buffers.
     for batch in 0..8 {
         let items = (0..10).map(|number| item(&format!("S-{batch}-{number}"), vec![b'v'; 60_000])).collect();
-        operator.create_secrets(create(items)).await.unwrap();
+        operator.write_secrets(create(items)).await.unwrap();
     }
 
     let role = |role: &str| v1::TokenGrant { role: role.to_owned(), ..Default::default() };
@@ -218,7 +218,7 @@ async fn backup_interrupted_by_shutdown_returns_error() {
     // More data than the connection's flow control windows hold.
     for batch in 0..2 {
         let items = (0..50).map(|number| item(&format!("S-{batch}-{number}"), vec![b'v'; 60_000])).collect();
-        client.create_secrets(create(items)).await.unwrap();
+        client.write_secrets(create(items)).await.unwrap();
     }
 
     let mut parts = client.save_snapshot().await.unwrap();

@@ -3,7 +3,10 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Fixture, bind, create_consumer, rejected, show, store, with_store};
+use crate::harness::{
+    ACCOUNT, Fixture, bind, create, create_consumer, delete, item, rejected, set, show, store, update, with_store,
+    write_one,
+};
 
 pub(crate) fn write(puts: &[(&str, &str)], deletions: &[&str]) -> v1::WriteSecretsRequest {
     let put =
@@ -157,5 +160,81 @@ async fn neither_dry_run_nor_full_quota_confirms_a_guess() {
     operator.set_quota(full).await.unwrap();
     let outcome = async |request| client.write_secrets(request).await.map(drop).map_err(|failed| failed.error.message);
     assert_eq!(outcome(right).await, outcome(wrong).await);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_that_does_one_job_is_audited_as_that_job() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let client = node.operator();
+    with_store(&client).await;
+
+    let now = Some(v1::RolloutPlan::default());
+    for (request, action) in [
+        (create(vec![item("A", "1"), item("B", "1")]), "create-secrets"),
+        (write(&[("A", "2")], &[]), "set-value"),
+        (v1::WriteSecretsRequest { plan: now, ..set("A", "3") }, "set-values-by-plan"),
+        (create(vec![v1::SecretPut { plain: true, ..item("PORT", "80") }]), "set-variables"),
+        (write(&[("A", "4"), ("C", "1")], &[]), "write-secrets"),
+        (write(&[], &["B", "C"]), "delete-secrets"),
+    ] {
+        let reply = client.write_secrets(request).await.unwrap();
+        for written in reply.secrets {
+            let shown = show(&client, &written.name).await.unwrap();
+            assert_eq!((&written.id, &written.etag), (&shown.id, &shown.etag), "{action}");
+            assert_eq!(written.secret.unwrap().tag, shown.tag, "{action}");
+        }
+
+        let entries = client.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
+        assert_eq!(entries.iter().find(|entry| entry.outcome == "done").unwrap().action, action);
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_that_no_single_command_can_do_is_rejected() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let client = node.operator();
+    with_store(&client).await;
+    let first = client.write_secrets(create(vec![item("A", "1"), item("B", "1")])).await.unwrap();
+
+    let named = || write(&[("A", "2")], &[]).put.remove(0);
+    let candidate = || v1::SecretPut { candidate: true, ..named() };
+    let field = || v1::SecretPut { field: Some("f".into()), ..named() };
+    let reminder = Some(v1::Reminder { expires_ms: 1, rotate_every_ms: 0 });
+    let with_deletion = |put| v1::WriteSecretsRequest { put: vec![put], ..delete(&["B"], false) };
+    for (request, culprit) in [
+        (with_deletion(candidate()), "candidate"),
+        (dry(&write_one(candidate())), "candidate"),
+        (with_deletion(field()), "field"),
+        (write_one(v1::SecretPut { candidate: true, ..field() }), "put[0].field"),
+        (write_one(v1::SecretPut { remove_field: true, ..named() }), "put[0].field"),
+        (with_deletion(update("A", "2")), "secret"),
+        (write_one(v1::SecretPut { secret: "B".into(), ..named() }), "put[0].name"),
+        (write_one(v1::SecretPut { reminder, ..named() }), "reminder"),
+        (with_deletion(v1::SecretPut { reminder, ..item("NEW", "1") }), "reminder"),
+        (v1::WriteSecretsRequest { lost_access_tag: Some(0), ..with_deletion(named()) }, "lost_access_tag"),
+    ] {
+        let error = client.write_secrets(request).await.unwrap_err().error;
+        assert_eq!((error.kind, error.argument("field")), (ErrorKind::InvalidArgument, Some(culprit)));
+    }
+
+    let by_id = v1::WriteSecretsRequest { put: vec![named()], ..delete(&[&first.secrets[0].id], false) };
+    assert_fails(&client, by_id, ErrorKind::InvalidArgument, "A").await;
+    let taken = create(vec![item("A", "2"), item("NEW", "1"), item("B", "2")]);
+    assert_fails(&client, taken, ErrorKind::Precondition, "A, B").await;
+    let unmarked = write_one(v1::SecretPut { json_object: true, value: "{}".into(), ..named() });
+    assert_fails(&client, unmarked, ErrorKind::Precondition, "A").await;
+
+    // An equal value is left out only if its precondition holds.
+    let equal = write_one(v1::SecretPut { expect_version: Some(7), value: "1".into(), ..named() });
+    assert_fails(&client, v1::WriteSecretsRequest { skip_unchanged: true, ..equal }, ErrorKind::Precondition, "A")
+        .await;
+
+    for written in first.secrets {
+        assert_eq!(show(&client, &written.name).await.unwrap().etag, written.etag);
+    }
     node.stop().await;
 }

@@ -16,7 +16,7 @@ use crate::harness::{
 async fn bind_consumers(client: &Client) {
     with_store(client).await;
     client
-        .create_secrets(create(vec![item("OWN", "v"), v1::NewSecret { scopes: Vec::new(), ..item("FOLLOWS", "v") }]))
+        .write_secrets(create(vec![item("OWN", "v"), v1::SecretPut { scopes: None, ..item("FOLLOWS", "v") }]))
         .await
         .unwrap();
 
@@ -79,7 +79,7 @@ async fn usage_report_lists_the_consumers_of_a_secret() {
     let of_store = v1::PreviewStoreEditRequest { store: store("default"), scopes: vec!["containers".into()] };
     assert_eq!(describe(&client.preview_store_edit(of_store.clone()).await.unwrap()), ["all FOLLOWS", "web FOLLOWS"]);
 
-    client.create_secrets(create(vec![item("UNBOUND", "v")])).await.unwrap();
+    client.write_secrets(create(vec![item("UNBOUND", "v")])).await.unwrap();
     for (secrets, consumers, bound) in [
         (&["OWN"][..], &["all", "web"][..], true),
         (&["UNBOUND"], &["all"], false),
@@ -125,8 +125,8 @@ async fn truncated_preview_still_counts_all_bindings() {
     let node = fixture.start().await;
     let client = node.operator();
     bind_consumers(&client).await;
-    let following = (0..30).map(|number| v1::NewSecret { scopes: Vec::new(), ..item(&format!("S{number}"), "v") });
-    client.create_secrets(create(following.collect())).await.unwrap();
+    let following = (0..30).map(|number| v1::SecretPut { scopes: None, ..item(&format!("S{number}"), "v") });
+    client.write_secrets(create(following.collect())).await.unwrap();
 
     let lost = client
         .preview_store_edit(v1::PreviewStoreEditRequest { store: store("default"), scopes: Vec::new() })

@@ -10,7 +10,7 @@ use wire::{
 };
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Fixture, item, rejected, store, until, with_store},
+    harness::{ACCOUNT, Cluster, Fixture, item, rejected, store, until, update, with_store, write_one},
     http::{HttpResponse, Rest},
 };
 
@@ -240,31 +240,28 @@ async fn direct_write_to_per_worker_secret_is_rejected() {
     let secret = |name: &str| {
         Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: name.into() })
     };
-    let set = |name| v1::SetValueRequest { secret: secret(name), value: b"new".into(), ..Default::default() };
-    let create =
-        |name| v1::CreateSecretsRequest { store: store(), secrets: vec![item(name, "v")], ..Default::default() };
+    let write = |put| v1::WriteSecretsRequest { store: store(), ..write_one(put) };
+    let set = |name| write(update(name, "new"));
+    let create = |name| write(item(name, "v"));
     let plan = || Some(v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 1000, ..Default::default() });
-    client.create_secrets(create("ordinary")).await.unwrap();
-    client.set_value(set("ordinary")).await.unwrap();
+    client.write_secrets(create("ordinary")).await.unwrap();
+    client.write_secrets(set("ordinary")).await.unwrap();
 
-    let values = vec![v1::NewValue { secret: own.into(), value: b"new".into(), ..Default::default() }];
+    let mut batch = write(v1::SecretPut { name: own.into(), value: b"new".into(), ..Default::default() });
+    batch.put.push(item("other", "v"));
     let revert =
         v1::MovePointerRequest { secret: secret(own), r#move: v1::PointerMove::Revert.into(), ..Default::default() };
     let mut errors = vec![
-        client.set_value(set(own)).await.unwrap_err(),
-        client.set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set(own) }).await.unwrap_err(),
-        client
-            .set_value(v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(), ..set(own) })
-            .await
-            .unwrap_err(),
-        client.set_values(v1::SetValuesRequest { store: store(), values, ..Default::default() }).await.unwrap_err(),
+        client.write_secrets(set(own)).await.unwrap_err(),
+        client.write_secrets(write(v1::SecretPut { candidate: true, ..update(own, "new") })).await.unwrap_err(),
+        client.write_secrets(v1::WriteSecretsRequest { plan: plan(), ..set(own) }).await.unwrap_err(),
+        client.write_secrets(batch).await.unwrap_err(),
         client.move_pointer(revert).await.unwrap_err(),
     ];
 
-    let delete =
-        v1::DeleteSecretsRequest { store: store(), secrets: vec![own.into()], force: true, ..Default::default() };
-    client.delete_secrets(delete).await.unwrap();
-    errors.push(client.create_secrets(create(own)).await.unwrap_err());
+    let delete = v1::WriteSecretsRequest { store: store(), ..crate::harness::delete(&[own], true) };
+    client.write_secrets(delete).await.unwrap();
+    errors.push(client.write_secrets(create(own)).await.unwrap_err());
     let copy = v1::DuplicateSecretRequest { source: secret("ordinary"), name: own.into(), ..Default::default() };
     errors.push(client.duplicate_secret(copy).await.unwrap_err());
 

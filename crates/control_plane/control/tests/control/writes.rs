@@ -2,12 +2,12 @@
 
 use wire::{
     ErrorKind,
-    v1::{self, PointerMove, SecretStatus, Stage, secret_edit::Edit},
+    v1::{self, PointerMove, SecretStatus, secret_edit::Edit},
 };
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, change, create, create_consumer, create_store, delete, item, rejected, scope_list, secret,
-    set, show, store, until, with_store, worker,
+    ACCOUNT, Fixture, bind, change, create, create_consumer, create_store, delete, item, metadata, rejected,
+    scope_list, secret, set, show, store, until, update, with_store, worker, write_one,
 };
 
 fn move_request(name: &str, to: PointerMove, version: u64) -> v1::MovePointerRequest {
@@ -25,29 +25,28 @@ async fn secret_batch_is_created_atomically() {
     let client = node.operator();
     let default = with_store(&client).await;
 
-    let reply = client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
+    let reply = client.write_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
+    let created = metadata(&reply);
     let names: Vec<_> =
-        reply.secrets.iter().map(|secret| (&*secret.name, secret.current_version, &secret.store_id)).collect();
+        created.iter().map(|secret| (&*secret.name, secret.current_version, &secret.store_id)).collect();
     assert_eq!(names, [("A", 1, &default.id), ("B", 1, &default.id)]);
-    assert!(reply.secrets.iter().all(|secret| secret.status() == SecretStatus::Pending), "no edge has them");
+    assert!(created.iter().all(|secret| secret.status() == SecretStatus::Pending), "no edge has them");
     let receipt = reply.receipt.unwrap().position.unwrap();
 
-    let message = rejected(
-        client.create_secrets(create(vec![item("C", "c"), item("A", "again")])).await,
-        ErrorKind::AlreadyExists,
-    );
+    let message =
+        rejected(client.write_secrets(create(vec![item("C", "c"), item("A", "again")])).await, ErrorKind::Precondition);
     assert!(message.contains('A'), "{message}");
     rejected(show(&client, "C").await, ErrorKind::NotFound);
 
-    rejected(client.create_secrets(create(vec![item("D", "d"), item("D", "d")])).await, ErrorKind::AlreadyExists);
-    rejected(client.create_secrets(create(Vec::new())).await, ErrorKind::InvalidArgument);
+    rejected(client.write_secrets(create(vec![item("D", "d"), item("D", "d")])).await, ErrorKind::InvalidArgument);
+    rejected(client.write_secrets(create(Vec::new())).await, ErrorKind::InvalidArgument);
     let long = item("L", vec![0; types::VALUE_BYTES_MAX + 1]);
-    let message = rejected(client.create_secrets(create(vec![item("E", "e"), long])).await, ErrorKind::TooLarge);
-    assert!(message.contains("secrets[1]"), "{message}");
+    let message = rejected(client.write_secrets(create(vec![item("E", "e"), long])).await, ErrorKind::TooLarge);
+    assert!(message.contains("put[1]"), "{message}");
     let many = (0..=state::limits::ITEMS_MAX).map(|n| item(&format!("M{n}"), "m")).collect();
-    rejected(client.create_secrets(create(many)).await, ErrorKind::TooLarge);
-    let no_scope = v1::NewSecret { scopes: vec!["moon".into()], ..item("S", "s") };
-    rejected(client.create_secrets(create(vec![no_scope])).await, ErrorKind::InvalidArgument);
+    rejected(client.write_secrets(create(many)).await, ErrorKind::TooLarge);
+    let no_scope = v1::SecretPut { scopes: Some(scope_list(&["moon"])), ..item("S", "s") };
+    rejected(client.write_secrets(create(vec![no_scope])).await, ErrorKind::InvalidArgument);
 
     let listed = client
         .list_secrets(v1::ListSecretsRequest { store: store("default"), page: None, filter: None })
@@ -57,7 +56,7 @@ async fn secret_batch_is_created_atomically() {
     names.sort();
     assert_eq!(names, ["A", "B"]);
 
-    let next = client.create_secrets(create(vec![item("C", "c")])).await.unwrap().receipt.unwrap().position.unwrap();
+    let next = client.write_secrets(create(vec![item("C", "c")])).await.unwrap().receipt.unwrap().position.unwrap();
     assert!(next.revision > receipt.revision, "positions grow");
     node.stop().await;
 }
@@ -68,18 +67,22 @@ async fn set_value_with_wrong_expected_version_changes_nothing() {
     let node = fixture.start().await;
     let client = node.operator();
     let default = with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one")])).await.unwrap();
 
-    let reply = client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await.unwrap();
-    assert_eq!((reply.version, pointers(&reply.secret.unwrap())), (2, (2, 1, 0)));
+    let reply =
+        client.write_secrets(write_one(v1::SecretPut { expect_version: Some(1), ..update("A", "two") })).await.unwrap();
+    assert_eq!((reply.secrets[0].version, pointers(&metadata(&reply)[0])), (2, (2, 1, 0)));
 
     rejected(
-        client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "three") }).await,
+        client.write_secrets(write_one(v1::SecretPut { expect_version: Some(1), ..update("A", "three") })).await,
         ErrorKind::Precondition,
     );
-    rejected(client.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
-    rejected(client.set_value(v1::SetValueRequest { stage: 77, ..set("A", "x") }).await, ErrorKind::InvalidArgument);
-    rejected(client.set_value(set("A", vec![0; types::VALUE_BYTES_MAX + 1])).await, ErrorKind::TooLarge);
+    rejected(client.write_secrets(set("NONE", "x")).await, ErrorKind::NotFound);
+    rejected(
+        client.write_secrets(write_one(v1::SecretPut { must_not_exist: true, ..update("A", "x") })).await,
+        ErrorKind::InvalidArgument,
+    );
+    rejected(client.write_secrets(set("A", vec![0; types::VALUE_BYTES_MAX + 1])).await, ErrorKind::TooLarge);
     assert_eq!(pointers(&show(&client, "A").await.unwrap()), (2, 1, 0));
     node.stop().await;
 
@@ -96,7 +99,7 @@ async fn rollback_and_promote_switch_versions_without_a_new_value() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one")])).await.unwrap();
     let shown = async |request| pointers(&client.move_pointer(request).await.unwrap().secret.unwrap());
 
     rejected(client.move_pointer(move_request("A", PointerMove::Promote, 0)).await, ErrorKind::Precondition);
@@ -104,16 +107,16 @@ async fn rollback_and_promote_switch_versions_without_a_new_value() {
     rejected(client.move_pointer(move_request("A", PointerMove::Unspecified, 0)).await, ErrorKind::InvalidArgument);
 
     let staged =
-        client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "two") }).await.unwrap();
-    assert_eq!((staged.version, pointers(&staged.secret.unwrap())), (2, (1, 0, 2)));
+        client.write_secrets(write_one(v1::SecretPut { candidate: true, ..update("A", "two") })).await.unwrap();
+    assert_eq!((staged.secrets[0].version, pointers(&metadata(&staged)[0])), (2, (1, 0, 2)));
     assert_eq!(shown(move_request("A", PointerMove::Promote, 0)).await, (2, 1, 0));
     assert_eq!(shown(move_request("A", PointerMove::Revert, 0)).await, (1, 2, 0));
 
-    client.set_value(set("A", "three")).await.unwrap();
+    client.write_secrets(set("A", "three")).await.unwrap();
     assert_eq!(shown(move_request("A", PointerMove::Rollback, 2)).await, (2, 3, 0));
     rejected(client.move_pointer(move_request("A", PointerMove::Rollback, 99)).await, ErrorKind::NotFound);
 
-    client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "four") }).await.unwrap();
+    client.write_secrets(write_one(v1::SecretPut { candidate: true, ..update("A", "four") })).await.unwrap();
     assert_eq!(shown(move_request("A", PointerMove::DropCandidate, 0)).await, (2, 3, 0));
 
     let versions = client.list_versions(v1::ListVersionsRequest { secret: secret("A") }).await.unwrap().versions;
@@ -141,8 +144,9 @@ async fn rewriting_an_unchanged_value_adds_no_version() {
     let one = node.client(&one);
     let other = node.client(&other);
     with_store(&reader).await;
-    reader.create_secrets(create(vec![item("A", "one")])).await.unwrap();
-    let version = async |client: &client::Client, request| client.set_value(request).await.unwrap().version;
+    reader.write_secrets(create(vec![item("A", "one")])).await.unwrap();
+    let version =
+        async |client: &client::Client, request| client.write_secrets(request).await.unwrap().secrets[0].version;
 
     assert_eq!(version(&one, set("A", "one")).await, 2, "a guess tells nothing");
     for _ in 0..3 {
@@ -152,8 +156,10 @@ async fn rewriting_an_unchanged_value_adds_no_version() {
     assert_eq!(version(&reader, set("A", "one")).await, 3, "who may read it learns nothing new");
 
     assert_eq!(version(&one, set("A", "two")).await, 4);
-    let commented =
-        v1::SetValueRequest { comment: Some("again".into()), request_id: "1".repeat(32), ..set("A", "two") };
+    let commented = v1::WriteSecretsRequest {
+        request_id: "1".repeat(32),
+        ..write_one(v1::SecretPut { comment: Some("again".into()), ..update("A", "two") })
+    };
     assert_eq!(
         [version(&one, commented.clone()).await, version(&one, commented).await],
         [4, 4],
@@ -163,7 +169,7 @@ async fn rewriting_an_unchanged_value_adds_no_version() {
     assert_eq!((pointers(&shown), &*shown.comment), ((4, 3, 0), "again"), "a rollback finds what was before");
 
     rejected(
-        one.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await,
+        one.write_secrets(write_one(v1::SecretPut { expect_version: Some(1), ..update("A", "two") })).await,
         ErrorKind::Precondition,
     );
 
@@ -179,7 +185,7 @@ async fn edit_changes_only_given_fields() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one")])).await.unwrap();
 
     let edited = client.change_secret(change("A", Edit::Comment("for the web".into()))).await.unwrap().secret.unwrap();
     assert_eq!(
@@ -210,8 +216,8 @@ async fn duplicate_is_independent_and_encrypted_separately() {
     let node = fixture.start().await;
     let client = node.operator();
     let default = with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
-    client.set_value(set("A", "two")).await.unwrap();
+    client.write_secrets(create(vec![item("A", "one")])).await.unwrap();
+    client.write_secrets(set("A", "two")).await.unwrap();
 
     let request = v1::DuplicateSecretRequest {
         source: secret("A"),
@@ -225,7 +231,7 @@ async fn duplicate_is_independent_and_encrypted_separately() {
     rejected(client.duplicate_secret(request).await, ErrorKind::AlreadyExists);
 
     // A copy is independent. Changes of the source do not affect it.
-    client.set_value(set("A", "three")).await.unwrap();
+    client.write_secrets(set("A", "three")).await.unwrap();
     node.stop().await;
 
     let log = fixture.log().await;
@@ -247,7 +253,7 @@ async fn deleting_a_bound_secret_requires_force() {
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
     create_consumer(&client, "web").await;
 
     let bound = client.bind(bind("web", "DB", "A")).await.unwrap().binding.unwrap();
@@ -260,21 +266,21 @@ async fn deleting_a_bound_secret_requires_force() {
     client.bind(bind("web", "DB", "A")).await.unwrap();
     rejected(client.bind(bind("web", "DB", "B")).await, ErrorKind::AlreadyExists);
 
-    let message = rejected(client.delete_secrets(delete(&["B", "A"], false)).await, ErrorKind::Precondition);
+    let message = rejected(client.write_secrets(delete(&["B", "A"], false)).await, ErrorKind::Precondition);
     assert!(message.contains("worker/web") && message.contains("DB"), "names the consumer: {message}");
     assert!(show(&client, "B").await.is_ok(), "nothing was deleted");
-    rejected(client.delete_secrets(delete(&["B", "NONE"], false)).await, ErrorKind::NotFound);
-    rejected(client.delete_secrets(delete(&[], false)).await, ErrorKind::InvalidArgument);
+    rejected(client.write_secrets(delete(&["B", "NONE"], false)).await, ErrorKind::NotFound);
+    rejected(client.write_secrets(delete(&[], false)).await, ErrorKind::InvalidArgument);
 
-    client.delete_secrets(delete(&["B"], false)).await.unwrap();
-    client.delete_secrets(delete(&["A"], true)).await.unwrap();
+    client.write_secrets(delete(&["B"], false)).await.unwrap();
+    client.write_secrets(delete(&["A"], true)).await.unwrap();
     rejected(show(&client, "A").await, ErrorKind::NotFound);
     let list = v1::ListBindingsRequest { account: ACCOUNT.into(), consumer: worker("web"), page: None };
     let bindings = client.list_bindings(list).await.unwrap().bindings;
     assert!(matches!(&bindings[..], [one] if one.target_deleted), "{bindings:?}");
 
     // The name is free again.
-    client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
+    client.write_secrets(create(vec![item("A", "new")])).await.unwrap();
     let unbind = v1::UnbindRequest { consumer: worker("web"), name: "DB".into(), request_id: String::new() };
     client.unbind(unbind.clone()).await.unwrap();
     rejected(client.unbind(unbind).await, ErrorKind::NotFound);
@@ -289,7 +295,7 @@ async fn deleted_store_is_emptied_in_the_background() {
     with_store(&client).await;
     create_store(&client, "other").await;
     let items = (0..50).map(|n| item(&format!("S{n}"), "value")).collect();
-    client.create_secrets(create(items)).await.unwrap();
+    client.write_secrets(create(items)).await.unwrap();
     let quota = async || client.show_quota(v1::ShowQuotaRequest { account: ACCOUNT.into() }).await.unwrap();
     assert_eq!((quota().await.stores, quota().await.secrets), (2, 50));
 
@@ -300,7 +306,7 @@ async fn deleted_store_is_emptied_in_the_background() {
     client.delete_store(request(true)).await.unwrap();
     rejected(client.show_store(v1::ShowStoreRequest { store: store("default") }).await, ErrorKind::NotFound);
     rejected(show(&client, "S1").await, ErrorKind::NotFound);
-    rejected(client.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::NotFound);
+    rejected(client.write_secrets(create(vec![item("A", "a")])).await, ErrorKind::NotFound);
     let stores =
         client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
     assert!(matches!(&stores[..], [one] if one.name == "other"), "{stores:?}");
@@ -308,7 +314,7 @@ async fn deleted_store_is_emptied_in_the_background() {
 
     // The name is free even while the old store is being emptied.
     create_store(&client, "default").await;
-    client.create_secrets(create(vec![item("S1", "new")])).await.unwrap();
+    client.write_secrets(create(vec![item("S1", "new")])).await.unwrap();
     node.stop().await;
 
     let log = fixture.log().await;
@@ -330,11 +336,11 @@ async fn account_quota_is_enforced_on_writes() {
     assert!(quota.stores_max > 2, "what is not named stays: {quota:?}");
 
     rejected(
-        client.create_secrets(create(vec![item("A", "v"), item("B", "v"), item("C", "v")])).await,
+        client.write_secrets(create(vec![item("A", "v"), item("B", "v"), item("C", "v")])).await,
         ErrorKind::QuotaExceeded,
     );
-    client.create_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
-    rejected(client.create_secrets(create(vec![item("C", "v")])).await, ErrorKind::QuotaExceeded);
+    client.write_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
+    rejected(client.write_secrets(create(vec![item("C", "v")])).await, ErrorKind::QuotaExceeded);
 
     let wide = v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(1 << 32), ..Default::default() };
     rejected(client.set_quota(wide).await, ErrorKind::InvalidArgument);

@@ -58,17 +58,32 @@ pub(crate) fn worker(name: &str) -> Option<v1::ConsumerRef> {
     Some(v1::ConsumerRef { account: ACCOUNT.into(), kind: v1::ConsumerKind::Worker.into(), name: name.into() })
 }
 
-pub(crate) fn item(name: &str, value: impl Into<Vec<u8>>) -> v1::NewSecret {
-    v1::NewSecret { name: name.into(), value: value.into(), scopes: vec!["workers".into()], ..Default::default() }
+pub(crate) fn item(name: &str, value: impl Into<Vec<u8>>) -> v1::SecretPut {
+    let scopes = Some(scope_list(&["workers"]));
+    v1::SecretPut { name: name.into(), value: value.into(), must_not_exist: true, scopes, ..Default::default() }
 }
 
 /// Creates secrets in the store `default`.
-pub(crate) fn create(items: Vec<v1::NewSecret>) -> v1::CreateSecretsRequest {
-    v1::CreateSecretsRequest { store: store("default"), secrets: items, ..Default::default() }
+pub(crate) fn create(items: Vec<v1::SecretPut>) -> v1::WriteSecretsRequest {
+    v1::WriteSecretsRequest { store: store("default"), put: items, ..Default::default() }
 }
 
-pub(crate) fn set(name: &str, value: impl Into<Vec<u8>>) -> v1::SetValueRequest {
-    v1::SetValueRequest { secret: secret(name), value: value.into(), ..Default::default() }
+/// A new value for a secret that must exist.
+pub(crate) fn update(name: &str, value: impl Into<Vec<u8>>) -> v1::SecretPut {
+    v1::SecretPut { secret: name.into(), value: value.into(), ..Default::default() }
+}
+
+pub(crate) fn write_one(put: v1::SecretPut) -> v1::WriteSecretsRequest {
+    v1::WriteSecretsRequest { store: store("default"), put: vec![put], ..Default::default() }
+}
+
+pub(crate) fn set(name: &str, value: impl Into<Vec<u8>>) -> v1::WriteSecretsRequest {
+    write_one(update(name, value))
+}
+
+/// The metadata of the secrets that a write has put.
+pub(crate) fn metadata(reply: &v1::WriteSecretsReply) -> Vec<v1::Secret> {
+    reply.secrets.iter().map(|written| written.secret.clone().unwrap()).collect()
 }
 
 pub(crate) fn scope_list(names: &[&str]) -> v1::ScopeList {
@@ -79,9 +94,9 @@ pub(crate) fn change(name: &str, edit: v1::secret_edit::Edit) -> v1::ChangeSecre
     v1::ChangeSecretRequest { secret: secret(name), edits: vec![edit.into()], ..Default::default() }
 }
 
-pub(crate) fn delete(names: &[&str], force: bool) -> v1::DeleteSecretsRequest {
-    let secrets = names.iter().map(|name| (*name).to_owned()).collect();
-    v1::DeleteSecretsRequest { store: store("default"), secrets, force, ..Default::default() }
+pub(crate) fn delete(names: &[&str], force: bool) -> v1::WriteSecretsRequest {
+    let delete = names.iter().map(|&name| v1::SecretDeletion { secret: name.into(), ..Default::default() }).collect();
+    v1::WriteSecretsRequest { store: store("default"), delete, force, ..Default::default() }
 }
 
 pub(crate) fn bind(consumer: &str, name: &str, to: &str) -> v1::BindRequest {

@@ -23,7 +23,7 @@ async fn write_at_leader_stays_within_allocation_budget() {
     let client = node.operator();
     with_store(&client).await;
     let names = ["A", "B", "C", "D", "E", "F", "G", "H"];
-    client.create_secrets(create(names.map(|name| item(name, "first")).into())).await.unwrap();
+    client.write_secrets(create(names.map(|name| item(name, "first")).into())).await.unwrap();
 
     // Take the minimum over many writes, to exclude background work and the first hundred writes, which also fill the
     // table of changed records. Use several secrets, because a long version history makes a write cost more.
@@ -32,7 +32,7 @@ async fn write_at_leader_stays_within_allocation_budget() {
     for number in 0..160 {
         let request = set(names[usize::from(number) / 20], vec![number; 100]);
         let region = Region::new(ALLOCATOR);
-        client.set_value(request).await.unwrap();
+        client.write_secrets(request).await.unwrap();
         let stats = region.change();
         allocations = allocations.min(stats.allocations + stats.reallocations);
         bytes = bytes.min(stats.bytes_allocated);

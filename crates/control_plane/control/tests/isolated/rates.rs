@@ -43,14 +43,14 @@ async fn write_rate_limit_is_per_token() {
 
     // Writes that are rejected for another reason count too, because they cost work.
     let wait = loop {
-        match operator.set_value(set("NONE", "x")).await {
+        match operator.write_secrets(set("NONE", "x")).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             other => break retry_after(other),
         }
     };
     assert!(wait <= Duration::from_millis(1001), "{wait:?}");
     assert!(counter_value("cinnabar_control_rate_limited_total{limit=\"writes\"}") > 0);
-    rejected(other.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
+    rejected(other.write_secrets(set("NONE", "x")).await, ErrorKind::NotFound);
 
     // Reads are not limited.
     operator.who_am_i(v1::WhoAmIRequest {}).await.unwrap();

@@ -2,7 +2,7 @@
 
 use wire::v1;
 
-use crate::harness::{Fixture, change, create, item, metrics, set, store, until, with_store};
+use crate::harness::{Fixture, change, create, item, metadata, metrics, set, store, until, with_store};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overdue_secret_is_reported_and_remains_writable() {
@@ -12,11 +12,11 @@ async fn overdue_secret_is_reported_and_remains_writable() {
     with_store(&client).await;
 
     let reminder = Some(v1::Reminder { expires_ms: 1, rotate_every_ms: 86_400_000 });
-    let create = v1::CreateSecretsRequest { reminder, ..create(vec![item("A", "a"), item("B", "b")]) };
-    let created = client.create_secrets(create).await.unwrap().secrets;
+    let create = create(["A", "B"].map(|name| v1::SecretPut { reminder, ..item(name, "v") }).into());
+    let created = metadata(&client.write_secrets(create).await.unwrap());
     assert!(created.iter().all(|secret| secret.overdue && secret.due_ms == 1 && secret.rotate_every_ms == 86_400_000));
 
-    client.set_value(set("A", "still set")).await.unwrap();
+    client.write_secrets(set("A", "still set")).await.unwrap();
     let edit = change("A", v1::secret_edit::Edit::ExpiresMs(0));
     let edited = client.change_secret(edit).await.unwrap().secret.unwrap();
     assert_eq!((edited.expires_ms, edited.overdue), (0, false));

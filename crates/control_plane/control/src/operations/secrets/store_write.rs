@@ -14,11 +14,15 @@ mod response;
 
 use std::sync::Arc;
 
-use state::{CommandKind, Principal, State};
+use state::{CommandKind, List, Principal, Reason, State};
+use types::SecretName;
 use wire::v1;
 
 pub(super) use self::response::{name_by_id, warn_about_unstaged};
-use self::{request::Request, resolve::Resolved};
+use self::{
+    request::{Address, Request},
+    resolve::Resolved,
+};
 use super::{
     find_writable_store,
     plans::{self, Draft, Rehearsed},
@@ -30,8 +34,8 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{ApiError, broken, wrong_reply},
-    operations::{receipts::EdgeCounter, write::commit_confirmed},
+    error::{ApiError, broken, from_rejection, wrong_reply},
+    operations::{receipts::EdgeCounter, resolve::ResolvedStore, write::commit_confirmed},
 };
 
 pub(crate) static WRITE: Operation<v1::WriteSecretsRequest, v1::WriteSecretsReply> =
@@ -51,10 +55,39 @@ async fn write(
         None if request.is_dry_run => request.rehearse(&core, &call).await,
         None => request.commit(&core, &call, None).await,
     };
-    result.map_err(|error| request.explain_failure(error))
+    match result {
+        Err(error) => Err(request.name_failing_items(request.translate_error(&core, &call, error))),
+        reply => reply,
+    }
 }
 
 impl Request {
+    /// Reports the rejection of a command for a single job like that of any other write.
+    fn translate_error(&self, core: &Core, call: &Call, error: ApiError) -> ApiError {
+        if error.reason == "secret_exists"
+            && let Some(Ok(name)) = error.argument("secret").map(SecretName::new)
+        {
+            // `apply` names only the first name that is taken.
+            let state = core.consensus.local_state();
+            let store = self.find_store(core, call, &state);
+            let all_taken = store.and_then(|store| self.check_conditions(&state, &store).err());
+            let (secrets, more) = List::fit_names(&[name]);
+            return all_taken.unwrap_or_else(|| from_rejection(Reason::ConditionFailed { secrets, more }.into()));
+        }
+
+        // Other writes have deleted the secret each time its name was resolved.
+        if error.reason == "no_secret" && self.entries().all(|(address, _)| matches!(address, Address::Name(_))) {
+            return from_rejection(Reason::NamesChangedMeanwhile.into());
+        }
+        error
+    }
+
+    /// Returns `None` if the store is gone, or the caller has lost access to it.
+    fn find_store(&self, core: &Core, call: &Call, state: &State) -> Option<ResolvedStore> {
+        let caller = Caller::identify(state, call, core.now()).ok()?;
+        find_writable_store(state, &caller, &self.store).ok()
+    }
+
     /// `turn` is released as soon as the command is applied.
     async fn commit(
         &self,

@@ -68,7 +68,7 @@ async fn send(up: &mpsc::Sender<internal::SubscribeUp>, message: Message) {
 
 /// Writes a secret and waits until every node has applied it. Returns its position and the chain hash there.
 async fn write_and_replicate(all: &[Client], name: &str) -> (Position, Hash) {
-    let receipt = all[0].create_secrets(create(vec![item(name, "value")])).await.unwrap().receipt.unwrap();
+    let receipt = all[0].write_secrets(create(vec![item(name, "value")])).await.unwrap().receipt.unwrap();
     let position = Position::from(receipt.position.unwrap());
 
     let mut hash = None;

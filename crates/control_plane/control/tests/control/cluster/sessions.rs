@@ -58,7 +58,7 @@ async fn dashboard_session_works_until_sign_out() {
     }
 
     let write = |name: &str| with_bearer(&session, create(vec![item(name, "value")]));
-    SecretsClient::new(routes[1].clone()).create(write("A")).await.unwrap();
+    SecretsClient::new(routes[1].clone()).write(write("A")).await.unwrap();
     assert_eq!(request_code(&routes[0], &session).await.unwrap_err(), Code::PermissionDenied);
     rejected(
         cluster.token_client_without_retries(1, &session).who_am_i(v1::WhoAmIRequest {}).await,
@@ -68,7 +68,7 @@ async fn dashboard_session_works_until_sign_out() {
     SessionsClient::new(routes[0].clone()).end(with_bearer(&session, v1::EndSessionRequest {})).await.unwrap();
     for dashboard in &routes {
         assert_eq!(
-            SecretsClient::new(dashboard.clone()).create(write("B")).await.unwrap_err().code(),
+            SecretsClient::new(dashboard.clone()).write(write("B")).await.unwrap_err().code(),
             Code::Unauthenticated
         );
     }

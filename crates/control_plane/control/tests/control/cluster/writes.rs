@@ -103,27 +103,27 @@ async fn locked_node_forwards_writes_to_unlocked_node() {
     assert!(peer.starts_with("127.0.0.1:") && !peer.contains(' '), "{peer}");
 
     // Every node recognises a retry by its request id.
-    let change = |value: &str| v1::SetValueRequest { request_id: format!("{:032x}", 7), ..set("A", value) };
-    assert_eq!(at_locked.set_value(change("second")).await.unwrap().version, 2);
+    let change = |value: &str| v1::WriteSecretsRequest { request_id: format!("{:032x}", 7), ..set("A", value) };
+    assert_eq!(at_locked.write_secrets(change("second")).await.unwrap().secrets[0].version, 2);
     for node in [2, 3, 1] {
-        let again = cluster.client_without_retries(node).set_value(change("second")).await.unwrap();
-        assert_eq!(again.version, 2, "at node {node}");
+        let again = cluster.client_without_retries(node).write_secrets(change("second")).await.unwrap();
+        assert_eq!(again.secrets[0].version, 2, "at node {node}");
     }
-    rejected(cluster.client_without_retries(3).set_value(change("another")).await, ErrorKind::RequestReused);
+    rejected(cluster.client_without_retries(3).write_secrets(change("another")).await, ErrorKind::RequestReused);
 
     let copy = v1::DuplicateSecretRequest { source: secret("A"), name: "COPY".into(), ..Default::default() };
     assert_eq!(cluster.client_without_retries(3).duplicate_secret(copy).await.unwrap().secret.unwrap().name, "COPY");
 
     // The other node's error is passed on unchanged. An unknown token gets no further than this node.
-    rejected(at_locked.create_secrets(create(vec![item("A", "again")])).await, ErrorKind::AlreadyExists);
+    rejected(at_locked.write_secrets(create(vec![item("A", "again")])).await, ErrorKind::Precondition);
     let unknown = seal::OperatorToken::generate(&runtime::OsEntropy);
     let unauthenticated = cluster.client_with(&[2], unknown.text().expose());
-    rejected(unauthenticated.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Unauthenticated);
+    rejected(unauthenticated.write_secrets(create(vec![item("B", "b")])).await, ErrorKind::Unauthenticated);
 
     let reader = v1::TokenGrant { role: "reporter".into(), ..Default::default() };
     let token = v1::CreateTokenRequest { name: "reader".into(), grants: vec![reader], ..Default::default() };
     let token = cluster.client(&[1]).create_token(token).await.unwrap().token;
-    rejected(cluster.client_with(&[2], &token).create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
+    rejected(cluster.client_with(&[2], &token).write_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
 
     // The node that rejects a request notes that for the audit log.
     let filter = v1::AuditFilter { principal: "reader".into(), outcome: "denied".into(), ..Default::default() };
@@ -132,7 +132,7 @@ async fn locked_node_forwards_writes_to_unlocked_node() {
         at_locked.list_audit(request).await.unwrap().entries.into_iter().flat_map(|entry| entry.calls).next()
     })
     .await;
-    assert_eq!((noted.call.as_str(), noted.count), ("secrets.create", 1));
+    assert_eq!((noted.call.as_str(), noted.count), ("secrets.write", 1));
     assert!(noted.peer.ends_with(" via node:2"), "{}", noted.peer);
 
     // Of two identical first attempts, one is rejected, even if they are concurrent.
@@ -154,7 +154,7 @@ async fn locked_node_forwards_writes_to_unlocked_node() {
     // The only unlocked node stops. The other two form a quorum, and their error names the cause.
     nodes.remove(0).stop().await;
     leader(&cluster.client(&[2, 3])).await;
-    let message = rejected(at_locked.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
+    let message = rejected(at_locked.write_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
     assert!(message.contains("cannot reach an unlocked control node"), "{message}");
     at_locked.change_secret(comment("A", "needs no key")).await.unwrap();
 

@@ -67,7 +67,7 @@ pub(crate) async fn share_one_epoch(last: u64) {
     node.ready().await;
     let client = cluster.client(&[1]);
     with_store(&client).await;
-    client.create_secrets(create(vec![item("BEFORE", "one")])).await.unwrap();
+    client.write_secrets(create(vec![item("BEFORE", "one")])).await.unwrap();
 
     // Wait until every node has an envelope for the first epoch.
     let clock = RealClock::new();
@@ -79,7 +79,7 @@ pub(crate) async fn share_one_epoch(last: u64) {
     // Removing two edges schedules a single key rotation, which does not start yet.
     let due_ms = remove(&client, "edge-2").await.new_keys_ms;
     assert_eq!(remove(&client, "edge-3").await.new_keys_ms, due_ms);
-    client.create_secrets(create(vec![item("MEANWHILE", "two")])).await.unwrap();
+    client.write_secrets(create(vec![item("MEANWHILE", "two")])).await.unwrap();
     assert_eq!(find_active_epoch(&client).await.epoch, 1);
     node.stop().await;
 
@@ -96,7 +96,7 @@ pub(crate) async fn share_one_epoch(last: u64) {
         let began = clock.monotonic();
         assert!(began < MINUTE * 9, "the epoch is overdue");
         writes += 1;
-        client.set_value(set("MEANWHILE", writes.to_string())).await.unwrap();
+        client.write_secrets(set("MEANWHILE", writes.to_string())).await.unwrap();
         slowest_write = slowest_write.max(clock.monotonic() - began);
         clock.sleep(Duration::from_millis(last / 10)).await;
     }
@@ -107,7 +107,7 @@ pub(crate) async fn share_one_epoch(last: u64) {
     );
 
     advance_time(&cluster, MINUTE, MINUTE * 51);
-    client.create_secrets(create(vec![item("AFTER", "three")])).await.unwrap();
+    client.write_secrets(create(vec![item("AFTER", "three")])).await.unwrap();
     assert_eq!(list_exposed(&client, "edge-3").await, ["BEFORE", "MEANWHILE"]);
 
     // A day later the registry no longer lists the two removed edges, but they can still be looked up and revoked.

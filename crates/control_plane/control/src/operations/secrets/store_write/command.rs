@@ -2,7 +2,7 @@
 //!
 //! `WriteSecrets` can carry most requests. One that only creates, only deletes, or changes a single value gets the
 //! command for that job instead, because the command is the action in the audit log. Only these commands can carry a
-//! reminder, a candidate, or the consumers that may lose access.
+//! reminder, a candidate, or the consumers that may lose access, and only they store the tags for a retry.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -91,7 +91,7 @@ impl Request {
 
     /// Replaces `WriteSecrets` with the command for a single job, if that has the same effect.
     fn narrow(&self, body: CommandBody) -> CommandBody {
-        let mut write = match body {
+        let write = match body {
             CommandBody::WriteSecrets(write) if !self.has_base() => write,
             body => return body,
         };
@@ -110,14 +110,21 @@ impl Request {
             return CommandBody::CreateWithReminders { account, store, items, new_dek, reminders };
         }
 
-        let is_single = self.puts.len() == 1 && self.deletions.is_empty() && self.plan.is_none();
-        match write.values.pop_if(|new| is_single && new.same_as.is_none()) {
+        if self.entries().count() > 1 || write.values.is_empty() {
+            return CommandBody::WriteSecrets(write);
+        }
+
+        // Only the commands for a list of values can carry a plan or `same_as`.
+        let StoreWrite { mut values, create, new_dek, plan, .. } = write;
+        if let Some(plan) = plan {
+            return CommandBody::SetValuesByPlan { account, store, values, create, new_dek, plan };
+        }
+        match values.pop_if(|new| new.same_as.is_none()) {
             Some(NewValue { secret, value, expect, scopes, comment, .. }) => {
                 let stage = self.stage();
-                let new_dek = write.new_dek;
                 CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek }
             }
-            None => CommandBody::WriteSecrets(write),
+            None => CommandBody::SetValues { account, store, values, create, new_dek },
         }
     }
 

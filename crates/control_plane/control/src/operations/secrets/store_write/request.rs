@@ -297,24 +297,8 @@ impl Request {
         self.puts.first().map_or(Stage::Current, |put| put.new.stage)
     }
 
-    /// Gives an error the same form, whichever command was planned and whichever rule has failed.
-    pub(super) fn explain_failure(&self, mut error: ApiError) -> ApiError {
-        // Another write has taken the name since it was resolved.
-        if error.reason == "secret_exists"
-            && let Some(Ok(name)) = error.argument("secret").map(SecretName::new)
-        {
-            let (secrets, more) = List::fit_names(&[name]);
-            error = from_rejection(Reason::ConditionFailed { secrets, more }.into());
-        }
-        // Other writes have deleted the secret each time it was resolved.
-        if error.reason == "no_secret" && self.entries().all(|(address, _)| matches!(address, Address::Name(_))) {
-            error = from_rejection(Reason::NamesChangedMeanwhile.into());
-        }
-        self.name_failing_items(error)
-    }
-
     /// Adds the argument `secrets` to the errors of rules that were made for a single secret.
-    fn name_failing_items(&self, error: ApiError) -> ApiError {
+    pub(super) fn name_failing_items(&self, error: ApiError) -> ApiError {
         if let Some(name) = error.argument("secret").map(str::to_owned) {
             return error.with_argument("secrets", name);
         }

@@ -74,7 +74,10 @@ struct Resolver<'a, 'b> {
 impl Request {
     pub(super) fn resolve(&self, core: &Core, state: &State, caller: &Caller) -> Result<Resolved<'_>, ApiError> {
         let store = find_writable_store(state, caller, &self.store)?;
-        self.check_conditions(state, &store)?;
+        // `apply` rejects a name that is taken, so that the audit log has the attempt.
+        if !self.only_creates() {
+            self.check_conditions(state, &store)?;
+        }
 
         let has_base = self.has_base();
         let needs_app = has_base || self.puts.iter().any(|put| !put.defaults_for.is_empty());
@@ -94,7 +97,7 @@ impl Request {
         Resolver { request: self, state, comparer, app, restored: Vec::new(), resolved }.resolve()
     }
 
-    fn check_conditions(&self, state: &State, store: &ResolvedStore) -> Result<(), ApiError> {
+    pub(super) fn check_conditions(&self, state: &State, store: &ResolvedStore) -> Result<(), ApiError> {
         let mut failed = Vec::new();
         for (address, condition) in self.entries().filter(|(_, condition)| *condition != Condition::None) {
             let found = address.find(state, store)?;
@@ -118,8 +121,11 @@ impl<'a> Resolver<'a, '_> {
     fn resolve(mut self) -> Result<Resolved<'a>, ApiError> {
         let request = self.request;
         let missing = self.add_deletions()?;
-        for put in &request.puts {
-            self.add_put(put)?;
+        if request.only_creates() {
+            let to_item = |put: &Put| put.address.name().map(|name| put.to_new_item(name));
+            self.resolved.creations.extend(request.puts.iter().filter_map(to_item));
+        } else {
+            request.puts.iter().try_for_each(|put| self.add_put(put))?;
         }
 
         // A name that has gone since the plan is a reason to plan again, and not a mistake.

@@ -1,5 +1,5 @@
-//! Builds the response to a write. Its ids, versions and etags come from what `apply` has recorded, so a retry gets the
-//! same ones, whatever has happened since.
+//! Builds the response to a write. Its ids and versions come from what `apply` has recorded, so a retry gets the same
+//! ones, whatever has happened since. An etag never covers a later write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use wire::v1;
 
 use super::{request::Request, resolve::Resolved};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::call::Call,
     core::Core,
     error::{ApiError, wrong_reply},
-    operations::{outcome, secrets::find_writable_store, show},
+    operations::{outcome, show},
 };
 
 impl Request {
@@ -27,7 +27,7 @@ impl Request {
         let state = core.consensus.local_state();
         let store = match resolved {
             Some(resolved) => Some(resolved.store.id),
-            None => self.find_store(core, call, &state),
+            None => self.find_store(core, call, &state).map(|store| store.id),
         };
 
         // Only the commands for a single job store an outcome.
@@ -37,17 +37,24 @@ impl Request {
             ReplyBody::SecretsWritten { secrets, rollout, .. } => {
                 (self.name_written(call, &state, store, secrets, reply)?, *rollout)
             }
-            ReplyBody::SecretsCreated { secrets } => (self.name_changed(secrets, reply), None),
-            ReplyBody::RolloutStarted { rollout, values, .. } => (self.name_changed(values, reply), Some(*rollout)),
+            ReplyBody::SecretsCreated { secrets } => (self.name_in_order(secrets, reply), None),
+            ReplyBody::ValuesSet { values, .. } => (self.name_in_order(values, reply), None),
+            ReplyBody::RolloutStarted { rollout, values, .. } => (self.name_in_order(values, reply), Some(*rollout)),
             ReplyBody::ValueSet { version } => {
                 let id = match recalled.first() {
                     Some(secret) => secret.id.parse().ok(),
                     None => resolved.and_then(|resolved| resolved.updates.first()).map(|update| update.found.id),
                 };
-                (self.name_changed(&[(id.ok_or_else(wrong_reply)?, *version)], reply), None)
+                (self.name_in_order(&[(id.ok_or_else(wrong_reply)?, *version)], reply), None)
             }
             _ => return Err(wrong_reply()),
         };
+
+        // Such a reply does not say when the secret last changed.
+        let lacks_stamp = matches!(
+            reply.body,
+            ReplyBody::ValuesSet { modified: false, .. } | ReplyBody::RolloutStarted { modified: false, .. }
+        );
 
         let mut recalled = recalled.into_iter();
         let mut secrets = Vec::with_capacity(written.len());
@@ -55,12 +62,14 @@ impl Request {
             let metadata = match (recalled.next(), store) {
                 (Some(metadata), _) => metadata,
                 (None, Some(store)) => self.show_metadata(core, store, resolved, &name, secret, reply.position)?,
-                // The store was deleted, or the caller has lost access to it.
                 (None, None) => v1::Secret { id: secret.id.to_string(), ..Default::default() },
             };
 
             let name = if name.is_empty() { metadata.name.clone() } else { name };
             let mut shown = show_written(&state, name, secret);
+            if lacks_stamp && !metadata.etag.is_empty() {
+                shown.etag.clone_from(&metadata.etag);
+            }
             shown.secret = Some(v1::Secret { etag: shown.etag.clone(), ..metadata });
             secrets.push(shown);
         }
@@ -80,11 +89,6 @@ impl Request {
         let ReplyBody::SecretsWritten { secrets, .. } = &reply.body else { return Err(wrong_reply()) };
         let written = self.name_written(call, after, Some(store), secrets, reply)?;
         Ok(written.into_iter().map(|(name, secret)| show_written(after, name, secret)).collect())
-    }
-
-    fn find_store(&self, core: &Core, call: &Call, state: &State) -> Option<StoreId> {
-        let caller = Caller::identify(state, call, core.now()).ok()?;
-        find_writable_store(state, &caller, &self.store).ok().map(|store| store.id)
     }
 
     /// Names the secrets in the reply of `WriteSecrets`, and warns of those that a rollout leaves out.
@@ -108,8 +112,8 @@ impl Request {
         Ok(written)
     }
 
-    /// Names the secrets of a command for a single job. It has changed each of them, in the order of the puts.
-    fn name_changed(&self, versions: &[(SecretId, Version)], reply: &Reply) -> Vec<(String, WrittenSecret)> {
+    /// Names the secrets of a command for a single job, and gives them the stamp of a change by that command.
+    fn name_in_order(&self, versions: &[(SecretId, Version)], reply: &Reply) -> Vec<(String, WrittenSecret)> {
         let stamp = ChangeStamp { revision: reply.position.revision, time: reply.time };
         let is_created = matches!(reply.body, ReplyBody::SecretsCreated { .. });
         let is_staged = matches!(reply.body, ReplyBody::RolloutStarted { .. });
