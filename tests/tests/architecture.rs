@@ -150,7 +150,7 @@ fn shorten(package: &str) -> &str {
 
 /// Returns the directory in `crates/` that holds a package, or `None` if it is elsewhere.
 fn find_group(package: &Package) -> Option<&'static str> {
-    let manifest_in = |group| root().join("crates").join(group).join(shorten(&package.name)).join("Cargo.toml");
+    let manifest_in = |group: &str| root().join("crates").join(group).join(shorten(&package.name)).join("Cargo.toml");
     GROUPS.iter().map(|(group, _)| *group).find(|group| package.manifest_path == manifest_in(group))
 }
 
