@@ -218,11 +218,9 @@ fn guides_use_no_hidden_command() {
 }
 
 #[test]
-fn only_the_upgrade_pages_name_older_releases_and_levels() {
+fn only_the_upgrade_guide_names_older_releases_and_levels() {
     // Contributors need the mechanism, and benchmarks compare releases.
-    let is_exempt = |name: &String| {
-        name.starts_with("internals/") || ["operations/upgrade.md", "operations/older-versions.md"].contains(&&**name)
-    };
+    let is_exempt = |name: &String| name.starts_with("internals/") || name == "operations/upgrade.md";
     let levels = (1..=state::FEATURE_LEVEL_MAX.get()).map(|level| format!("level {level}"));
     let versions = ["0.1.0", "0.2.0", "0.3.0"].into_iter().filter(|version| *version != env!("CARGO_PKG_VERSION"));
     let phrases = Vec::from_iter(levels.chain(versions.map(str::to_owned)).chain(["older release".to_owned()]));
@@ -230,7 +228,7 @@ fn only_the_upgrade_pages_name_older_releases_and_levels() {
     for name in references::list_manual_pages().iter().filter(|name| !is_exempt(name)) {
         let text = page(name).to_lowercase().replace('\n', " ");
         let found = phrases.iter().find(|phrase| text.contains(*phrase));
-        assert_eq!(found, None, "move this from docs/{name} to docs/operations/older-versions.md");
+        assert_eq!(found, None, "move this from docs/{name} to CHANGELOG.md");
     }
 }
 

@@ -112,16 +112,10 @@ fn feature_and_its_commands_require_same_level() {
 }
 
 #[test]
-fn manual_lists_every_level() {
-    let page = include_str!("../../../../../docs/operations/older-versions.md");
-    let (_, section) = page.split_once("## Feature levels").unwrap();
-    // The newest levels have paragraphs, and the others rows of a table.
-    let starts = section.lines().filter_map(|line| line.strip_prefix("**Level ").or_else(|| line.strip_prefix("| ")));
-    let documented: Vec<u32> = starts.rev().filter_map(|rest| rest.split([' ', '*']).next()?.parse().ok()).collect();
+fn changelog_describes_every_level() {
+    let changelog = include_str!("../../../../../CHANGELOG.md");
+    let paragraphs = changelog.lines().filter_map(|line| line.strip_prefix("**Level "));
+    let documented: Vec<u32> = paragraphs.rev().filter_map(|rest| rest.split('*').next()?.parse().ok()).collect();
 
-    let mut levels: Vec<u32> = Feature::ALL.iter().map(|feature| feature.level().get()).collect();
-    levels.dedup();
-
-    assert_eq!(documented, levels);
-    assert_eq!(levels.last(), Some(&FEATURE_LEVEL_MAX.get()));
+    assert_eq!(documented, Vec::from_iter(2..=FEATURE_LEVEL_MAX.get()));
 }
