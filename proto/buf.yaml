@@ -5,6 +5,5 @@ modules:
 lint:
   use: [BASIC]
 breaking:
-  use: [FILE]
-  # The last release sets neither option. `java_package` equals the default, so no generated class is renamed.
-  except: [FILE_SAME_GO_PACKAGE, FILE_SAME_JAVA_PACKAGE]
+  # A deleted field's number and name must be reserved. A test checks that the changelog names what is deleted.
+  use: [WIRE_JSON]

@@ -6,6 +6,7 @@ use std::{
     ffi::OsString,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, RandomState},
     path::Path,
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -30,12 +31,19 @@ const PATH_BYTES_MAX: usize = 128;
 pub(crate) struct InUse {
     /// The current usage report, or `None` before the first [`Self::set`].
     report: watch::Sender<Option<v1::ReportUseRequest>>,
+    /// While this is set, it is sent instead of the report's own problem.
+    is_restart_blocked: AtomicBool,
     /// Held until the edge has responded. It may apply concurrent reports in any order, even cancelled ones.
     sending: Mutex<()>,
 }
 
 impl InUse {
     pub(crate) fn set(&self, report: v1::ReportUseRequest) {
+        self.set_restart_blocked(false);
+        self.replace_report(report);
+    }
+
+    fn replace_report(&self, report: v1::ReportUseRequest) {
         self.report.send_if_modified(|current| {
             let previous = current.replace(report);
             previous != *current
@@ -44,12 +52,13 @@ impl InUse {
 
     /// Reports the service as unable to restart while `attempt` is a failure that waiting for the edge will not fix.
     pub(crate) fn note_restart<T>(&self, attempt: Result<T, cli_core::Failure>) -> Result<T, cli_core::Failure> {
-        let is_blocked = attempt.as_ref().is_err_and(|failure| !failure.is_transient());
-        self.report.send_if_modified(|current| match current {
-            Some(report) => std::mem::replace(&mut report.restart_blocked, is_blocked) != is_blocked,
-            None => false,
-        });
+        self.set_restart_blocked(attempt.as_ref().is_err_and(|failure| !failure.is_transient()));
         attempt
+    }
+
+    fn set_restart_blocked(&self, is_blocked: bool) {
+        let was_blocked = self.is_restart_blocked.swap(is_blocked, Ordering::Relaxed);
+        self.report.send_if_modified(|_| was_blocked != is_blocked);
     }
 
     pub(crate) fn note_problem(&self, problem: v1::ReaderProblem) {
@@ -76,7 +85,7 @@ impl InUse {
     fn edit(&self, change: impl FnOnce(&mut v1::ReportUseRequest)) {
         let Some(mut report) = self.report.borrow().clone() else { return };
         change(&mut report);
-        self.set(report);
+        self.replace_report(report);
     }
 
     /// Marks every value in the report as pending, which means that the service is not yet known to work with it.
@@ -108,7 +117,10 @@ impl InUse {
 
         loop {
             let report = changes.borrow_and_update().clone();
-            if let Some(report) = report {
+            if let Some(mut report) = report {
+                if self.is_restart_blocked.load(Ordering::Relaxed) {
+                    report.set_problem(v1::ReaderProblem::RestartBlocked);
+                }
                 let reply = self.send(edge, v1::ReportUseRequest { following: true, ..report }).await;
 
                 // Warn only about the first of several consecutive rejections. An edge that is down needs no

@@ -103,7 +103,7 @@ pub fn describe_outdated(entry: &v1::OutdatedHolder) -> String {
     } else {
         describe_holding(holder.version, entry.current_version, holder.certain, holder.lost)
     };
-    if holder.restart_blocked { format!("{held}, cannot restart") } else { held }
+    if holder.is_restart_blocked() { format!("{held}, cannot restart") } else { held }
 }
 
 /// Says why the lists of outdated and failing instances may be incomplete.

@@ -366,7 +366,7 @@ impl<'a> Rotator<'a> {
         let mut values = Vec::new();
         for (secret, template) in &self.recipe.group.values {
             let value = template::fill(template, user, &password).as_bytes().to_vec();
-            values.push(v1::NewValue { secret: secret.clone(), value, ..Default::default() });
+            values.push(v1::NewValue { secret: secret.clone(), value });
         }
         self.send(Step::Publish(v1::PublishUser { user: user.to_owned(), values })).await
     }

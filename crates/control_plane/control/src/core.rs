@@ -93,8 +93,6 @@ pub(crate) struct Parts {
     pub(crate) watches: crate::operations::secrets::watch::OpenWatches,
     pub(crate) sorted: SortCache,
     pub(crate) projects: ProjectCache,
-    /// Has one permit, which serializes edits of secrets' scopes below feature level 8.
-    pub(crate) scope_edits: Semaphore,
     /// Each has one permit, which serializes the field writes of the secrets whose ids select it.
     pub(crate) field_queues: [Semaphore; 64],
     /// Each large upload in progress holds a permit.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, error::Error, ops::Deref, panic::Location, time
 
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
-use state::{Feature, RecordError, Rejection, RejectionKind};
+use state::{RecordError, Rejection, RejectionKind};
 use wire::{ErrorKind, PublicError, parse::FieldError, reason};
 
 const STOPPED: &str = "this control node has stopped: try another node, and check this node's log";
@@ -133,14 +133,6 @@ pub(crate) fn no_quorum(message: impl Into<String>) -> ApiError {
 
 pub(crate) fn shutting_down() -> ApiError {
     ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")
-}
-
-/// Reports that `what` is not possible before the cluster is raised to the level of `feature`.
-pub(crate) fn level_needed(kind: ErrorKind, what: &str, feature: Feature) -> ApiError {
-    let needed = feature.level();
-    ApiError::new(kind, format!("{what} needs feature level {needed}"))
-        .with_reason(reason::LEVEL_NEEDED)
-        .with_argument("needed", needed)
 }
 
 /// Converts the error of a proposal. `DeadlineExceeded` means that the command may have been applied.

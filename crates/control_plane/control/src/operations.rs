@@ -19,7 +19,6 @@ pub(crate) mod fleet;
 pub(crate) mod identity;
 pub(crate) mod issuers;
 pub(crate) mod keys;
-mod legacy;
 pub(crate) mod levels;
 pub(crate) mod lists;
 pub(crate) mod logins;

@@ -61,8 +61,9 @@ static ROUTES: &[Route] = list_routes! {
 
     GET "/accounts/{account}" needs ListStoresRequest => apps::overview::open;
     GET "/accounts/{account}/apps" needs ListAppsRequest => apps::overview::show;
-    GET "/accounts/{account}/new-app" needs CreateAppRequest => apps::create::show;
-    POST "/accounts/{account}/new-app" needs CreateAppRequest takes IMPORT_BYTES_MAX => apps::create::send;
+    GET "/accounts/{account}/new-app" needs CreateAppWithValuesRequest => apps::create::show;
+    POST "/accounts/{account}/new-app" needs CreateAppWithValuesRequest takes IMPORT_BYTES_MAX
+        => apps::create::send;
     GET "/accounts/{account}/apps/{kind}/{name}" needs ShowAppRequest => apps::detail::show;
     POST "/accounts/{account}/apps/{kind}/{name}/values" needs WriteSecretsRequest takes IMPORT_BYTES_MAX
         => apps::draft::send;
@@ -74,7 +75,7 @@ static ROUTES: &[Route] = list_routes! {
     GET "/accounts/{account}/secrets" needs ListStoresRequest => stores::open;
     GET "/accounts/{account}/stores" needs ListStoresRequest => stores::list;
     POST "/accounts/{account}/stores" needs CreateStoreRequest => stores::create;
-    GET "/accounts/{account}/compare" needs CompareStoresRequest => compare::show;
+    GET "/accounts/{account}/compare" needs CompareManyStoresRequest => compare::show;
     GET "/accounts/{account}/stores/{store}/scopes" needs EditStoreRequest => stores::show_scopes;
     POST "/accounts/{account}/stores/{store}/scopes" needs EditStoreRequest => stores::set_scopes;
     GET "/accounts/{account}/search" needs BrowseSecretsRequest => search::show;

@@ -6,8 +6,7 @@
 //! join      "cbj_" and 184 characters: base32 of 32 random bytes, the 16-byte id of the cluster, the 32-byte
 //!           fingerprint of its CA (SHA-256 of the certificate's SubjectPublicKeyInfo), the 32-byte hash of the first
 //!           signer set, and 3 bytes of checksum
-//!           From feature level 9, "@ROLE" and one "@HOST:PORT" for each control node follow, as hints for
-//!           `cinnabar join`
+//!           "@ROLE" and one "@HOST:PORT" for each control node may follow, as hints for `cinnabar join`
 //! recovery  "cbr_" and 56 characters: as an operator's
 //! code      "cbl_" and 56 characters: the same
 //! session   "cbs_" and 56 characters: the same

@@ -4,6 +4,8 @@
 //! cluster's level. Code that depends on the level names a feature: `state.supports(Feature::KeyDomains)`. A new
 //! command needs no such check, because its own level in `command/kind.rs` is enforced for it.
 //!
+//! Features are private to this crate. Only old logs need them: a cluster accepts changes from `FEATURE_LEVEL_MIN` on.
+//!
 //! **Never change the level of a released feature.** Two builds would apply the same log differently, and their
 //! replicas would diverge.
 
@@ -13,16 +15,17 @@ macro_rules! features {
     ($($(#[$description:meta])+ $feature:ident: level $level:literal;)*) => {
         /// Behaviour that was added after feature level 1. Only levels are stored and sent, never features.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Feature {
+        pub(crate) enum Feature {
             $($(#[$description])+ $feature,)*
         }
 
         impl Feature {
             /// All features, ordered by level.
-            pub const ALL: &'static [Self] = &[$(Self::$feature,)*];
+            #[cfg(test)]
+            const ALL: &'static [Self] = &[$(Self::$feature,)*];
 
             /// The lowest level at which the feature is enabled.
-            pub const fn level(self) -> FeatureLevel {
+            pub(crate) const fn level(self) -> FeatureLevel {
                 match self {
                     $(Self::$feature => FeatureLevel::new($level),)*
                 }
@@ -32,19 +35,11 @@ macro_rules! features {
 }
 
 features! {
-    /// One limit of a quota can change without overwriting the others.
-    QuotaEdits: level 2;
 
-    /// Members with roles, and operator tokens that have permissions and can be rolled.
-    Members: level 3;
     /// Each account's operator tokens are counted and limited.
     AccountLimits: level 3;
     /// Deleted secrets are retained and can be undeleted.
     SecretUndelete: level 3;
-    /// Secrets can have expiry and rotation reminders.
-    Reminders: level 3;
-    /// The audit log includes API calls.
-    AuditedCalls: level 3;
 
     /// Deleted stores can be undeleted. Previously, their deleted secrets were destroyed with them.
     StoreUndelete: level 4;
@@ -56,32 +51,20 @@ features! {
     /// Dropping a candidate deletes its value, if it was never the current version. Also, a candidate that becomes
     /// current through a rollback stops being the candidate.
     CandidateCleanup: level 5;
-    /// The recovery key can create an operator token.
-    AccessRecovery: level 5;
 
     /// The recent readers of each secret are recorded.
     ReadTracking: level 6;
 
-    /// Workers, with versions and deployments.
-    Workers: level 7;
     /// Expired operator tokens are removed when a member or the cluster reaches its token limit. Each command removes a
     /// bounded number.
     ExpiredTokenEviction: level 7;
 
-    /// One command can change several secrets.
-    AtomicSecretWrites: level 8;
-    /// A command carries a list of metadata edits, so `apply` adds and removes scopes atomically.
-    SecretEditLists: level 8;
-    /// One command uploads and deploys a worker, or changes part of its configuration.
-    AtomicWorkerChanges: level 8;
     /// Per-Worker secrets record which worker owns them, and each worker's storage counts against the account's quota.
     WorkerOwnedSecrets: level 8;
     /// A replaced worker version can read its secrets until the leader retires it.
     WorkerVersionRetirement: level 8;
     /// Uploads and deployments are rejected if a bound secret is missing.
     WorkerSecretChecks: level 8;
-    /// A service binding can pass `props` to its target.
-    ServiceBindingProps: level 8;
     /// Worker routes are parsed before they are compared, so different spellings of a pattern count as the same route.
     NormalizedRoutes: level 8;
     /// Rejections are stored as structured reasons instead of message text.
@@ -97,25 +80,12 @@ features! {
     KekRotation: level 8;
     /// Unused data keys are deleted, and current ones are replaced sooner.
     UnusedDekDeletion: level 8;
-    /// The root key file can be retired.
-    RootKeyRetirement: level 8;
     /// The state records the newest backup, and the last change that outdates backups.
     BackupTracking: level 8;
     /// The `backup` role.
     BackupRole: level 8;
-    /// Edges and relays can leave without being revoked, and former nodes are deleted from the registry.
-    NodeRemoval: level 8;
     /// The node registry is indexed, join tokens allow more uses, and envelopes are deleted in batches.
     LargeFleets: level 8;
-    /// Control nodes announce which receipts clients are waiting for, so that edges need to acknowledge writes only on
-    /// demand.
-    OnDemandAcks: level 8;
-    /// Sign-in to the dashboard.
-    DashboardSessions: level 8;
-    /// SSO and workload identity.
-    Issuers: level 8;
-    /// New values can reach the edges in stages.
-    Rollouts: level 8;
 
     /// Commands can carry modifiers.
     Modifiers: level 9;
@@ -134,14 +104,8 @@ features! {
     RolloutRetry: level 9;
     /// A secret can be exempt from its store's default rollout plan.
     PlanExemptions: level 9;
-    /// Log time can be moved back.
-    TimeReset: level 9;
     /// The time at which a token was rolled is recorded.
     TokenRollTime: level 9;
-    /// A node can replace its keys.
-    NodeKeyReplacement: level 9;
-    /// Join tokens end with hints for the joining node.
-    JoinHints: level 9;
     /// A control node with `join.voter` becomes a voter without an operator.
     JoinAsVoter: level 9;
     /// Automatic rotation of secrets, and the `rotator` role.
@@ -186,8 +150,6 @@ features! {
     RemovalsOutdateBackups: level 11;
     /// A command carries a list of edits to a store's options.
     StoreEditLists: level 11;
-    /// A relay keeps a second stream open, which older control nodes would take for a clone.
-    SpareStreams: level 11;
     /// A secret records its last change, and a write can require that it has had no later one.
     Etags: level 11;
     /// A new token is kept for a few minutes, encrypted for its requester, so that a retry gets it too.
@@ -204,14 +166,8 @@ features! {
     AuditorRole: level 11;
     /// Whoever last changed a rule or issuer is its creator.
     LastEditors: level 11;
-    /// Nodes report the use of rules that lead to a consumer.
-    RuleUses: level 11;
-    /// Stores, consumers and members record the access file that lists them.
-    AccessFiles: level 11;
     /// An app can be undeleted even if it was deleted as a consumer.
     PrunedAppUndelete: level 11;
-    /// Nodes report their holders by instance, which older control nodes would take for having none.
-    InstanceReports: level 11;
     /// A rotation group records unwatched servers, its recipe's warnings, and whether a person has rolled it back.
     RotatorNotes: level 11;
     /// A deletion looks at all the bindings that could block it, and not only at the first 1,000.
@@ -225,7 +181,7 @@ features! {
 }
 
 impl Feature {
-    pub fn is_enabled_at(self, level: FeatureLevel) -> bool {
+    pub(crate) fn is_enabled_at(self, level: FeatureLevel) -> bool {
         level >= self.level()
     }
 }

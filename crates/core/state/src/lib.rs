@@ -76,7 +76,7 @@ pub use command::{
 pub use content::Content;
 pub use digest::bucket_of;
 pub use etag::Etag;
-pub use feature::Feature;
+pub(crate) use feature::Feature;
 pub use format::FormatError;
 pub use generation::{
     GenerationError, GenerationPlan, GenerationStatement, NewGeneration, RESTORE_REVISION_GAP, ReplacementStatement,

@@ -268,7 +268,7 @@ impl State {
     }
 
     /// Whether the cluster's feature level enables `feature`.
-    pub fn supports(&self, feature: Feature) -> Result<bool, RecordError> {
+    pub(crate) fn supports(&self, feature: Feature) -> Result<bool, RecordError> {
         Ok(feature.is_enabled_at(self.feature_level()?))
     }
 

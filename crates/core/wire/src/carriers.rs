@@ -1,12 +1,11 @@
 /// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests
 /// check that the list is complete.
-pub(crate) const CARRIERS: [&str; 25] = [
+pub(crate) const CARRIERS: [&str; 24] = [
     "cinnabar.v1.SecretChange",
     "cinnabar.v1.WatchedValue",
     "cinnabar.v1.SecretPut",
     "cinnabar.v1.NewSecret",
     "cinnabar.v1.NewValue",
-    "cinnabar.v1.SetValueRequest",
     "cinnabar.v1.ConsumerTokenReply",
     "cinnabar.v1.Found",
     "cinnabar.v1.FindTokenRequest",

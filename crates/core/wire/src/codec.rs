@@ -109,9 +109,9 @@ mod tests {
 
     #[test]
     fn field_count_stops_at_first_malformed_field() {
-        let secrets = vec![v1::NewSecret { name: "A".into(), value: vec![7; 300], ..Default::default() }; 40];
+        let put = vec![v1::SecretPut { name: "A".into(), value: vec![7; 300], ..Default::default() }; 40];
         let mut message =
-            v1::CreateSecretsRequest { secrets, request_id: "one".into(), ..Default::default() }.encode_to_vec();
+            v1::WriteSecretsRequest { put, request_id: "one".into(), ..Default::default() }.encode_to_vec();
         assert_eq!(count_fields(&message), 41);
 
         message.extend([0xff; 3]);

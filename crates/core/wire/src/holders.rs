@@ -12,16 +12,21 @@ use crate::{
 pub const DENIALS_KEPT: usize = 100;
 
 impl SecretHolder {
-    /// Whether the instance has reported a problem. A node of version 0.3 sets only `restart_blocked`.
-    pub fn is_failing(&self) -> bool {
-        self.problem != 0 || self.restart_blocked
+    /// Whether the instance has reported a problem.
+    pub const fn is_failing(&self) -> bool {
+        self.problem != 0
+    }
+
+    /// Whether the instance keeps its old values because it cannot restart.
+    pub fn is_restart_blocked(&self) -> bool {
+        self.problem() == ReaderProblem::RestartBlocked
     }
 
     /// Says what the problem of a failing instance is, as in `fails its health check`.
     pub fn describe_problem(&self) -> &'static str {
         match self.problem() {
-            ReaderProblem::Unspecified if !self.restart_blocked => "reports a problem",
-            ReaderProblem::Unspecified | ReaderProblem::RestartBlocked => "cannot restart, and keeps its old values",
+            ReaderProblem::Unspecified => "reports a problem",
+            ReaderProblem::RestartBlocked => "cannot restart, and keeps its old values",
             ReaderProblem::CheckFailing => "fails its health check",
             ReaderProblem::StartFailing => "exits with an error after it starts",
             ReaderProblem::WriteFailing => "cannot write a file or Kubernetes Secret",

@@ -33,9 +33,7 @@ redacted_debug! { v1::SecretPut {
 redacted_debug! { v1::NewSecret {
     name, value as Length, scopes, comment, allow_empty, json_object, version, built_from
 } }
-redacted_debug! { v1::NewValue {
-    secret, value as Length, expect_version, comment, scopes, allow_empty, version, etag, built_from
-} }
+redacted_debug! { v1::NewValue { secret, value as Length } }
 
 impl fmt::Debug for v1::SecretChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,14 +49,12 @@ impl fmt::Debug for v1::SecretChange {
     }
 }
 
-redacted_debug! { v1::SetValueRequest {
-secret, value as Length, expect_version, stage, request_id, comment, scopes, plan, allow_empty, etag } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt, warning } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag, fallback_version, rollout } }
 redacted_debug! { v1::WatchedValue { name, variable, value as Length, version, tag, fallback_version } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
-redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms, warning, remove_after_ms } }
-redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warning, details, taken_over } }
+redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms, warning } }
+redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms, warning, details } }
 redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
 redacted_debug! { v1::StartSessionRequest { code as Length } }
 redacted_debug! { v1::StartedSession { session as Length, expires_ms } }
@@ -111,10 +107,10 @@ mod tests {
         let new = v1::NewSecret { name: "A".into(), value: value(), ..Default::default() };
         assert!(format!("{new:?}").contains("<11 bytes>"));
         assert!(!leaks_canary(&new));
-        assert!(!leaks_canary(&v1::CreateSecretsRequest { secrets: vec![new], ..Default::default() }));
+        assert!(!leaks_canary(&v1::CreateAppWithValuesRequest { secrets: vec![new], ..Default::default() }));
 
         assert!(!leaks_canary(&v1::NewValue { value: value(), ..Default::default() }));
-        assert!(!leaks_canary(&v1::SetValueRequest { value: value(), ..Default::default() }));
+        assert!(!leaks_canary(&v1::SecretPut { value: value(), ..Default::default() }));
         assert!(!leaks_canary(&v1::ConsumerTokenReply { token: CANARY.into(), ..Default::default() }));
         assert!(!leaks_canary(&v1::IdentifyRequest { token: CANARY.into(), consumer: None }));
         assert!(!leaks_canary(&v1::JoinTokenReply { token: CANARY.into(), ..Default::default() }));

@@ -107,10 +107,6 @@ fn accounts() -> Vec<Call> {
             v1::ListStoresRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
         }),
         call("Stores.Show", |tenant, _| v1::ShowStoreRequest { store: tenant.store() }.encode_to_vec()),
-        call("Stores.Compare", |tenant, _| {
-            v1::CompareStoresRequest { left: tenant.store(), right: tenant.store(), ..Default::default() }
-                .encode_to_vec()
-        }),
         call("Stores.CompareMany", |tenant, _| {
             v1::CompareManyStoresRequest {
                 account: tenant.account.clone(),
@@ -157,10 +153,6 @@ fn secrets() -> Vec<Call> {
         }),
         call("Secrets.Write", |tenant, _| {
             tenant.build_put(v1::SecretPut { expect_version: Some(999), ..new_value(TAKEN, b"other") }).encode_to_vec()
-        }),
-        call("Secrets.Edit", |tenant, _| {
-            v1::EditSecretRequest { secret: tenant.secret(), comment: Some("the same".into()), ..Default::default() }
-                .encode_to_vec()
         }),
         call("Secrets.Change", |tenant, _| {
             let edits = vec![v1::secret_edit::Edit::Comment("the same".into()).into()];
@@ -267,16 +259,9 @@ fn environments() -> Vec<Call> {
             }
             .encode_to_vec()
         }),
-        call("Secrets.ChangeAsPreviewed", |tenant, _| {
-            v1::ChangeAsPreviewedRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()
-        }),
         call("Secrets.Write", |tenant, _| {
             v1::WriteSecretsRequest { lost_access_tag: Some(0), ..tenant.build_deletion(&tenant.secret) }
                 .encode_to_vec()
-        }),
-        call("Bindings.CreateApp", |tenant, _| {
-            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: "store".into(), ..consumer });
-            v1::CreateAppRequest { consumer, dry_run: true, reuse: false }.encode_to_vec()
         }),
     ]
 }

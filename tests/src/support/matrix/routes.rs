@@ -103,7 +103,7 @@ pub fn all() -> Vec<Route> {
             .body(|tenant| json!({ "ids": [tenant.secret] })),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Show"),
         // With a value this is `Secrets.Write`, which requires the same permission.
-        route("PATCH", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Edit")
+        route("PATCH", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Change")
             .body(|_| json!({ "comment": "the same" })),
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Write"),
         route(

@@ -43,16 +43,12 @@ async fn show(session: &Session) -> Result<(), Failure> {
     }
 
     session.out.line(&match report.blockers.as_slice() {
-        [] => format!("feature level {} is active; it can be raised to the next level", report.in_force),
+        [] => format!("feature level {} is active; it can be raised", report.in_force),
         _ if report.nodes.iter().all(|node| node.feature_level <= report.in_force) => {
             format!("feature level {} is active; no node supports a higher one", report.in_force)
         }
         blockers => {
-            format!(
-                "feature level {} is active. It cannot be raised to the next level yet: {}",
-                report.in_force,
-                blockers.join("; ")
-            )
+            format!("feature level {} is active. It cannot be raised yet: {}", report.in_force, blockers.join("; "))
         }
     })?;
 

@@ -11,9 +11,9 @@ pub struct LevelArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum LevelCommand {
-    /// Raise the feature level by one, after upgrading all nodes. This cannot be undone
+    /// Raise the feature level to the highest, after upgrading all nodes. This cannot be undone
     Raise {
-        /// The target level, which must be the next one. Prevents a repeated command from raising the level twice
+        /// Raise only to this level
         #[arg(long, value_name = "N")]
         to: Option<u32>,
         /// Do not ask for confirmation

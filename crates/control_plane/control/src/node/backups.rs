@@ -1,4 +1,4 @@
-//! Tracks this node's own backups. The state records the cluster's newest backup, but only from feature level 8.
+//! Tracks this node's own backups. The state records the cluster's newest backup, but only with a quorum.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -243,7 +243,6 @@ impl Control {
             is_stopping: false.into(),
             watches: Default::default(),
             sorted: SortCache::default(),
-            scope_edits: Semaphore::new(1),
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),

@@ -217,7 +217,7 @@ async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) ->
     let edits_storage = storage != StorageEdit::default();
     let call = if edits_storage { call.with_modifier(Modifier::EditStorage(storage)) } else { call };
 
-    // Below feature level 3, only the limits on stores, secrets and value size can be changed.
+    // The limits on stores, secrets and value size have a command, and so an audit action, of their own.
     let is_quota_only = !edits_storage && edit == LimitsEdit { stores, secrets, value_bytes, ..LimitsEdit::default() };
     if message.all_accounts && target.is_some() {
         return Err(parse::FieldError::new("account", "cannot be combined with all_accounts").into());

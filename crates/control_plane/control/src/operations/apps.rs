@@ -88,6 +88,14 @@ async fn create(
         }
         Ok(declarations.attach_to(CommandBody::CreateApp(Box::new(new))))
     };
+
+    if message.dry_run {
+        let (caller, mut state) = core.identify_on_newest(&call).await?;
+        let planned = plan(&state, caller.principal(), &find(&state, &caller)?)?;
+        write::apply_to_copy(&core, &call, &mut state, caller.principal(), planned)?;
+        return Ok(v1::CreateAppWithValuesReply { allowed: Vec::from_iter(request.allowed), ..Default::default() });
+    }
+
     let (consumer, reply) = write::commit(&core, &call, find, plan).await?;
 
     let secrets = match outcome::recall_secrets(&core, &call, &reply)? {

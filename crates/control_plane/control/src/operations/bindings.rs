@@ -1,7 +1,5 @@
 //! Bindings: a binding gives a consumer access to one secret, or to every secret of a store.
 
-mod apps;
-
 use std::sync::Arc;
 
 use state::{
@@ -15,7 +13,6 @@ use wire::{
     v1,
 };
 
-pub(crate) use self::apps::CREATE_APP;
 use super::{exclusions::add_exclusions, page_token, parse_page};
 use crate::{
     api::{

@@ -226,7 +226,6 @@ async fn create_join_token(
             token: text,
             expires_ms: expires.get(),
             warning,
-            remove_after_ms,
         });
     }
 
@@ -235,7 +234,7 @@ async fn create_join_token(
     let state = core.consensus.local_state();
     let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>()?;
     let expires_ms = tokens.iter().find(|token| token.token_id == stored_id).map_or(0, |token| token.expires.get());
-    Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token, expires_ms, warning, remove_after_ms })
+    Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token, expires_ms, warning })
 }
 
 fn find_join_token(state: &State, caller: &Caller, text: &str) -> Result<Option<TokenId>, ApiError> {

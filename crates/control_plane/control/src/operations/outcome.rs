@@ -3,11 +3,10 @@
 //! never seen.
 //!
 //! `apply` stores the ids, versions and tags with the request id ([`OutcomeRecord`]). Other fields, such as the status,
-//! come from the current state. Without a request id, and below feature level 9, the versions come from the command's
-//! reply.
+//! come from the current state. Without a request id, the versions come from the command's reply.
 
 use state::{
-    Feature, Reply, State,
+    Reply, State,
     record::{OutcomeRecord, SecretOutcome},
 };
 use types::{SecretId, StoreId, Version};
@@ -70,28 +69,13 @@ pub(super) fn show_secret(
     call: &Call,
     reply: &Reply,
     found: Option<(StoreId, SecretId)>,
-    mut current: Option<Version>,
+    current: Option<Version>,
 ) -> Result<Option<v1::Secret>, ApiError> {
     if let Some(mut secrets) = recall_secrets(core, call, reply)? {
         return Ok(secrets.pop());
     }
 
-    let state = core.consensus.local_state();
     let Some((store, id)) = found else { return Ok(None) };
-
-    // Without a stored outcome, compare timestamps to leave out secrets and versions that were created after the write.
-    if !state.supports(Feature::RequestOutcomes)?
-        && let Some(record) = state.secret(store, id)?
-    {
-        if record.created > reply.time {
-            return Ok(None);
-        }
-        if current.is_none() && record.current_entry().is_some_and(|entry| entry.created > reply.time) {
-            let at_write = record.versions.iter().rfind(|entry| entry.created <= reply.time);
-            current = Some(at_write.map(|entry| entry.version).unwrap_or_default());
-        }
-    }
-
     Ok(Some(match current {
         Some(version) => show::secret_at_version(core, store, id, reply.position, version)?,
         None => show::secret_after(core, store, id, reply.position)?,

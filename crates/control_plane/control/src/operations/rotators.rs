@@ -10,7 +10,7 @@ use state::{
     UserSurvey, UserWatch,
     record::{RecipeEvidence, RotatorOptions, RotatorRecord, RotatorSchedule, TimeWindow},
 };
-use types::{ValueId, escape_invisible};
+use types::escape_invisible;
 use wire::{
     parse,
     parse::{FieldError, IdOrName, SecretTarget},
@@ -23,7 +23,10 @@ use super::{
     resolve,
     resolve::{ResolvedSecret, parse_required},
     rollouts::show_rollout,
-    secrets::{Declarations, find_writable_secret},
+    secrets::{
+        Declarations, find_writable_secret,
+        sealing::{FoundSecret, RequestedValue, seal_batch},
+    },
     write,
 };
 use crate::{
@@ -36,7 +39,6 @@ use crate::{
     cluster::rotators::Rotation,
     core::Core,
     error::{ApiError, from_rejection},
-    keys::{SealingKey, SecretLocation},
     operations::planning::{Planned, Planning},
 };
 
@@ -216,6 +218,8 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
     Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
 }
 
+/// The values are sealed as in `Secrets.Write`. They need a command of their own, because the rotation must advance with
+/// them.
 fn plan_publish(
     core: &Core,
     state: &State,
@@ -225,25 +229,22 @@ fn plan_publish(
 ) -> Result<RotatorStep, ApiError> {
     check_group_size(publish.values.len())?;
 
-    let store = &secret.store;
-    let mut values = Vec::new();
-    let key = SealingKey::for_store(core, state, store.account, store.id, publish.values.len())?;
+    let mut updates = Vec::new();
     for new in &publish.values {
         parse::new_value("value", &new.value, false)?;
-        if !new.etag.is_empty() {
-            return Err(
-                parse::FieldError::new("etag", "cannot be used here: a rotator's lease is its condition").into()
-            );
-        }
-        let (id, record) = resolve::secret_in_store(state, store, &IdOrName::parse("secret", new.secret.clone())?)?;
-        let value_id = ValueId::from_bytes(core.entropy.id());
-        let location = SecretLocation { store: store.id, secret: id, name: &record.name };
-        declarations.check_value(state, location, &new.value)?;
-        values.push((id, key.seal(core, location, value_id, &new.value)?));
+        let target = IdOrName::parse("secret", new.secret.clone())?;
+        let (id, record) = resolve::secret_in_store(state, &secret.store, &target)?;
+        updates
+            .push((RequestedValue::new(new.value.clone().into()), FoundSecret::without_comparison(state, id, record)));
     }
+    updates.sort_by_key(|(_, found)| found.id);
 
-    values.sort_by_key(|(id, _)| *id);
-    Ok(RotatorStep::Publish { user: parse_user(&publish.user)?, values, new_dek: key.new_dek })
+    let updates = updates.iter().map(|(new, found)| (new, found));
+    let sealed = seal_batch(core, state, Principal::System, &secret.store, updates, &[])?;
+    *declarations = sealed.declarations;
+
+    let values = sealed.values.into_iter().map(|new| (new.secret, new.value)).collect();
+    Ok(RotatorStep::Publish { user: parse_user(&publish.user)?, values, new_dek: sealed.new_dek })
 }
 
 fn plan_survey(

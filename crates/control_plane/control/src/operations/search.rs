@@ -62,7 +62,7 @@ impl UnusedSince {
                 "this cluster has recorded reads only since {}: specify a shorter period",
                 runtime::date(since.get())
             ),
-            None => "recording secret reads needs feature level 6: run `cinnabar cluster level raise`".into(),
+            None => "this cluster has not begun to record reads".into(),
         };
         Err(ApiError::new(ErrorKind::Precondition, message))
     }

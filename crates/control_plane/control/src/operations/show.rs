@@ -1,7 +1,7 @@
 //! Converts state records to API messages. None of these messages has a field for a secret value.
 
 use state::{
-    DeletedStore, Feature, Reminder, State,
+    DeletedStore, Reminder, State,
     record::{
         AccountRecord, BindingRecord, BindingTarget, ChangeStamp, ConsumerRecord, DeletedRecord, DomainSet,
         ReaderRecord, SecretRecord, StoreRecord,
@@ -120,16 +120,11 @@ fn name_rollout_state(state: &State, id: SecretId, record: &SecretRecord) -> Res
     })
 }
 
-/// Issues no etag while the cluster may have nodes that would ignore it.
-fn format_etag(state: &State, id: SecretId, stamp: ChangeStamp) -> Result<String, ApiError> {
-    Ok(if state.supports(Feature::Etags)? { state.compute_etag(id, stamp).to_string() } else { String::new() })
-}
-
 /// Gives the response to a write an etag that matches nothing. That of a later write would let the caller overwrite a
 /// change that it has not seen, and so would none at all.
-fn with_stale_etag(state: &State, id: SecretId, written: Position, shown: v1::Secret) -> Result<v1::Secret, ApiError> {
+fn with_stale_etag(state: &State, id: SecretId, written: Position, shown: v1::Secret) -> v1::Secret {
     let stamp = ChangeStamp { revision: written.revision, time: UnixMillis::default() };
-    Ok(v1::Secret { etag: format_etag(state, id, stamp)?, ..shown })
+    v1::Secret { etag: state.compute_etag(id, stamp).to_string(), ..shown }
 }
 
 /// Fills in the fields that present and deleted secrets share.
@@ -154,7 +149,7 @@ fn common_fields(
         current_version: record.current.get(),
         previous_version: record.previous.map_or(0, Version::get),
         candidate_version: record.candidate.map_or(0, Version::get),
-        etag: format_etag(state, id, record.stamp())?,
+        etag: state.compute_etag(id, record.stamp()).to_string(),
         plain: state.is_plain(id),
         json_object: state.is_json_object(record.store, id),
         plan_exempt: state.is_plan_exempt(id),
@@ -205,13 +200,13 @@ pub(crate) fn secret_after(
 ) -> Result<v1::Secret, ApiError> {
     let state = core.consensus.local_state();
     let Some(record) = state.secret_even_deleting(store, id)? else {
-        return with_stale_etag(&state, id, written, absent_secret(&state, store, id, written)?);
+        return Ok(with_stale_etag(&state, id, written, absent_secret(&state, store, id, written)?));
     };
 
     let changed_at = core.recent.changed_at(id).max(written);
     let live = core.live_since(&state, changed_at, find_counted_domain(&state, store).as_ref());
     let shown = secret(core, &state, id, &record, live, written)?;
-    if record.stamp().revision > written.revision { with_stale_etag(&state, id, written, shown) } else { Ok(shown) }
+    Ok(if record.stamp().revision > written.revision { with_stale_etag(&state, id, written, shown) } else { shown })
 }
 
 /// Builds the API message for a secret that was written at `written`, but is not among the live secrets in `state`.
@@ -264,7 +259,7 @@ pub(crate) fn created(
 
     let store_scopes = state.scopes_of_store(store)?;
     let shown = v1::Secret { changed: Some(written.into()), ..new.to_message(store, store_scopes, core.now()) };
-    with_stale_etag(&state, new.id, written, shown)
+    Ok(with_stale_etag(&state, new.id, written, shown))
 }
 
 /// A secret as its request described it.

@@ -5,7 +5,7 @@ mod compare;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use state::{
-    CommandBody, CommandKind, DeletionPreview, Feature, Reply, ReplyBody, Right, State, StoreEdit,
+    CommandBody, CommandKind, DeletionPreview, Reply, ReplyBody, Right, State, StoreEdit,
     record::{DeletedRecord, OutcomeRecord},
     target::Target,
 };
@@ -16,7 +16,7 @@ use wire::{
     v1,
 };
 
-pub(crate) use self::compare::{COMPARE, COMPARE_MANY};
+pub(crate) use self::compare::COMPARE_MANY;
 pub(crate) use super::usage::PREVIEW_EDIT;
 use super::{lists, page_token, parse_page, secrets, usage};
 use crate::{
@@ -77,12 +77,10 @@ pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateStoreReques
     let store = StoreId::from_bytes(entropy.id());
     let account = resolve::account(state, caller, account.as_ref())?;
     match domain {
-        // If the request names `global` and no other domain exists, use the plain `CreateStore` command below,
-        // which every feature level supports.
-        Some(domain) if !domain.is_global() || state.domains().len() > 1 => {
+        Some(domain) => {
             Ok(CommandBody::CreateStoreInDomain { account, store, name, domain, options: Default::default() }.into())
         }
-        _ => Ok(CommandBody::CreateStore { account, store, name }.into()),
+        None => Ok(CommandBody::CreateStore { account, store, name }.into()),
     }
 }
 
@@ -130,9 +128,6 @@ pub(crate) fn plan_edit(planning: Planning<'_>, message: v1::EditStoreRequest) -
     let scopes = parse::store_scopes("scopes", &message.scopes)?;
 
     let store = resolve::store(state, caller, &target)?;
-    if !state.supports(Feature::StoreEditLists)? {
-        return Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes }.into());
-    }
     Ok(CommandBody::ChangeStore { account: store.account, store: store.id, edits: vec![StoreEdit::SetScopes(scopes)] }
         .into())
 }
@@ -150,7 +145,6 @@ async fn set_version_limit(
 
     let plan = |state: &State, caller: &Caller| -> Result<_, ApiError> {
         let store = resolve::store(state, caller, &target)?;
-        write::require_feature(state, Feature::VersionLimits, "a version limit")?;
         Ok((store.id, CommandBody::SetVersionLimit { account: store.account, store: store.id, versions }))
     };
 

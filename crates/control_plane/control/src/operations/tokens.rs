@@ -359,7 +359,6 @@ async fn show_new_token(
         expires_ms: expires.map_or(0, UnixMillis::get),
         warning: warn_if_outlives_caller(core, call, expires),
         details,
-        taken_over: false,
     })
 }
 
@@ -432,7 +431,7 @@ async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Res
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    Ok(v1::TokenReply { taken_over: take_over, ..show_new_token(&core, &call, &token, id, &reply).await? })
+    show_new_token(&core, &call, &token, id, &reply).await
 }
 
 pub(crate) static REVOKE: Operation<v1::RevokeTokenRequest, v1::RevokeTokenReply> = Operation::change(

@@ -18,7 +18,7 @@
 
 use futures::future::BoxFuture;
 use state::{
-    Command, CommandBody, Feature, Modifier, Principal, Reply, ReplyBody, RequestKey, State,
+    Command, CommandBody, Modifier, Principal, Reply, ReplyBody, RequestKey, State,
     target::{StoreEffect, Target},
 };
 use types::{KeyDomain, RequestId};
@@ -292,14 +292,6 @@ pub(super) fn apply_to_copy(
     let index = copy.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
     let reply = convert_check_result(copy.apply(index, &command).map(|applied| applied.result))?;
     Ok((command, reply))
-}
-
-/// Rejects `what` unless `feature` is enabled. This keeps a command out of the log while some nodes cannot decode it.
-pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Result<(), ApiError> {
-    if !state.supports(feature)? {
-        return Err(error::level_needed(ErrorKind::Level, what, feature));
-    }
-    Ok(())
 }
 
 /// Converts the result of a state machine check. A `Halt` means that the state is corrupt.

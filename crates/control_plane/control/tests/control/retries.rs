@@ -117,7 +117,6 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, write_secrets, create(vec![item("A", "1"), item("B", "1")]));
     send!(client, sent, write_secrets, set("A", "2"));
     assert_eq!(send!(client, sent, write_secrets, set("A", "2")).secrets[0].version, 2);
-    send!(client, sent, edit_secret, EditSecretRequest { secret: secret("A"), comment: "edited".to_owned() });
     send!(client, sent, change_secret, change("A", v1::secret_edit::Edit::Comment("changed".into())));
     send!(client, sent, write_secrets, write_one(v1::SecretPut { candidate: true, ..update("A", "3") }));
     send!(client, sent, move_pointer, MovePointerRequest { secret: secret("A"), r#move: v1::PointerMove::Promote });
@@ -137,7 +136,7 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, set_vault_mount, SetVaultMountRequest { mount: mount });
 
     send!(client, sent, write_secrets, create(vec![v1::SecretPut { plain: true, ..item("PORT", "80") }]));
-    send!(client, sent, change_as_previewed, ChangeAsPreviewedRequest { secret: secret("PORT") });
+    send!(client, sent, change_secret, ChangeSecretRequest { secret: secret("PORT"), lost_access_tag: 0_u64 });
     send!(
         client,
         sent,

@@ -250,13 +250,11 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
         return finish(&request.secret_url(""), "", None);
     }
 
-    let tag = request.form.number("cut_off")?.unwrap_or(0);
-    let request_id = request.form.request_id();
-    let change = v1::ChangeAsPreviewedRequest {
+    let change = v1::ChangeSecretRequest {
         secret: secret.clone(),
         edits: edits.clone(),
-        tag,
-        request_id,
+        lost_access_tag: Some(request.form.number("cut_off")?.unwrap_or(0)),
+        request_id: request.form.request_id(),
         etag: String::new(),
     };
     match request.api.call(change).await {

@@ -7,26 +7,18 @@ fn added_at(level: u32) -> Vec<Feature> {
 
 #[test]
 fn released_features_keep_their_levels() {
-    assert!(added_at(1).is_empty());
-    assert_eq!(added_at(2), [Feature::QuotaEdits]);
-    assert_eq!(
-        added_at(3),
-        [Feature::Members, Feature::AccountLimits, Feature::SecretUndelete, Feature::Reminders, Feature::AuditedCalls]
-    );
+    assert!(added_at(1).is_empty() && added_at(2).is_empty());
+    assert_eq!(added_at(3), [Feature::AccountLimits, Feature::SecretUndelete,]);
     assert_eq!(added_at(4), [Feature::StoreUndelete, Feature::AuditedRoles]);
-    assert_eq!(added_at(5), [Feature::StoreScopes, Feature::CandidateCleanup, Feature::AccessRecovery]);
+    assert_eq!(added_at(5), [Feature::StoreScopes, Feature::CandidateCleanup,]);
     assert_eq!(added_at(6), [Feature::ReadTracking]);
-    assert_eq!(added_at(7), [Feature::Workers, Feature::ExpiredTokenEviction]);
+    assert_eq!(added_at(7), [Feature::ExpiredTokenEviction]);
     assert_eq!(
         added_at(8),
         [
-            Feature::AtomicSecretWrites,
-            Feature::SecretEditLists,
-            Feature::AtomicWorkerChanges,
             Feature::WorkerOwnedSecrets,
             Feature::WorkerVersionRetirement,
             Feature::WorkerSecretChecks,
-            Feature::ServiceBindingProps,
             Feature::NormalizedRoutes,
             Feature::StoredReasons,
             Feature::BindingShadowCheck,
@@ -34,15 +26,9 @@ fn released_features_keep_their_levels() {
             Feature::KeyDomains,
             Feature::KekRotation,
             Feature::UnusedDekDeletion,
-            Feature::RootKeyRetirement,
             Feature::BackupTracking,
             Feature::BackupRole,
-            Feature::NodeRemoval,
             Feature::LargeFleets,
-            Feature::OnDemandAcks,
-            Feature::DashboardSessions,
-            Feature::Issuers,
-            Feature::Rollouts
         ]
     );
     assert_eq!(
@@ -56,10 +42,7 @@ fn released_features_keep_their_levels() {
             Feature::RolloutEvidence,
             Feature::RolloutRetry,
             Feature::PlanExemptions,
-            Feature::TimeReset,
             Feature::TokenRollTime,
-            Feature::NodeKeyReplacement,
-            Feature::JoinHints,
             Feature::JoinAsVoter,
             Feature::Rotators
         ]
@@ -69,40 +52,23 @@ fn released_features_keep_their_levels() {
 #[test]
 fn feature_and_its_commands_require_same_level() {
     let pairs = [
-        (Feature::QuotaEdits, CommandKind::EditQuota),
-        (Feature::Members, CommandKind::CreateMember),
         (Feature::AccountLimits, CommandKind::EditLimits),
         (Feature::SecretUndelete, CommandKind::Undelete),
-        (Feature::Reminders, CommandKind::EditWithReminder),
-        (Feature::AuditedCalls, CommandKind::NoteCalls),
         (Feature::StoreUndelete, CommandKind::UndeleteStore),
         (Feature::StoreScopes, CommandKind::EditStore),
-        (Feature::AccessRecovery, CommandKind::RecoverAccess),
         (Feature::ReadTracking, CommandKind::NoteReads),
-        (Feature::Workers, CommandKind::UploadWorker),
-        (Feature::AtomicSecretWrites, CommandKind::SetValues),
-        (Feature::SecretEditLists, CommandKind::ChangeSecret),
-        (Feature::AtomicWorkerChanges, CommandKind::ChangeWorker),
         (Feature::WorkerOwnedSecrets, CommandKind::ChangeWorker),
         (Feature::WorkerVersionRetirement, CommandKind::RetireWorkerVersions),
         (Feature::KeyDomains, CommandKind::CreateDomain),
         (Feature::KekRotation, CommandKind::RotateKek),
         (Feature::KekRotation, CommandKind::FinishKekRotation),
         (Feature::UnusedDekDeletion, CommandKind::DeleteUnusedDeks),
-        (Feature::RootKeyRetirement, CommandKind::RetireRootKey),
         (Feature::BackupTracking, CommandKind::NoteBackup),
-        (Feature::NodeRemoval, CommandKind::RemoveNode),
-        (Feature::NodeRemoval, CommandKind::UnlistNodes),
         (Feature::LargeFleets, CommandKind::RemoveNode),
-        (Feature::DashboardSessions, CommandKind::StartSession),
-        (Feature::Issuers, CommandKind::PutIssuer),
-        (Feature::Rollouts, CommandKind::SetValuesByPlan),
         (Feature::IssuerOptions, CommandKind::EditIssuer),
         (Feature::RolloutEvidence, CommandKind::DecideRollout),
         (Feature::RolloutRetry, CommandKind::RetryRollout),
-        (Feature::TimeReset, CommandKind::ResetTime),
         (Feature::TokenRollTime, CommandKind::ResetTime),
-        (Feature::NodeKeyReplacement, CommandKind::ReplaceNodeKeys),
         (Feature::Rotators, CommandKind::ChangeRotator),
     ];
 

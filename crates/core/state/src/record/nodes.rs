@@ -40,7 +40,7 @@ stored!(SettingsRecord, "a settings record");
 
 impl SettingsRecord {
     /// Whether the cluster's feature level enables `feature`.
-    pub fn supports(&self, feature: Feature) -> bool {
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
         feature.is_enabled_at(self.feature_level)
     }
 

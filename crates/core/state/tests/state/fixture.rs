@@ -226,7 +226,7 @@ impl Fixture {
 
     /// A change that kept a secret's stamp would let a stale etag pass.
     fn assert_secrets_are_stamped(&self, set: &ChangeSet) {
-        if !self.state.supports(state::Feature::Etags).unwrap_or(false) {
+        if !self.state.feature_level().is_ok_and(|level| level.get() >= 11) {
             return;
         }
         for change in &set.changes {

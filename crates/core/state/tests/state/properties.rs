@@ -413,7 +413,7 @@ fn assert_consistent(state: &State) {
         let own = deleted.get(&owner).copied().unwrap_or_default();
         assert_eq!((held.deleted_secrets, held.deleted_bytes), own);
         assert_eq!(usage.stores, stores.get(&owner).copied().unwrap_or(0));
-        if state.supports(state::Feature::ByteLimits).unwrap() {
+        if state.feature_level().unwrap().get() >= 10 {
             assert_eq!(state.account_use(owner).unwrap().bytes, account_bytes.get(&owner).copied().unwrap_or(0));
         }
     }

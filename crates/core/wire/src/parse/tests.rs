@@ -211,7 +211,7 @@ fn corrupt_messages_never_panic_or_bypass_validation() {
     }
 
     // These bytes claim a length of nearly 2^64, and the next ones nest groups a thousand deep.
-    assert!(v1::CreateSecretsRequest::decode(&b"\x12\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"[..]).is_err());
+    assert!(v1::WriteSecretsRequest::decode(&b"\x12\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"[..]).is_err());
     assert!(v1::GetRequest::decode(&[0x0b; 1000][..]).is_err());
 }
 

@@ -271,11 +271,9 @@ impl Holder {
 
     /// Describes the instance, without any version.
     pub(super) fn describe(&self, key: &Reader, now: Duration) -> v1::SecretHolder {
-        let problem = self.find_problem(now);
         v1::SecretHolder {
             certain: self.is_certain(key, now),
-            restart_blocked: problem == ReaderProblem::RestartBlocked,
-            problem: problem.into(),
+            problem: self.find_problem(now).into(),
             ..Reader { token: self.token.clone(), ..key.clone() }.describe(self.last_seen)
         }
     }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cli_core::{AppCreate, Failure, ImportArgs, Session, misused};
-use client::Client;
+use client::{Client, ClientError};
 use import_file::Entry;
 use runtime::config::ConsumerPattern;
 use types::{
-    Position, StoreName,
+    Position, Scope, StoreName,
     variables::{NameRisk, name_variable},
 };
 use wire::{ErrorKind, v1};
@@ -29,8 +29,7 @@ struct Creation<'a> {
     arguments: &'a AppCreate,
     consumer: v1::ConsumerRef,
     import: &'a ImportArgs,
-    /// What the dry run has found.
-    found: v1::CreateAppReply,
+    app_exists: bool,
 }
 
 pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), Failure> {
@@ -59,15 +58,21 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
         edge.check_can_allow(account).await?;
     }
 
-    // A dry run reports what already exists.
+    // Find out what already exists.
     let consumer = session.consumer(&format!("{kind}/{name}"))?;
-    let request = v1::CreateAppRequest { consumer: Some(consumer.clone()), dry_run: true, reuse: false };
-    let found = client.create_app(request).await?;
-    let creation = Creation { session, client: &client, arguments, consumer, import: &import, found };
+    let store = session.store(&name)?;
+    let mut app_exists = false;
+    let mut secrets = Vec::new();
+    if let Some(found) = unless_not_found(fetch::store(&client, store.clone()).await)? {
+        app_exists = is_own_store(&client, &consumer, &found).await?;
+        if app_exists {
+            check_scope(&found, Scope::of_kind(kind))?;
+        }
+        secrets = fetch::secrets(&client, &store).await?;
+    }
+    let creation = Creation { session, client: &client, arguments, consumer, import: &import, app_exists };
 
     // Only missing secrets are imported, and they must fit the quota.
-    let store = session.store(&name)?;
-    let secrets = if creation.found.has_store { fetch::secrets(&client, &store).await? } else { Vec::new() };
     let (existing, mut new): (Vec<Entry>, Vec<_>) =
         entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
     unlink_from_skipped(session, &mut new, &existing);
@@ -75,16 +80,10 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     let size = display::ImportSize::new(new.iter().map(import_file::Entry::measure), max_value_len);
     imports::check_quota(&client, &store.account, size).await?;
 
-    session.prompt_to_continue(
-        &format!("a store or consumer named {name} is already in use, and the app would share its secrets"),
-        *yes || !creation.found.name_in_use,
-    )?;
-
-    // All checks have passed, so start writing.
     let verb = if access.dry_run { "would be" } else { "is" };
     let summary = format!("store {name} {verb} bound to {kind}/{name}; secrets to import: {}", new.len());
     let is_importing = !access.dry_run && !new.is_empty();
-    let receipt = if access.dry_run { creation.describe_plan(&new) } else { creation.write(new).await? };
+    let receipt = if access.dry_run { creation.rehearse(&new).await? } else { creation.write(new).await? };
 
     session.out.say(&summary);
     if !is_importing && session.out.is_json() {
@@ -100,6 +99,29 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
         return Ok(());
     };
     edge.allow(account, receipt.and_then(|receipt| receipt.position).map(Into::into).unwrap_or_default()).await
+}
+
+fn unless_not_found<T>(reply: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match reply {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        reply => reply.map(Some),
+    }
+}
+
+/// Whether `consumer` is an app, and `store` is its own store.
+async fn is_own_store(client: &Client, consumer: &v1::ConsumerRef, store: &v1::Store) -> Result<bool, ClientError> {
+    let shown = unless_not_found(client.show_app(v1::ShowAppRequest { consumer: Some(consumer.clone()) }).await)?;
+    Ok(shown.and_then(|shown| shown.app).is_some_and(|app| app.store_id == store.id))
+}
+
+/// Fails if an existing app could not read the secrets that are imported into its store.
+fn check_scope(store: &v1::Store, scope: Scope) -> Result<(), Failure> {
+    if store.scopes.contains(&scope.to_string()) {
+        return Ok(());
+    }
+    let name = &store.name;
+    let message = format!("the store {name} exists without the scope {scope}: add it with `cinnabar store edit`");
+    Err(Failure::with_kind(ErrorKind::AlreadyExists, message))
 }
 
 /// A skipped line may have another value than its secret, so a new value is not known to contain that secret.
@@ -134,15 +156,20 @@ impl Creation<'_> {
     /// that value.
     fn list_names_to_allow(&self, new: &[Entry]) -> Vec<String> {
         let mut names = self.arguments.access.variable.clone();
-        if self.found.can_create_with_values {
+        if !self.app_exists {
             let imported = new.iter().map(|entry| name_variable(&entry.name));
             names.extend(imported.filter(|name| NameRisk::of(name).is_some_and(NameRisk::is_allowed_by_import)));
         }
         names
     }
 
-    /// Says which names would be allowed or withheld. Nothing is written, so there is no receipt.
-    fn describe_plan(&self, new: &[Entry]) -> Option<v1::Receipt> {
+    /// Checks that the app can be created, and says which names would be allowed or withheld. Nothing is written, so
+    /// there is no receipt.
+    async fn rehearse(&self, new: &[Entry]) -> Result<Option<v1::Receipt>, Failure> {
+        if !self.app_exists {
+            self.send(v1::CreateAppWithValuesRequest { dry_run: true, ..self.build_request() }).await?;
+        }
+
         let allowed = self.list_names_to_allow(new);
         if !allowed.is_empty() {
             self.session
@@ -151,7 +178,7 @@ impl Creation<'_> {
         }
         self.warn_of_withheld(new, &allowed);
 
-        // The cluster gives this warning for a write, but cannot rehearse a new app.
+        // The cluster gives this warning for a write, but a dry run sends it no values.
         let plain = &self.arguments.plain;
         for entry in new.iter().filter(|entry| plain.contains(&entry.name)) {
             for part in entry.built_from.iter().filter(|part| !plain.contains(part)) {
@@ -160,7 +187,7 @@ impl Creation<'_> {
                     .warn(&format!("warning: the plain variable {} would contain the secret {part}", entry.name));
             }
         }
-        None
+        Ok(None)
     }
 
     fn warn_of_withheld(&self, new: &[Entry], allowed: &[String]) {
@@ -176,20 +203,15 @@ impl Creation<'_> {
     }
 
     async fn write(&self, new: Vec<Entry>) -> Result<Option<v1::Receipt>, Failure> {
-        if self.found.can_create_with_values {
+        if !self.app_exists {
             return self.create_with_values(new).await;
         }
 
-        // The app exists, so add only what is missing.
-        let consumer = Some(self.consumer.clone());
-        let request =
-            v1::CreateAppRequest { consumer: consumer.clone(), dry_run: false, reuse: self.found.name_in_use };
-        let mut receipt = self.client.create_app(request).await?.receipt;
-
+        let mut receipt = None;
         let AppCreate { project, environment, access, .. } = self.arguments;
         if self.has_settings() {
             let request = v1::ChangeAppRequest {
-                consumer,
+                consumer: Some(self.consumer.clone()),
                 project: project.clone(),
                 environment: environment.clone(),
                 allow: access.variable.clone(),
@@ -204,35 +226,65 @@ impl Creation<'_> {
         imports::import_entries(self.session, self.client, self.import, new, None).await.map_err(explain_race)
     }
 
+    /// Builds the request for the app without values.
+    fn build_request(&self) -> v1::CreateAppWithValuesRequest {
+        let AppCreate { project, environment, access, yes, .. } = self.arguments;
+        v1::CreateAppWithValuesRequest {
+            consumer: Some(self.consumer.clone()),
+            reuse: *yes,
+            project: project.clone().unwrap_or_default(),
+            environment: environment.clone().unwrap_or_default(),
+            allow: access.variable.clone(),
+            ..Default::default()
+        }
+    }
+
+    /// Sends the request. If the name is in use, asks the user before it shares the name.
+    async fn send(&self, request: v1::CreateAppWithValuesRequest) -> Result<v1::CreateAppWithValuesReply, Failure> {
+        let mut reply = self.client.create_app_with_values(request.clone()).await;
+        if let Err(error) = &reply
+            && error.error.reason == "app_name_in_use"
+        {
+            // Ask only if sharing the name would work.
+            let dry_run = v1::CreateAppWithValuesRequest { reuse: true, dry_run: true, ..self.build_request() };
+            self.client.create_app_with_values(dry_run).await?;
+
+            let question = format!("{}, and the app would share its secrets", error.error.message);
+            self.session.prompt_to_continue(&question, false)?;
+            let request = v1::CreateAppWithValuesRequest { reuse: true, ..request.clone() };
+            reply = self.client.create_app_with_values(request).await;
+        }
+
+        match reply {
+            Err(error) if error.error.reason == "app_exists" => {
+                // Another run has just created the app. That is no failure if this one has nothing to add.
+                let adds_nothing = request.secrets.is_empty() && !self.has_settings();
+                if adds_nothing { Ok(Default::default()) } else { Err(explain_race(error.into())) }
+            }
+            Err(error) if error.error.reason == "secret_exists" => Err(explain_race(error.into())),
+            reply => Ok(reply?),
+        }
+    }
+
     /// Creates the app and its values in one change. Of a very large file, the rest follows as an ordinary import.
     async fn create_with_values(&self, mut new: Vec<Entry>) -> Result<Option<v1::Receipt>, Failure> {
-        let AppCreate { project, environment, plain, reading, .. } = self.arguments;
+        let AppCreate { plain, reading, .. } = self.arguments;
         let allow = self.list_names_to_allow(&new);
         let rest = new.split_off(imports::count_first_call(&new));
+
+        let request = v1::CreateAppWithValuesRequest {
+            plain: new.iter().map(|entry| entry.name.clone()).filter(|name| plain.contains(name)).collect(),
+            secrets: new.into_iter().map(|entry| imports::new_secret(entry, self.import)).collect(),
+            allow,
+            protect_shared: !reading.force_empty,
+            ..self.build_request()
+        };
+        let reply = self.send(request).await?;
         if !rest.is_empty() {
             self.session
                 .out
                 .warn("warning: the file is too large for one change, so services may see a partial import");
         }
-
-        let request = v1::CreateAppWithValuesRequest {
-            consumer: Some(self.consumer.clone()),
-            request_id: String::new(),
-            reuse: self.found.name_in_use,
-            project: project.clone().unwrap_or_default(),
-            environment: environment.clone().unwrap_or_default(),
-            plain: new.iter().map(|entry| entry.name.clone()).filter(|name| plain.contains(name)).collect(),
-            secrets: new.into_iter().map(|entry| imports::new_secret(entry, self.import)).collect(),
-            allow,
-            protect_shared: !reading.force_empty,
-        };
-        let reply = match self.client.create_app_with_values(request.clone()).await {
-            // Another run has just created the app, and this one has nothing to add.
-            Err(error) if error.error.reason == "app_exists" && request.secrets.is_empty() && !self.has_settings() => {
-                return Ok(None);
-            }
-            reply => reply.map_err(|error| explain_race(error.into()))?,
-        };
 
         let out = if rest.is_empty() { self.session.out } else { self.session.out.text_on_stderr() };
         if !reply.secrets.is_empty() {

@@ -255,7 +255,7 @@ fn make_outdated_row(entry: &v1::OutdatedHolder) -> OutdatedRow {
         holds: apps::describe_outdated(entry),
         version: holder.version,
         certain: holder.certain,
-        restart_blocked: holder.restart_blocked,
+        restart_blocked: holder.is_restart_blocked(),
         node: holder.node,
         last_seen: format_time(holder.last_seen_ms),
         instance: non_empty(holder.instance),

@@ -143,8 +143,7 @@ impl KeepersReport {
         }
 
         if self.unreported > 0 {
-            let describe =
-                |row: &NodeRow| format!("{} ({})", row.node, if row.connected { "older version" } else { "down" });
+            let describe = |row: &NodeRow| format!("{} ({})", row.node, if row.connected { "up" } else { "down" });
             let names = self.name_nodes(self.unreported, |row| row.keepers.is_none().then(|| describe(row)));
             lines.push(format!("Keeper status is unknown for {names}: no report received."));
         }

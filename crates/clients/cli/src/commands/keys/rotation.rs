@@ -17,7 +17,6 @@ const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
 pub(super) struct RotationReport {
-    available: bool,
     kek_every_ms: Option<u64>,
     reseal_after_rotation: bool,
     next_rotation: Option<String>,
@@ -76,7 +75,6 @@ impl From<v1::ResealStatus> for ResealRow {
 impl From<v1::RotationStatus> for RotationReport {
     fn from(status: v1::RotationStatus) -> Self {
         Self {
-            available: status.available,
             kek_every_ms: Some(status.kek_every_ms).filter(|every| *every > 0),
             reseal_after_rotation: status.reseal_after_rotation,
             next_rotation: time_or_none(status.next_rotation_ms),
@@ -89,7 +87,6 @@ impl From<v1::RotationStatus> for RotationReport {
 impl RotationReport {
     pub(super) fn list_fields(&self) -> Vec<(&'static str, String)> {
         let rotation = match (&self.in_progress, &self.next_rotation, self.kek_every_ms) {
-            _ if !self.available => "needs feature level 8: see `cinnabar cluster level`".to_owned(),
             (Some(KekRotationRow { began, data_keys, data_keys_done, .. }), ..) => {
                 format!("in progress since {began}: {data_keys_done} of {data_keys} data keys rewrapped")
             }

@@ -145,20 +145,9 @@ pub(crate) async fn describe_running(client: &Client, secret: v1::SecretRef) -> 
 
 fn make_row(holder: v1::SecretHolder) -> HolderRow {
     let problem = holder.is_failing().then(|| holder.describe_problem());
-    let v1::SecretHolder {
-        node,
-        consumer,
-        version,
-        tag,
-        certain,
-        lost,
-        last_seen_ms,
-        instance,
-        error,
-        restart_blocked,
-        via,
-        ..
-    } = holder;
+    let restart_blocked = holder.is_restart_blocked();
+    let v1::SecretHolder { node, consumer, version, tag, certain, lost, last_seen_ms, instance, error, via, .. } =
+        holder;
     let (version, tag) = error.is_empty().then(|| (version, format!("{tag:016x}"))).unzip();
 
     HolderRow {

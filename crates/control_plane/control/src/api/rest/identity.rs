@@ -73,7 +73,7 @@ pub(super) struct Quota {
     deleted_secrets: Use,
     /// Total size of deleted secrets' encrypted values, in bytes.
     deleted_bytes: Use,
-    /// Total size of all versions of all secrets, consumers, bindings and Worker settings. Absent below feature level 10.
+    /// Total size of all versions of all secrets, consumers, bindings and Worker settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     bytes: Option<Use>,
     /// Maximum value size, in bytes.

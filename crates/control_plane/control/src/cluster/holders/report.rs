@@ -32,7 +32,7 @@ pub(super) enum Cut {
 pub(super) struct Instance {
     /// Describes the instance itself, so it has no version.
     pub(super) holder: v1::SecretHolder,
-    /// Unknown below feature level 11.
+    /// `None` if the report names no account.
     account: Option<AccountId>,
     pub(super) stores: Vec<WholeStore>,
     pub(super) versions: Vec<ListedVersion>,

@@ -1,5 +1,4 @@
-//! Reports the age of the cluster's newest backup. From feature level 8 it is recorded in the state, so every control
-//! node knows it.
+//! Reports the age of the cluster's newest backup. It is recorded in the state, so every control node knows it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +19,7 @@ pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
     core.backups.remember(LastBackupRecord { index, saved: core.now() });
 
     let noting = core.clone();
-    core.spawn("note an archive", async move {
+    core.spawn("note a backup", async move {
         if let Err(error) = noting.propose_own(CommandBody::NoteBackup { index }).await {
             tracing::warn!(
                 reason = error.message,

@@ -32,7 +32,6 @@ pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, ApiError>
     let reseals = state.reseals()?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
 
     Ok(v1::RotationStatus {
-        available: true,
         kek_every_ms: settings.kek_every_ms.unwrap_or(0),
         reseal_after_rotation: settings.reseal_after_rotation,
         next_rotation_ms: next.map_or(0, UnixMillis::get),

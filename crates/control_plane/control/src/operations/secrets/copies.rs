@@ -24,7 +24,6 @@ use crate::{
     error::{ApiError, IntoApi, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
-        legacy::scopes::scopes_for_level,
         outcome,
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         show,
@@ -79,7 +78,7 @@ async fn duplicate(
         let key = SealingKey::for_store(&core, state, account, store, 1)?;
         let CopiedSecret { source, version: source_version, copy } =
             seal_copy(&core, state, &key, store, secret.id, &secret.record, &name)?;
-        let item = NewSecret { scopes: scopes_for_level(state, scopes)?, comment: comment.clone(), ..copy };
+        let item = NewSecret { scopes, comment: comment.clone(), ..copy };
 
         let mut declarations = Declarations::default();
         let original = VersionRef { store, secret: source, version: source_version };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use import_file::fields::Fields;
-use state::{CommandBody, Feature, Modifier, NewIngredient, NewSecret, Reason, State, record::VersionRef};
+use state::{CommandBody, Modifier, NewIngredient, NewSecret, Reason, State, record::VersionRef};
 use types::{SecretId, SecretName, StoreId, variables::name_variable};
 use wire::parse::FieldError;
 
@@ -46,17 +46,10 @@ impl Declarations {
         }
     }
 
-    /// An older cluster records no ingredients, and the write must work there too.
-    pub(super) fn declare_ingredients(
-        &mut self,
-        state: &State,
-        secret: SecretId,
-        ingredients: &[NewIngredient],
-    ) -> Result<(), ApiError> {
-        if !ingredients.is_empty() && state.supports(Feature::Ingredients)? {
+    pub(super) fn declare_ingredients(&mut self, secret: SecretId, ingredients: &[NewIngredient]) {
+        if !ingredients.is_empty() {
             self.ingredients.entry(secret).or_default().extend(ingredients);
         }
-        Ok(())
     }
 
     /// Declares ingredients by name. Each is among `created`, or in the store, or a variable of the store's app.
@@ -73,7 +66,7 @@ impl Declarations {
                 Some(new) => NewIngredient { store, secret: new.id, version: None },
                 None => find_ingredient(state, store, name)?,
             };
-            self.declare_ingredients(state, secret, &[ingredient])?;
+            self.declare_ingredients(secret, &[ingredient]);
         }
         Ok(())
     }
@@ -93,7 +86,8 @@ impl Declarations {
         };
         let parts: Vec<_> =
             state.ingredients(source.store, source.secret)?.list_for(source.version).map(translate).collect();
-        self.declare_ingredients(state, copy, &parts)
+        self.declare_ingredients(copy, &parts);
+        Ok(())
     }
 
     pub(crate) fn attach_to(self, body: CommandBody) -> PlannedCommand {

@@ -43,7 +43,7 @@ async fn list(
 ) -> Result<v1::ListSecretsReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
-    let v1::SecretFilter { search, unused_for_ms: None } = message.filter.clone().unwrap_or_default() else {
+    let v1::SecretFilter { search, unused_for_ms: None } = message.filter.unwrap_or_default() else {
         return Err(FieldError::new("filter.unused_for_ms", "cannot be used for deleted secrets").into());
     };
 
@@ -58,7 +58,6 @@ async fn list(
         Ok(v1::ListSecretsReply {
             secrets: found.items.iter().map(show_deleted).collect::<Result<_, _>>()?,
             next_page: page_token(found.next),
-            filter: message.filter,
             ..Default::default()
         })
     };

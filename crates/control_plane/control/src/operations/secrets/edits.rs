@@ -4,66 +4,35 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use state::{CommandBody, CommandKind, Feature, Modifier, Principal, Reminder, SecretEdit, State, limits::ITEMS_MAX};
+use import_file::fields::Fields;
+use state::{CommandBody, CommandKind, Modifier, Principal, Reminder, SecretEdit, State, limits::ITEMS_MAX};
 use types::{ScopeSet, SecretScopes, UnixMillis, Version};
 use wire::{
-    ErrorKind, parse,
+    parse,
     parse::{FieldError, SecretTarget},
     v1,
     v1::secret_edit::Edit,
 };
 
-use super::{fields, find_writable_secret};
+use super::find_writable_secret;
 use crate::{
     api::{
         call::Call,
         caller::Caller,
         operation::{KeyUse, Need, Operation},
     },
-    cluster::hand_over::hand_to_leader,
     core::Core,
-    error::{ApiError, IntoApi},
+    error::ApiError,
+    keys,
     operations::{
-        legacy, outcome,
+        outcome,
         resolve::{ResolvedSecret, parse_required},
-        write::{commit, require_feature},
+        write::commit,
     },
 };
 
-pub(crate) static EDIT: Operation<v1::EditSecretRequest, v1::EditSecretReply> =
-    Operation::change("secrets.edit", Need::Of(CommandKind::EditSecret.right()), &edit);
-
-async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Result<v1::EditSecretReply, ApiError> {
-    let call = call.with_etags([&message.etag]);
-    let message = v1::ChangeSecretRequest::from(message);
-    commit_edits(&core, &call, &parse_required("secret", message.secret)?, &parse_edits(message.edits)?).await
-}
-
 pub(crate) static CHANGE: Operation<v1::ChangeSecretRequest, v1::EditSecretReply> =
     Operation::change("secrets.change", Need::Of(CommandKind::ChangeSecret.right()), &change)
-        .with_keys(|message| choose_key_use(&message.edits));
-
-async fn change(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ChangeSecretRequest,
-) -> Result<v1::EditSecretReply, ApiError> {
-    let call = call.with_etags([&message.etag]);
-    let target = parse_required("secret", message.secret.clone())?;
-    let edits = parse_edits(message.edits.clone())?;
-
-    if let Some(leader) = legacy::secret_edits::find_leader_to_forward_to(&core, &call, &edits).await? {
-        // Include the request id, so that the leader can recognise a retry.
-        let request_id = call.sent.as_ref().map(|sent| sent.id.to_string()).unwrap_or_default();
-        return hand_to_leader(&core, &call, leader, CHANGE.name(), v1::ChangeSecretRequest { request_id, ..message })
-            .await;
-    }
-
-    commit_edits(&core, &call, &target, &edits).await
-}
-
-pub(crate) static CHANGE_AS_PREVIEWED: Operation<v1::ChangeAsPreviewedRequest, v1::EditSecretReply> =
-    Operation::change("secrets.change_as_previewed", Need::Of(CommandKind::ChangeSecret.right()), &change_as_previewed)
         .with_keys(|message| choose_key_use(&message.edits));
 
 /// Marking a secret as a JSON object decrypts its values.
@@ -72,45 +41,36 @@ fn choose_key_use(edits: &[v1::SecretEdit]) -> KeyUse {
     if marks { KeyUse::COPIES_VALUE } else { KeyUse::default() }
 }
 
-async fn change_as_previewed(
+async fn change(
     core: Arc<Core>,
     call: Call,
-    message: v1::ChangeAsPreviewedRequest,
+    message: v1::ChangeSecretRequest,
 ) -> Result<v1::EditSecretReply, ApiError> {
-    let call = call.with_etags([&message.etag]);
-    let target = parse_required("secret", message.secret)?;
-    let edits = parse_edits(message.edits)?;
-    if !core.read(&call, |state, _| state.supports(Feature::SecretEditLists).into_api()).await? {
-        return Err(crate::error::level_needed(ErrorKind::Level, "a previewed change", Feature::SecretEditLists));
+    let mut call = call.with_etags([&message.etag]);
+    if let Some(tag) = message.lost_access_tag {
+        call = call.with_modifier(Modifier::ExpectLostAccess(tag));
     }
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let edits = parse_edits(message.edits)?;
 
-    let call = call.with_modifier(Modifier::ExpectLostAccess(message.tag));
-    commit_edits(&core, &call, &target, &edits).await
-}
-
-async fn commit_edits(
-    core: &Core,
-    call: &Call,
-    target: &SecretTarget,
-    edits: &[SecretEdit],
-) -> Result<v1::EditSecretReply, ApiError> {
-    let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, target);
-    let _permit = legacy::secret_edits::acquire_scope_edit_permit(core, call, edits).await?;
+    let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, &target);
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
-        let mut edits = edits.to_vec();
-        if let Some(last) = edits.extract_if(.., |edit| edit.is_about_json()).last() {
-            require_feature(state, Feature::JsonObjects, "marking a secret as a JSON object")?;
-            edits.push(if last == SecretEdit::UnmarkJsonObject {
-                last
-            } else {
-                fields::plan_mark(core, state, secret)?
-            });
+        let mut edits = edits.clone();
+        match edits.extract_if(.., |edit| edit.is_about_json()).last() {
+            Some(SecretEdit::UnmarkJsonObject) => edits.push(SecretEdit::UnmarkJsonObject),
+            Some(_) => edits.push(plan_mark(&core, state, secret)?),
+            None => {}
         }
-        make_command(state, secret, &edits)
+        Ok(CommandBody::ChangeSecret {
+            account: secret.store.account,
+            store: secret.store.id,
+            secret: secret.id,
+            edits,
+        })
     };
-    let (secret, reply) = commit(core, call, find, plan).await?;
+    let (secret, reply) = commit(&core, &call, find, plan).await?;
 
-    let secret = outcome::show_secret(core, call, &reply, secret.map(|secret| (secret.store.id, secret.id)), None)?;
+    let secret = outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), None)?;
     Ok(v1::EditSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 
@@ -132,7 +92,7 @@ fn parse_edit(message: v1::SecretEdit) -> Result<SecretEdit, FieldError> {
             SecretEdit::RemoveScopes(parse_non_empty_scopes("remove_scopes.scopes", &list)?)
         }
         Some(Edit::PlanExempt(is_exempt)) => SecretEdit::SetPlanExempt(is_exempt),
-        // `commit_edits` fills this in, once it has found the secret.
+        // `change` fills this in, once it has found the secret.
         Some(Edit::JsonObject(true)) => {
             SecretEdit::MarkJsonObject { checked: Version::default(), non_objects: BTreeSet::new() }
         }
@@ -166,23 +126,14 @@ fn unless_zero(ms: u64) -> Option<u64> {
     (ms > 0).then_some(ms)
 }
 
-/// Builds the command for the cluster's feature level.
-pub(super) fn make_command(
-    state: &State,
-    found: &ResolvedSecret,
-    edits: &[SecretEdit],
-) -> Result<CommandBody, ApiError> {
-    if edits.iter().any(|edit| matches!(edit, SecretEdit::SetPlanExempt(_))) {
-        require_feature(state, Feature::PlanExemptions, "exempting a secret from the default plan")?;
+/// Decrypts every version of a secret, and returns the edit that marks it as a JSON object.
+fn plan_mark(core: &Core, state: &State, secret: &ResolvedSecret) -> Result<SecretEdit, ApiError> {
+    let mut non_objects = BTreeSet::new();
+    for entry in &secret.record.versions {
+        let value = keys::open_value(core, state, secret.id, &secret.record, entry.value_id)?;
+        if Fields::parse(value.expose()).is_err() {
+            non_objects.insert(entry.version);
+        }
     }
-    if !state.supports(Feature::SecretEditLists)? {
-        return legacy::secret_edits::make_command(state, found, edits);
-    }
-
-    Ok(CommandBody::ChangeSecret {
-        account: found.store.account,
-        store: found.store.id,
-        secret: found.id,
-        edits: edits.to_vec(),
-    })
+    Ok(SecretEdit::MarkJsonObject { checked: secret.record.newest, non_objects })
 }

@@ -11,8 +11,8 @@ use std::{
 };
 
 use state::{
-    BoundSecret, CommandBody, CommandKind, Feature, GrantScope, Modifier, Principal, Reason, Reply, ReplyBody, Right,
-    State, StoreWrite,
+    BoundSecret, CommandBody, CommandKind, GrantScope, Modifier, Principal, Reason, Reply, ReplyBody, Right, State,
+    StoreWrite,
     record::{SecretRecord, VersionRef},
 };
 use types::{
@@ -21,7 +21,7 @@ use types::{
 };
 use wire::{
     ErrorKind,
-    parse::{self, ConsumerTarget, FieldError, IdOrName},
+    parse::{self, ConsumerTarget, FieldError},
     v1::{self, ChangeAction},
 };
 use zeroize::Zeroizing;
@@ -29,8 +29,8 @@ use zeroize::Zeroizing;
 use super::{
     Comparer, NewItem, check_count, copies,
     plans::{self, Base, Draft, Rehearsed, describe_target},
+    sealing::{FoundSecret, RequestedValue, SealedBatch, seal_batch},
     store_write::{name_by_id, warn_about_unstaged},
-    together::{FoundSecret, RequestedValue, SealedBatch, seal_batch},
 };
 use crate::{
     api::{
@@ -44,7 +44,7 @@ use crate::{
     operations::{
         apps::view::{ResolvedApp, resolve_pair},
         resolve::{self, ResolvedStore, parse_required},
-        write::{commit_confirmed, require_feature},
+        write::commit_confirmed,
     },
 };
 
@@ -136,7 +136,6 @@ fn find_current_version(secret: &BoundSecret) -> VersionRef {
 
 impl Request {
     fn resolve(&self, core: &Core, state: &State, caller: &Caller) -> Result<Promotion, ApiError> {
-        require_feature(state, Feature::StoreHistory, "promoting variables")?;
         caller.require(resolve::app(state, caller, &self.target)?.reach())?;
         let (source, target) = resolve_pair(state, caller, &self.source, &self.target)?;
 
@@ -305,16 +304,7 @@ impl Promotion {
         let mut updates = Vec::new();
         for Item { name, source, existing } in updated {
             let id = existing.ok_or_else(|| broken("an update has no secret"))?;
-            let new = RequestedValue {
-                secret: IdOrName { id: Some(id), name: None },
-                value: open(source)?,
-                stage: state::Stage::Current,
-                expect: None,
-                scopes: None,
-                comment: None,
-                version: 0,
-                built_from: Vec::new(),
-            };
+            let new = RequestedValue::new(open(source)?);
             let is_json_object = state.is_json_object(self.store.id, id);
             let name = name.clone();
             updates.push((

@@ -12,7 +12,7 @@ mod source;
 
 use std::{sync::Arc, time::Duration};
 
-use state::{Feature, Principal, Reply, ReplyBody, Right, State};
+use state::{Principal, Reply, ReplyBody, Right, State};
 use wire::{ErrorKind, v1};
 
 use self::{
@@ -42,7 +42,6 @@ async fn recover(
     message: v1::RecoverSecretsRequest,
 ) -> Result<v1::RecoverSecretsReply, ApiError> {
     let (caller, state) = core.require_everywhere(&call).await?;
-    write::require_feature(&state, Feature::BackupRecovery, "recovering secrets from a backup")?;
     call.count_change(&core)?;
     let busy = "this node has reached its limit of concurrent backups: try again later";
     let permit = acquire_permit(&core.saves, busy, Duration::from_secs(1))?;

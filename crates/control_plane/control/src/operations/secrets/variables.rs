@@ -1,15 +1,15 @@
-//! Writes and reads plain variables. No other operation returns a value to an operator.
+//! Reads plain variables. No other operation returns a value to an operator.
 
 use std::sync::Arc;
 
-use state::{CommandKind, Modifier, Right};
-use wire::{parse, parse::FieldError, v1};
+use state::Right;
+use wire::{parse::FieldError, v1};
 
-use super::{parse_secret_refs, together};
+use super::parse_secret_refs;
 use crate::{
     api::{
         call::Call,
-        operation::{KeyUse, Need, Operation},
+        operation::{Need, Operation},
     },
     cluster::hand_over::hand_over,
     core::Core,
@@ -20,21 +20,6 @@ use crate::{
 
 /// The limit on variables per request, so that their values fit into one gRPC message.
 const READ_MAX: usize = 50;
-
-pub(crate) static SET_VARIABLES: Operation<v1::SetVariablesRequest, v1::SetValuesReply> =
-    Operation::change("secrets.set_variables", Need::Of(CommandKind::SetVariables.right()), &set_variables)
-        .with_keys(|_| KeyUse::SEALS_VALUE);
-
-async fn set_variables(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::SetVariablesRequest,
-) -> Result<v1::SetValuesReply, ApiError> {
-    super::check_count("plain", message.plain.len(), "is empty: specify the names of the variables")?;
-    let names = message.plain.into_iter().map(|name| parse::name("plain", name)).collect::<Result<_, _>>()?;
-    together::set_values(core, call.with_modifier(Modifier::Plain(names)), parse::required("write", message.write)?)
-        .await
-}
 
 pub(crate) static READ_VARIABLES: Operation<v1::ReadVariablesRequest, v1::ReadVariablesReply> =
     Operation::read("secrets.read_variables", Need::Of(Right::ReadMetadata), &read_variables).open_to_hand_over();

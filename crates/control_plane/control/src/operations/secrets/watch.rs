@@ -13,7 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use state::{Feature, Key, Right, State};
+use state::{Key, Right, State};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -36,7 +36,6 @@ use crate::{
     operations::{
         lists,
         resolve::{self, parse_required},
-        write::require_feature,
     },
 };
 
@@ -85,7 +84,6 @@ async fn start(
 
     let (caller, state) = core.identify_on_newest(&call).await?;
     let store = resolve::store(&state, &caller, &target)?;
-    require_feature(&state, Feature::Etags, "this call")?;
     let permits = (call.begin_wait()?, core.watches.acquire(&caller)?);
 
     let mut tracked = core.recent.watch_tracked();

@@ -22,62 +22,9 @@ use crate::{
     error::ApiError,
     operations::{
         browse::{parse_window, read_by_name},
-        lists,
-        resolve::{self, parse_required},
+        lists, resolve,
     },
 };
-
-pub(crate) static COMPARE: Operation<v1::CompareStoresRequest, v1::CompareStoresReply> =
-    Operation::read("stores.compare", Need::Of(Right::ReadMetadata), &compare);
-
-async fn compare(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::CompareStoresRequest,
-) -> Result<v1::CompareStoresReply, ApiError> {
-    let left: StoreTarget = parse_required("left", message.left)?;
-    let right: StoreTarget = parse_required("right", message.right)?;
-    let window = parse_window(message.skip, message.take)?;
-
-    let (caller, state) = core.identify_on_newest(&call).await?;
-    let left = resolve::store(&state, &caller, &left)?.id;
-    let right = resolve::store(&state, &caller, &right)?.id;
-
-    lists::run_scan(move || {
-        let mut reply = v1::CompareStoresReply::default();
-        let is_in_both = |pair: &v1::ComparedName| find_sides(pair) == (true, true);
-        let to_pair = |row: v1::NameInStores| v1::ComparedName {
-            name: row.name,
-            left_version: row.versions[0],
-            right_version: row.versions[1],
-            left_shared: row.shared[0],
-            right_shared: row.shared[1],
-        };
-
-        let pairs = join_by_name(&state, &caller, vec![left, right])?.map(|row| row.map(to_pair)).inspect(|pair| {
-            if let Ok(pair) = pair {
-                count_pair(pair, &mut reply);
-            }
-        });
-        let page =
-            window.select(pairs.filter(|pair| !(message.only_missing && pair.as_ref().is_ok_and(is_in_both))), Ok)?;
-        Ok(v1::CompareStoresReply { names: page.items, total: page.total, ..reply })
-    })
-    .await
-}
-
-/// Whether the left and the right side have the name.
-const fn find_sides(pair: &v1::ComparedName) -> (bool, bool) {
-    (pair.left_version > 0 || pair.left_shared, pair.right_version > 0 || pair.right_shared)
-}
-
-const fn count_pair(pair: &v1::ComparedName, reply: &mut v1::CompareStoresReply) {
-    match find_sides(pair) {
-        (_, false) => reply.only_left += 1,
-        (false, _) => reply.only_right += 1,
-        _ => reply.both += 1,
-    }
-}
 
 pub(crate) static COMPARE_MANY: Operation<v1::CompareManyStoresRequest, v1::CompareManyStoresReply> =
     Operation::read("stores.compare_many", Need::Of(Right::ReadMetadata), &compare_many);

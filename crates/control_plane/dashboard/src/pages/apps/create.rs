@@ -3,7 +3,7 @@
 use import_file::Entry;
 use maud::html;
 use types::ConsumerKind;
-use wire::v1;
+use wire::{ErrorKind, v1};
 
 use super::{LABELS, begin_page, render_label_fields};
 use crate::{
@@ -63,27 +63,53 @@ pub(crate) async fn send(request: &PageRequest) -> PageResult {
     let receipt = if form.has("in_one_change") {
         create_with_values(request, consumer, entries).await?
     } else {
-        create_then_import(request, consumer, entries).await?
+        complete_existing(request, consumer, entries).await?
     };
 
     finish(&request.account_url(&format!("/apps/{}/{}", encode(&kind), encode(&name))), "app-created", receipt)
 }
 
+/// What has the name of the app to create.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Namesake {
+    Nothing,
+    StoreOrConsumer,
+    App,
+}
+
+async fn find_namesake(request: &PageRequest, consumer: v1::ConsumerRef) -> Result<Namesake, Problem> {
+    let dry_run = v1::CreateAppWithValuesRequest { consumer: Some(consumer), dry_run: true, ..Default::default() };
+    match request.api.call(dry_run.clone()).await {
+        Ok(_) => Ok(Namesake::Nothing),
+        Err(error) if error.reason == "app_exists" => Ok(Namesake::App),
+        Err(error) if error.reason == "app_name_in_use" => {
+            // Offer to share the name only if that would work.
+            request.call(v1::CreateAppWithValuesRequest { reuse: true, ..dry_run }).await?;
+            Ok(Namesake::StoreOrConsumer)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
 async fn preview(request: &PageRequest, consumer: v1::ConsumerRef, entries: &[Entry]) -> PageResult {
     let store = request.store_named(&consumer.name);
-    let found = request.call(v1::CreateAppRequest { consumer: Some(consumer), dry_run: true, reuse: false }).await?;
+    let namesake = find_namesake(request, consumer).await?;
+    let creates_app = namesake != Namesake::App;
+    let store = match request.api.call(v1::ShowStoreRequest { store: Some(store.clone()) }).await {
+        Ok(_) => Some(store),
+        Err(error) if error.kind == ErrorKind::NotFound && creates_app => None,
+        Err(error) => return Err(error.into()),
+    };
 
     let footer = html! {
-        @if found.name_in_use {
+        @if namesake == Namesake::StoreOrConsumer {
             @let label = "A store or service has this name. Share its secrets with the app.";
             (ui::callout(Tone::Warn, checkbox(label, "reuse", "yes", false)))
         }
-        @if found.can_create_with_values { input type="hidden" name="in_one_change" value="yes"; }
+        @if creates_app { input type="hidden" name="in_one_change" value="yes"; }
         (import::render_confirm("Create app"))
     };
-    let destination =
-        Destination { store: found.has_store.then_some(store), creates_app: found.can_create_with_values };
-    import::preview(request, destination, entries, |_| footer).await
+    import::preview(request, Destination { store, creates_app }, entries, |_| footer).await
 }
 
 async fn create_with_values(
@@ -102,35 +128,34 @@ async fn create_with_values(
         plain: form.all("plain"),
         allow: Vec::new(),
         protect_shared: !form.has("force_empty"),
+        dry_run: false,
     };
     Ok(request.call(message).await?.receipt)
 }
 
-/// Completes an app that exists.
-async fn create_then_import(
+/// Sets the labels of an app that exists, and imports the secrets that it lacks.
+async fn complete_existing(
     request: &PageRequest,
     consumer: v1::ConsumerRef,
     entries: Vec<Entry>,
 ) -> Result<Option<v1::Receipt>, Problem> {
     let form = &request.form;
     let store = request.store_named(&consumer.name);
-    let consumer = Some(consumer);
-    let message = v1::CreateAppRequest { consumer: consumer.clone(), dry_run: false, reuse: form.has("reuse") };
-    let app = request.call(message).await?;
+    let mut receipt = None;
 
     if form.has("project") || form.has("environment") {
         let message = v1::ChangeAppRequest {
-            consumer,
+            consumer: Some(consumer),
             project: display::non_empty(form.text("project")),
             environment: display::non_empty(form.text("environment")),
             ..Default::default()
         };
         let explain = |problem: Problem| problem.after("The app exists, but nothing was imported.");
-        request.call(message).await.map_err(explain)?;
+        receipt = request.call(message).await.map_err(explain)?.receipt;
     }
 
     let imported = import::write(request, store, entries)
         .await
         .map_err(|problem| problem.after("The app exists, but its import failed."))?;
-    Ok(imported.receipt.or(app.receipt))
+    Ok(imported.receipt.or(receipt))
 }

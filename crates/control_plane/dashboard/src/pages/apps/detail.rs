@@ -132,7 +132,7 @@ fn render_holders(entries: &[&v1::OutdatedHolder]) -> Markup {
             tr {
                 td.main.top { span.name { (holder.node) } small { (ui::user_text(&holder.instance)) } }
                 td { code { (entry.variable) } }
-                td { (ui::badge(if holder.restart_blocked { Tone::Bad } else { Tone::Warn }, describe_outdated(entry))) }
+                td { (ui::badge(if holder.is_restart_blocked() { Tone::Bad } else { Tone::Warn }, describe_outdated(entry))) }
                 td.wide { (ui::when(holder.last_seen_ms)) }
             }
         }

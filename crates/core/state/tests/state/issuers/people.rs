@@ -43,7 +43,7 @@ fn new_default_options_do_not_affect_existing_issuers() {
             .result
             .unwrap();
     }
-    fixture.root(CommandBody::RaiseFeatureLevel { to: state::Feature::IssuerOptions.level() }).result.unwrap();
+    fixture.root(CommandBody::RaiseFeatureLevel { to: types::FeatureLevel::new(9) }).result.unwrap();
 
     for (name, is_new) in [("old", false), ("new", true)] {
         assert_eq!(fixture.put_issuer(name, Preset::Generic, Some("app")), "done");

@@ -19,7 +19,7 @@ use crate::{
     operations::{
         secrets::{
             plans::Base,
-            together::{RequestedValue, SealedBatch, seal_batch},
+            sealing::{RequestedValue, SealedBatch, seal_batch},
         },
         write::convert_check_result,
     },

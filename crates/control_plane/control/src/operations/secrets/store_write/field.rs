@@ -22,7 +22,7 @@ use crate::{
     core::Core,
     error::{ApiError, broken, internal},
     keys,
-    operations::{resolve::ResolvedStore, secrets::together::RequestedValue, write::convert_check_result},
+    operations::{resolve::ResolvedStore, secrets::sealing::RequestedValue, write::convert_check_result},
 };
 
 const NAME_BYTES_MAX: usize = 255;

@@ -19,7 +19,7 @@ use crate::{
     operations::{
         resolve::{self, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
-        secrets::{NewItem, check_count, edits::parse_reminder, parse_built_from, together::RequestedValue},
+        secrets::{NewItem, check_count, edits::parse_reminder, parse_built_from, sealing::RequestedValue},
     },
 };
 
@@ -147,7 +147,6 @@ impl Put {
         }
 
         let new = RequestedValue {
-            secret: IdOrName { id: None, name: None },
             value,
             stage: if message.candidate { Stage::Candidate } else { Stage::Current },
             expect: message.expect_version.map(Version::new),

@@ -19,7 +19,7 @@ use crate::{
         secrets::{
             Comparer, NewItem, find_writable_store,
             plans::{Base, describe_target},
-            together::FoundSecret,
+            sealing::FoundSecret,
         },
     },
 };
