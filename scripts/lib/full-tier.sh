@@ -99,44 +99,25 @@ part_simulation() {
     run_heavy "${filters[simulation]}" && count "$(target_folder)/debug/simulate" --seeds 20 --from "$CINNABAR_DRILL_SEED"
 }
 
-# Lists the releases after 0.2.0. Each directory is named for its commit.
-list_later_releases() {
-    local directory commit
-    for directory in tests/released/*/; do
-        commit=$(basename "$directory")
-        git merge-base --is-ancestor "$commit" "${release_0_2:?}" || echo "$commit"
-    done
-}
-
 report_missing_history() {
-    echo "test: this clone lacks the released commits. Fetch its whole history." >&2
+    echo "test: this clone lacks the released commit. Fetch its whole history." >&2
     return 1
 }
 
-# install_release COMMIT: builds that release once, and prints the path of its binary.
+# Prints the path of the last release's binary. It is built once, unless CINNABAR_RELEASE_BINARY names it.
 install_release() {
-    local commit=${1:0:7} directory
+    local commit directory
+    [[ -z ${CINNABAR_RELEASE_BINARY:-} ]] || { realpath "$CINNABAR_RELEASE_BINARY" && return; }
+    commit=$(last_release)
     git cat-file -e "$commit" || report_missing_history || return 1
     directory=$(target_folder)/clients/release-$commit
     install_once "$directory" "Cinnabar $commit" build_release "$commit" >&2 && echo "$directory/cinnabar"
 }
 
-# The migration to apps can only be tested from 0.2.0, the last release without them.
 part_upgrade() {
-    local commit binary without_apps="${filters[upgrade]} - test(::apps::)"
-    binary=$(install_release "${release_0_2:?}") && upgrade_from "$binary" "${filters[upgrade]}" || return 1
-    if [[ -n ${CINNABAR_RELEASE_BINARY:-} ]]; then
-        upgrade_from "$CINNABAR_RELEASE_BINARY" "$without_apps"
-        return
-    fi
-    for commit in $(list_later_releases); do
-        binary=$(install_release "$commit") && upgrade_from "$binary" "$without_apps" || return 1
-    done
-}
-
-# upgrade_from BINARY FILTER
-upgrade_from() {
-    CINNABAR_RELEASE_BINARY=$1 run_heavy "$2" --success-output immediate && count scripts/system/try-release "$1"
+    local binary
+    binary=$(install_release) || return 1
+    CINNABAR_RELEASE_BINARY=$binary run_heavy "${filters[upgrade]}" --success-output immediate && count scripts/system/try-release "$binary"
 }
 
 # build_release COMMIT DIRECTORY: it needs a build directory of its own, because cargo would take its crates for today's.
@@ -153,12 +134,11 @@ part_gateway() {
     count scripts/system/try-gateway
 }
 
-# `check-chart` upgrades the chart of 0.2.0, so it needs that release even if there is a later one.
 part_kubernetes() {
     local binary failed_here=0
     count scripts/system/check-kubernetes || failed_here=1
     count scripts/system/check-delivery || failed_here=1
-    binary=$(install_release "$release_0_2") && count scripts/system/check-chart "$binary" && return "$failed_here"
+    binary=$(install_release) && count scripts/system/check-chart "$binary" && return "$failed_here"
 }
 
 part_helm() {

@@ -73,9 +73,10 @@ run_buf() {
 # shellcheck disable=SC2034
 all_tests=(--lib --bins --test '*')
 
-# The commit of version 0.2.0 from which tests upgrade clusters and charts.
-# shellcheck disable=SC2034
-release_0_2=954f22e
+# Prints the commit of the last release, from which tests upgrade clusters and charts.
+last_release() {
+    cat "$(dirname "${BASH_SOURCE[0]}")/../../tests/released/last"
+}
 
 # Builds cargo-nextest, which runs the tests, below target/clients if the machine does not have it.
 need_nextest() {

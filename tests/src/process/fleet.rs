@@ -488,6 +488,22 @@ impl Fleet {
         self.cli.program = None;
     }
 
+    /// Undoes [`Self::use_current_build`].
+    pub fn use_release(&mut self, release: &Path) {
+        self.extra.release = Some(release.to_owned());
+        self.cli.program = Some(release.to_owned());
+    }
+
+    /// Returns the operator's CLI from another build.
+    pub fn cli_of(&self, program: &Path) -> Cli {
+        let dir = self.dir().join("cli");
+        Cli::new(&dir, &dir.join("contexts.toml")).with_program(Some(program.to_owned()))
+    }
+
+    pub fn health_address(&self, name: &str) -> SocketAddr {
+        self.nodes[name].health
+    }
+
     /// Returns a running node's process.
     pub fn server(&mut self, name: &str) -> &mut Server {
         self.node(name).server.as_mut().expect("the node runs")

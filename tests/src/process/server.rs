@@ -37,8 +37,8 @@ impl Server {
         Self::start_with_prefix(&[], &binary(), name, arguments, environment, log, health)
     }
 
-    /// Like [`start`](Self::start), but prefixes the command with `enter_command`, which runs it in another namespace.
-    pub(super) fn start_with_prefix(
+    /// Like [`start`](Self::start), but for any `program`. `enter_command` may run it in another namespace.
+    pub fn start_with_prefix(
         enter_command: &[String],
         program: &Path,
         name: &str,

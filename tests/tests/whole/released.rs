@@ -1,5 +1,5 @@
-//! Backward compatibility. This build must open the data of every release, and keep every name that programs may depend
-//! on.
+//! This build must open the data of every release. Of the names that programs could use in the last release, it must keep
+//! those that the changelog does not mention.
 //!
 //! `tests/released` has a directory for each release. The README there says what the files are, and how the next
 //! release adds its own.
@@ -8,6 +8,7 @@ mod cluster;
 mod requirements;
 mod responses;
 mod surface;
+mod voters;
 mod workers;
 
 use std::{
@@ -18,6 +19,7 @@ use std::{
 use gateway::GatewayConfig;
 use runtime::config::{self, ControlConfig, EdgeConfig, WorkersConfig};
 use serde_json::{Value, json};
+use state::FEATURE_LEVEL_MIN;
 use tests::{
     process::{Ports, until},
     support::dev::Dev,
@@ -29,6 +31,8 @@ use self::{
     workers::check_workers,
 };
 
+const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
+
 /// A directory of `tests/released`.
 struct Release {
     dir: PathBuf,
@@ -39,11 +43,15 @@ fn is_oldest(release: &Release) -> bool {
     release.dir.ends_with("fc36c43")
 }
 
+fn last_release() -> Release {
+    Release { dir: Path::new(RELEASES).join(include_str!("../../released/last").trim()) }
+}
+
 /// All releases, sorted by name. Each directory is printed as it is yielded, so a failed test shows which release
 /// failed.
 #[allow(clippy::print_stdout, reason = "it is shown when a test fails")]
 fn releases() -> impl Iterator<Item = Release> {
-    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("released")).unwrap();
+    let entries = fs::read_dir(RELEASES).unwrap();
     let mut dirs: Vec<_> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
     dirs.sort();
     assert!(!dirs.is_empty(), "tests/released has no release");
@@ -69,26 +77,39 @@ impl Release {
         self.dir.join("workers.txt").exists()
     }
 
-    fn unpack_data(&self, to: &Path) {
-        let tarball = fs::File::open(self.dir.join("data.tar.gz")).unwrap();
+    fn unpack(&self, file: &str, to: &Path) {
+        let tarball = fs::File::open(self.dir.join(file)).unwrap();
         tar::Archive::new(flate2::read::GzDecoder::new(tarball)).unpack(to).unwrap();
     }
 }
 
+/// A node that is limited to a lower level stands for one that was not upgraded.
 #[tokio::test]
-async fn data_from_earlier_releases_stays_readable() {
-    for release in releases() {
+async fn data_below_the_minimum_level_serves_lookups_and_revocations() {
+    for release in releases().filter(|release| release.dir != last_release().dir) {
         let cluster = Cluster::unpack(&release);
-        let control = cluster.start_control().await;
+        let _control = cluster.start_control_below_minimum().await;
         let _edge = cluster.start_edge().await;
-        compare_responses(&release, &cluster).await;
-        write_and_undelete(&cluster).await;
-
-        // The backup predates the write above, so after the restore the edge must serve the older value again.
-        control.kill();
-        cluster.restore_backup("state.cbsnap").await;
-        let _restored = cluster.start_control().await;
         wait_for_old_values(&release, &cluster).await;
+
+        let rejected = cluster.cli.pipe(b"four", &["secret", "set", "web/DB"]).await;
+        assert!(rejected.code != 0 && rejected.stderr.contains("control-1 (level 10)"), "{rejected:?}");
+        let doctor = cluster.cli.try_run(&["doctor", "--format", "json"]).await;
+        assert!(doctor.stdout.contains("node_too_old"), "{doctor:?}");
+        until("the advice to raise the level", async || {
+            let config = cluster.path_string("control.toml");
+            let run = cluster.cli.ok(&["server", "config", "check", "--role", "control", &config]).await;
+            if run.stderr.contains("raise the cluster to level 11") { Ok(()) } else { Err(run.stderr) }
+        })
+        .await;
+
+        for revocation in ["token revoke ci --yes", "consumer unbind worker/shop DB --wait"] {
+            cluster.cli.ok(&Vec::from_iter(revocation.split(' '))).await;
+        }
+        assert_ne!(cluster.cli.try_run(&["get", "worker/shop", "DB"]).await.code, 0);
+        for revocation in ["consumer delete container/api --yes", "node revoke edge-1 --yes"] {
+            cluster.cli.ok(&Vec::from_iter(revocation.split(' '))).await;
+        }
     }
 }
 
@@ -99,9 +120,10 @@ async fn old_data_survives_raising_the_feature_level() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
         let edge = cluster.start_edge().await;
-        cluster.raise_to_highest_level().await;
+        assert_eq!(cluster.read_level().await, FEATURE_LEVEL_MIN);
         compare_responses(&release, &cluster).await;
 
+        cluster.raise_to_highest_level().await;
         edge.kill();
         control.kill();
         let control = cluster.start_control().await;
@@ -109,10 +131,11 @@ async fn old_data_survives_raising_the_feature_level() {
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // Restoring the release's backup returns the cluster to the old feature level, and the edge must follow.
+        // Restoring the release's backup returns the cluster to the minimum level and the older value, and the edge must follow.
         control.kill();
         cluster.restore_backup("state.cbsnap").await;
         let control = cluster.start_control().await;
+        assert_eq!(cluster.read_level().await, FEATURE_LEVEL_MIN);
         wait_for_old_values(&release, &cluster).await;
 
         cluster.raise_to_highest_level().await;
@@ -149,10 +172,6 @@ async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
             control.kill();
             cluster.set_keeper("old");
             control = cluster.start_control().await;
-            let before = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"old": 1})).await;
-            assert!(before["root"]["root_key_epochs"] != 0, "the root key stays below level 8: {before}");
-
-            cluster.raise_to_highest_level().await;
             wait_for_keys(&cluster, |status| status["root"]["root_key_epochs"] == 0).await;
             assert!(cluster.cli.ok(&["key", "status"]).await.stdout.contains("destroy it on control-1"));
             vec!["old", "control/identity/root.key"]
@@ -221,7 +240,7 @@ async fn dev_cluster_keeps_its_secret_after_upgrade() {
     for release in releases() {
         let mut dev = Dev::new();
         let unpacked = tempfile::tempdir().unwrap();
-        release.unpack_data(unpacked.path());
+        release.unpack("data.tar.gz", unpacked.path());
         fs::rename(unpacked.path().join("dev"), dev.path("data")).unwrap();
         fs::rename(unpacked.path().join("dev.toml"), dev.path("contexts.toml")).unwrap();
 
@@ -295,21 +314,43 @@ fn uncomment(sample: &str) -> String {
 }
 
 #[test]
-fn every_released_api_name_still_exists() {
+fn changelog_names_everything_that_the_last_release_had_and_this_build_lacks() {
     let offered = surface::list_surface();
-    for release in releases() {
-        let file = release.dir.join("surface.txt");
-        if !file.exists() && std::env::var_os("CINNABAR_REGENERATE").is_some() {
-            fs::write(&file, offered.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
-        }
-
-        let released = release.read("surface.txt");
-        let missing: Vec<&str> = released.lines().filter(|line| !offered.contains(*line)).collect();
-        assert!(
-            missing.is_empty(),
-            "programs may depend on these, but this build no longer has them:\n  {}\n\
-             Put them back. The old name of an option can stay as an alias, and an old field beside its successor.",
-            missing.join("\n  ")
-        );
+    let release = last_release();
+    let file = release.dir.join("surface.txt");
+    if !file.exists() && std::env::var_os("CINNABAR_REGENERATE").is_some() {
+        fs::write(
+            &file,
+            offered
+                .iter()
+                .map(|line| {
+                    format!(
+                        "{line}
+"
+                    )
+                })
+                .collect::<String>(),
+        )
+        .unwrap();
     }
+
+    let changes = include_str!("../../../CHANGELOG.md")
+        .split(
+            "
+## ",
+        )
+        .nth(1)
+        .unwrap();
+    let released = release.read("surface.txt");
+    let removed = released.lines().filter(|line| !offered.contains(*line));
+    let missing: Vec<&str> = removed.filter(|line| !surface::is_announced(line, &offered, changes)).collect();
+    assert!(
+        missing.is_empty(),
+        "programs may depend on these. Put them back, or give the upgrade step in the changelog:
+  {}",
+        missing.join(
+            "
+  "
+        )
+    );
 }

@@ -1,15 +1,16 @@
-//! A rolling upgrade under load, from the binary of a release to this build. At the end the feature level is raised.
+//! A rolling upgrade under load, from the binary of the last release to this build, with a rollback on the way. At the
+//! end the feature level is raised.
 
-mod apps;
+mod programs;
 
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use state::FEATURE_LEVEL_MAX;
+use state::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
 use tests::{
-    process::{Fleet, FleetOptions, Operator, Readers, Role, Writers, until},
+    process::{Fleet, FleetOptions, Operator, Readers, Role, Writers, binary, until},
     support::fleet::{
         client_without_retries, log, other_controls, text, until_diagnosed, until_healthy, verify_workload,
     },
@@ -20,20 +21,7 @@ use wire::v1;
 use super::manual::Drill;
 
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
-const LEVEL_OF_0_2: u32 = 9;
-const LEVEL_OF_0_3: u32 = 10;
-
-/// Returns the feature level at which the release runs. It is below the newest, even if the release knows that.
-fn choose_older_level() -> u32 {
-    let version = std::process::Command::new(find_release()).arg("--version").output().unwrap().stdout;
-    if version.starts_with(b"cinnabar 0.2.") {
-        LEVEL_OF_0_2
-    } else if version.starts_with(b"cinnabar 0.3.") {
-        LEVEL_OF_0_3
-    } else {
-        NEWEST - 1
-    }
-}
+const RELEASED: u32 = FEATURE_LEVEL_MIN.get();
 
 /// Writes between two steps.
 const WRITES: usize = 20;
@@ -111,70 +99,98 @@ async fn heavy_voter_repair_works_across_mixed_releases() {
     assert_eq!(fleet.operator().set("DB", b"two").await.0, 2);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn heavy_requests_succeed_during_a_rolling_upgrade() {
-    let extra = FleetOptions { held_sockets: true, release: Some(find_release()), ..FleetOptions::default() };
-    let older = choose_older_level();
-    let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &older.to_string())]).await;
-    for voter in ["control-2", "control-3"] {
-        fleet.add_voter(voter).await;
+/// Restarts a node with the fleet's current program, while the other edges serve readers.
+async fn restart(fleet: &mut Fleet, name: &str, level: u32) {
+    let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
+    let readers = Readers::start(others);
+
+    let was_leader = fleet.leader().await == name;
+    fleet.stop(name).await;
+    if was_leader {
+        assert_ne!(fleet.leader().await, name, "a leader that is stopped hands over");
     }
-    for edge in ["edge-1", "edge-2"] {
-        fleet.add_edge(edge).await;
+    fleet.start_node(name).await;
+
+    until(&format!("{name} to be known to support level {level}"), async || match reported_level(fleet, name).await {
+        Some(reported) if reported == u64::from(level) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    assert!(readers.finish().await > 0);
+}
+
+/// Lists the followers, then the leader, then the edges.
+async fn list_in_upgrade_order(fleet: &Fleet) -> Vec<String> {
+    let leader = fleet.leader().await;
+    let mut order = other_controls(fleet, &leader);
+    order.push(leader);
+    order.extend(fleet.names(Role::Edge));
+    order
+}
+
+/// Runs everyday commands with both CLIs. Today's must always work. The released one writes through a call that an
+/// upgraded node lacks: it then has to say so, and change nothing.
+async fn use_both_clis(fleet: &Fleet, name: &str) {
+    let current = fleet.cli_of(&binary());
+    let released = fleet.cli_of(&find_release());
+    let secret = format!("default/{name}");
+
+    for (command, value) in [("create", "one"), ("set", "two")] {
+        let run = current.pipe(value.as_bytes(), &["secret", command, &secret]).await;
+        assert_eq!(run.code, 0, "{run:?}");
     }
 
-    fleet.operator().create_defaults().await;
+    let written = released.pipe(b"three", &["secret", "set", &secret]).await;
+    assert!(written.code == 0 || written.stderr.contains("upgrade"), "{written:?}");
+    let current_version = if written.code == 0 { 3 } else { 2 };
+
+    // A released node would ignore that this is only a candidate, and publish it.
+    let staged = current.pipe(b"staged", &["secret", "set", &secret, "--cas", "1"]).await;
+    assert!(staged.code == 0 || staged.stderr.contains("upgrade"), "{staged:?}");
+
+    for cli in [&current, &released] {
+        let shown = cli.ok(&["secret", "show", &secret, "--format", "json"]).await.json();
+        assert_eq!(shown["version"], current_version, "{shown}");
+        cli.ok(&["status"]).await;
+    }
+    current.ok(&["secret", "delete", &secret, "--yes"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_upgrade_and_rollback_under_load_lose_nothing() {
+    let release = find_release();
+    let extra = FleetOptions { held_sockets: true, release: Some(release.clone()), ..FleetOptions::default() };
+    let mut fleet = Fleet::start_with(3, 2, extra).await;
+
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
     fleet.operator().until_live(writers.bound()).await;
     let retrying_client = RetryingClient::start(fleet.operator()).await;
-    until("every node to report the older level", async || {
-        let nodes = fleet.cli.ok(&["--format", "json", "status"]).await.json()["nodes"].take();
-        let all = nodes.as_array().unwrap();
-        if all.len() == 5 && all.iter().all(|node| node["feature_level"] == older) {
-            Ok(())
-        } else {
-            Err(nodes.to_string())
-        }
-    })
-    .await;
 
     let drill = Drill::begin_reconnecting("Upgrade", &fleet, &writers);
     fleet.cli.ok(&["backup", "save", &text(&fleet.dir().join("before.cbsnap"))]).await;
 
-    // Upgrade the followers first, then the leader, then the edges.
-    fleet.set_environment(&[]);
-    fleet.use_current_build();
-    let leader = fleet.leader().await;
-    let mut order: Vec<String> = other_controls(&fleet, &leader);
-    order.push(leader.clone());
-    order.extend(fleet.names(Role::Edge));
-    for name in &order {
-        writers.until_acknowledged(WRITES).await;
-        let next = (older + 1).to_string();
-        let rejected = fleet.cli.try_run(&["cluster", "level", "raise", "--to", &next, "--yes"]).await;
-        assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {older}")), "{rejected:?}");
-
-        let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
-        let readers = Readers::start(others);
-        fleet.stop(name).await;
-        if *name == leader {
-            assert_ne!(fleet.leader().await, leader, "a leader that is stopped hands over");
+    for (round, level) in [NEWEST, RELEASED, NEWEST].into_iter().enumerate() {
+        if level == NEWEST {
+            fleet.use_current_build();
+        } else {
+            fleet.use_release(&release);
         }
-        fleet.start_node(name).await;
 
-        until(&format!("{name} to be known as updated"), async || match reported_level(&fleet, name).await {
-            Some(level) if level == u64::from(NEWEST) => Ok(()),
-            other => Err(format!("{other:?}")),
-        })
-        .await;
-        assert!(readers.finish().await > 0);
+        for (step, name) in list_in_upgrade_order(&fleet).await.iter().enumerate() {
+            writers.until_acknowledged(WRITES).await;
+            use_both_clis(&fleet, &format!("STEP_{round}_{step}")).await;
+            if level == NEWEST {
+                let rejected = fleet.cli.try_run(&["cluster", "level", "raise", "--yes"]).await;
+                assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {RELEASED}")), "{rejected:?}");
+            }
+            restart(&mut fleet, name, level).await;
+        }
     }
 
     until_diagnosed(&fleet, &[("level_not_raised", "")]).await;
     let readers = Readers::start(fleet.readers());
-    for level in older + 1..=NEWEST {
-        fleet.cli.ok(&["cluster", "level", "raise", "--to", &level.to_string(), "--yes"]).await;
-    }
+    fleet.cli.ok(&["cluster", "level", "raise", "--yes"]).await;
+    use_both_clis(&fleet, "RAISED").await;
     for control in fleet.names(Role::Control) {
         until(&format!("the newest level at {control}"), async || {
             let status = client_without_retries(&fleet, &control, None)
@@ -196,4 +212,28 @@ async fn heavy_requests_succeed_during_a_rolling_upgrade() {
         let log = log(&fleet, &node);
         assert!(!log.contains("has lost data") && !log.contains("different state"), "a false alert at {node}:\n{log}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_stopped_edge_does_not_block_the_raise_and_is_named_by_doctor() {
+    let release = find_release();
+    let mut fleet =
+        Fleet::start_with(1, 1, FleetOptions { release: Some(release.clone()), ..FleetOptions::default() }).await;
+    fleet.use_current_build();
+    fleet.stop("control-1").await;
+    fleet.start_node("control-1").await;
+    fleet.operator().create_bound("DB", b"one").await;
+    fleet.cli.ok(&["secret", "edit", "default/DB", "--comment", "arrived", "--wait"]).await;
+
+    fleet.stop("edge-1").await;
+    fleet.cli.ok(&["cluster", "level", "raise", "--yes"]).await;
+
+    fleet.use_release(&release);
+    fleet.launch("edge-1");
+    fleet.use_current_build();
+    until_diagnosed(&fleet, &[("node_too_old", "edge-1")]).await;
+
+    fleet.stop("edge-1").await;
+    fleet.start_node("edge-1").await;
+    until_healthy(&fleet).await;
 }

@@ -1,11 +1,16 @@
 //! Runs the current build as a control node and an edge, on the data directories that a release wrote.
 
-use std::{array, fs, net::SocketAddr, path::PathBuf};
+use std::{
+    array, fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use cli_core::{Contexts, EdgeContext};
 use state::FEATURE_LEVEL_MAX;
 use tempfile::TempDir;
 use tests::process::{Cli, Ports, Server, WallClock, until};
+use types::FeatureLevel;
 
 use super::Release;
 
@@ -40,13 +45,9 @@ impl Cluster {
     /// Unpacks the data without starting any node.
     pub(super) fn unpack(release: &Release) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        release.unpack_data(dir.path());
+        release.unpack("data.tar.gz", dir.path());
 
-        let clock = WallClock::new(dir.path(), "released");
-        let stored = fs::metadata(dir.path().join("state.cbsnap")).unwrap().modified().unwrap();
-        clock.set_ahead(UPGRADED_AFTER_SECONDS - i64::try_from(stored.elapsed().unwrap().as_secs()).unwrap());
-        let mut cli = Cli::new(dir.path(), &dir.path().join("contexts.toml"));
-        cli.set_environment(&as_str_pairs(&clock.environment()));
+        let (clock, cli) = return_to_release(dir.path(), "state.cbsnap");
 
         let mut ports = Ports::default();
         let [control, control_health, edge, edge_health] = array::from_fn(|_| ports.claim().unwrap());
@@ -115,6 +116,15 @@ impl Cluster {
         self.start("control", &[], self.addresses.control_health).await
     }
 
+    pub(super) async fn start_control_below_minimum(&self) -> Server {
+        let mut environment = self.clock.environment().to_vec();
+        environment.push((runtime::LEVEL_MAX_VARIABLE, "10".to_owned()));
+        let mut server =
+            launch(self.dir.path(), "control", "control", &[], &environment, self.addresses.control_health);
+        until_ready(&mut server).await;
+        server
+    }
+
     pub(super) async fn start_control_by_recovery_key(&self) -> Server {
         self.start(
             "control",
@@ -129,34 +139,19 @@ impl Cluster {
     }
 
     async fn start(&self, role: &str, options: &[&str], health: SocketAddr) -> Server {
-        let config = self.path_string(&format!("{role}.toml"));
-        let log = self.path(&format!("{role}.log"));
-        let arguments = [&["server", role, "--config", &config], options].concat();
-        let mut server = Server::start(role, &arguments, &as_str_pairs(&self.clock.environment()), &log, Some(health));
-
-        until(&format!("the {role} node to be ready with the old data"), async || {
-            match (server.health("/readyz"), server.exited()) {
-                (_, Some(status)) => panic!("the {role} node does not open the old data: {status}\n{}", server.log()),
-                (Ok((200, _)), None) => Ok(()),
-                (other, None) => Err(format!("{other:?}")),
-            }
-        })
-        .await;
+        let mut server = launch(self.dir.path(), role, role, options, &self.clock.environment(), health);
+        until_ready(&mut server).await;
         server
     }
 
-    /// Raises the feature level step by step, and waits until the edge has the result.
+    pub(super) async fn read_level(&self) -> FeatureLevel {
+        read_level(&self.cli).await
+    }
+
+    /// Raises the feature level, and waits until the edge has the result.
     pub(super) async fn raise_to_highest_level(&self) {
-        let in_force =
-            self.cli.ok(&["cluster", "level", "--format", "json"]).await.json()["in_force"].as_u64().unwrap();
-        for level in in_force + 1..=FEATURE_LEVEL_MAX.get().into() {
-            // Retry, because the nodes report their new build only a moment after they are ready.
-            until(&format!("feature level {level}"), async || {
-                let run = self.cli.try_run(&["cluster", "level", "raise", "--yes"]).await;
-                if run.code == 0 { Ok(()) } else { Err(run.stderr) }
-            })
-            .await;
-        }
+        self.cli.ok(&["cluster", "level", "raise", "--yes"]).await;
+        assert_eq!(self.read_level().await, FEATURE_LEVEL_MAX);
 
         // Wait for the edge with a no-op edit, whose receipt is the newest position.
         self.cli.ok(&["secret", "edit", "web/DB", "--comment", "orders", "--wait"]).await;
@@ -183,9 +178,51 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
-    fn path_string(&self, name: &str) -> String {
+    pub(super) fn path_string(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
+}
+
+/// Returns a clock that shows the time at which the release wrote `last_file`, and the operator's CLI on that clock.
+pub(super) fn return_to_release(dir: &Path, last_file: &str) -> (WallClock, Cli) {
+    let clock = WallClock::new(dir, "released");
+    let stored = fs::metadata(dir.join(last_file)).unwrap().modified().unwrap();
+    clock.set_ahead(UPGRADED_AFTER_SECONDS - i64::try_from(stored.elapsed().unwrap().as_secs()).unwrap());
+
+    let mut cli = Cli::new(dir, &dir.join("contexts.toml"));
+    cli.set_environment(&as_str_pairs(&clock.environment()));
+    (clock, cli)
+}
+
+/// Starts the server whose configuration is `dir/NAME.toml`.
+pub(super) fn launch(
+    dir: &Path,
+    name: &str,
+    role: &str,
+    options: &[&str],
+    environment: &[(&str, String)],
+    health: SocketAddr,
+) -> Server {
+    let config = dir.join(format!("{name}.toml"));
+    let arguments = [&["server", role, "--config", config.to_str().unwrap()], options].concat();
+    Server::start(name, &arguments, &as_str_pairs(environment), &dir.join(format!("{name}.log")), Some(health))
+}
+
+pub(super) async fn until_ready(server: &mut Server) {
+    let name = server.name().to_owned();
+    until(&format!("{name} to be ready with the old data"), async || {
+        match (server.health("/readyz"), server.exited()) {
+            (_, Some(status)) => panic!("{name} does not open the old data: {status}\n{}", server.log()),
+            (Ok((200, _)), None) => Ok(()),
+            (other, None) => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
+pub(super) async fn read_level(cli: &Cli) -> FeatureLevel {
+    let shown = cli.ok(&["cluster", "level", "--format", "json"]).await.json();
+    FeatureLevel::new(shown["in_force"].as_u64().unwrap().try_into().unwrap())
 }
 
 fn as_str_pairs<'a>(environment: &'a [(&'a str, String)]) -> Vec<(&'a str, &'a str)> {

@@ -12,6 +12,9 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tests::process::Cli;
 
+/// The recorded commands that have another name today.
+const RENAMED: [(&str, &str); 2] = [("binding list ", "consumer bindings "), ("quota show ", "account quota show ")];
+
 pub(super) struct RecordedResponse {
     command: String,
     /// Whether only the hash of the response was recorded, because values may be long.
@@ -28,9 +31,13 @@ pub(super) fn parse_responses(text: &str) -> Vec<RecordedResponse> {
 fn parse_response(pair: &[&str]) -> RecordedResponse {
     let [typed, recorded] = pair else { panic!("answers.txt ends with a command that has no response") };
     let command = typed.strip_prefix("$ cinnabar ").unwrap_or_else(|| panic!("not a cinnabar command: {typed}"));
+    let command = match RENAMED.iter().find(|(old, _)| command.starts_with(old)) {
+        Some((old, new)) => command.replacen(old, new, 1),
+        None => command.to_owned(),
+    };
     let hashed = command.strip_suffix(" | sha256sum");
     RecordedResponse {
-        command: hashed.unwrap_or(command).to_owned(),
+        command: hashed.unwrap_or(&command).to_owned(),
         hashed: hashed.is_some(),
         recorded: (*recorded).to_owned(),
     }

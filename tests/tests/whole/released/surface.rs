@@ -38,8 +38,30 @@ pub(super) fn list_surface() -> BTreeSet<String> {
     lines
 }
 
-/// Lists a command's options and subcommands. Hidden options and aliases are included, because they keep old names
-/// working.
+/// Whether `changes` names what a line that is missing from `offered` stands for. A REST line is never excused.
+pub(super) fn is_announced(line: &str, offered: &BTreeSet<String>, changes: &str) -> bool {
+    let is_named = |name: &str| changes.contains(&format!("`{name}`"));
+    let words: Vec<&str> = line.split_whitespace().collect();
+
+    match words[..] {
+        // The entry of a command covers its options and subcommands.
+        ["cli", ..] => (2..=words.len())
+            .any(|end| !offered.contains(&words[..end].join(" ")) && is_named(&words[1..end].join(" "))),
+        ["rpc", method, ..] => {
+            let path = short_name(method.split('(').next().unwrap());
+            is_named(&path.replace('/', "."))
+        }
+        // A message goes with the last call or field that has it.
+        ["proto", message, .., field] => {
+            let has_message = offered.iter().any(|line| line.starts_with(&format!("proto {message} ")));
+            let field = field.split('=').next().unwrap();
+            !has_message || is_named(&format!("{}.{field}", short_name(message))) || is_named(field)
+        }
+        _ => false,
+    }
+}
+
+/// Lists a command's options and subcommands. Hidden options and aliases are included.
 fn list_commands(command: &Command, name: &str, lines: &mut BTreeSet<String>) {
     lines.insert(format!("cli {name}"));
     for argument in command.get_arguments() {
