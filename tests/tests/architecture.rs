@@ -498,6 +498,31 @@ fn scripts_can_be_run_from_any_checkout() {
 }
 
 #[test]
+fn imports_inside_the_control_crate_point_down() {
+    const LAYERS: [&str; 3] = ["node", "api", "operations"];
+
+    let mut violations = Vec::new();
+    for path in list_tracked_files() {
+        let Some(file) = path.strip_prefix("crates/control_plane/control/src/") else { continue };
+        let module = file.split(['/', '.']).next().unwrap();
+        if module == "lib" {
+            continue;
+        }
+
+        let text = fs::read_to_string(root().join(&path)).unwrap();
+        let code = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+        for above in LAYERS.iter().take_while(|layer| **layer != module) {
+            // The formatter puts each module of a long `use crate::{…}` on a line of its own.
+            if ["crate::", "crate::{", ", ", "\n    "].iter().any(|lead| code.contains(&format!("{lead}{above}::"))) {
+                violations.push(format!("{file} imports `{above}`: move what they share down"));
+            }
+        }
+    }
+
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+#[test]
 fn source_files_follow_length_and_header_rules() {
     let mut violations = Vec::new();
     for path in list_tracked_files().iter().filter(|path| path.ends_with(".rs")) {

@@ -30,9 +30,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::ErrorKind;
 
 use crate::{
-    api::limits::acquire_permit,
     core::Core,
     error::{ApiError, internal},
+    request::limits::acquire_permit,
 };
 pub(crate) use filter::{Filter, Visibility};
 pub(crate) use notes::{

@@ -22,15 +22,16 @@ use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis, to_millis};
 
 use crate::{
-    api::limits::RateLimits,
     audit::log::Audit,
+    backups::own::Backups,
+    caches::{projects::ProjectCache, recent::RecentChanges, sorted::SortCache},
     cluster::{
         doctor::memory::DoctorState, enrol::enrolment::Enrolment, lost_history::HistoryGuard, peers::Transport,
         runners::Runners, scripts::Scripts, succession::Succession, unregistered::Unregistered,
         usage_reports::UsageReports, watermarks::PeerReports,
     },
-    node::{backups::Backups, lookups::Lookups, recent::RecentChanges},
-    operations::{apps::ProjectCache, sorted::SortCache},
+    lookups::Lookups,
+    request::limits::RateLimits,
 };
 
 /// Dereferences to its [`Parts`], which a trait object hides from the compiler. Almost every future in this crate holds
@@ -90,7 +91,7 @@ pub(crate) struct Parts {
     /// Limits concurrent writes. When no permit is left, the next write is rejected with `busy`.
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) limits: RateLimits,
-    pub(crate) watches: crate::operations::secrets::watch::OpenWatches,
+    pub(crate) watches: crate::request::limits::OpenWatches,
     pub(crate) sorted: SortCache,
     pub(crate) projects: ProjectCache,
     /// Each has one permit, which serializes the field writes of the secrets whose ids select it.

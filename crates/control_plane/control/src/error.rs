@@ -135,6 +135,15 @@ pub(crate) fn shutting_down() -> ApiError {
     ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")
 }
 
+/// Converts the result of a state machine check. A `Halt` means that the state is corrupt.
+#[track_caller]
+pub(crate) fn convert_check_result<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, ApiError> {
+    match result {
+        Ok(checked) => checked.map_err(from_rejection),
+        Err(halt) => Err(internal("this node's state is corrupt", &halt)),
+    }
+}
+
 /// Converts the error of a proposal. `DeadlineExceeded` means that the command may have been applied.
 pub(crate) fn not_proposed(error: ProposeError) -> ApiError {
     match error {

@@ -1,16 +1,21 @@
 //! The control node. It accepts writes, encrypts their values, replicates them with Raft, and streams them to the
 //! edges.
 //!
-//! | directory | responsibility |
+//! | module | responsibility |
 //! |---|---|
-//! | `api` | gRPC and REST front ends, authentication, request metrics and rate limits |
+//! | `node` | startup, readiness and housekeeping |
+//! | `api` | the gRPC and REST front ends |
 //! | `operations` | a declaration and a function per operation, for all protocols; `write.rs` proposes the commands |
-//! | `keys` | selecting, decrypting, rotating and retiring data keys and key epochs |
 //! | `cluster` | bootstrap, enrolment, Raft RPCs, and tracking edge positions |
-//! | `node` | startup, readiness, housekeeping, backups and local lookups |
+//! | `keys` | selecting, decrypting, rotating and retiring data keys and key epochs |
 //! | `audit` | audit log queries, and recording reads and rejected requests |
+//! | `backups` | scheduled backups and their retention |
+//! | `lookups` | lookups that the control node serves itself |
+//! | `request` | authentication, rate limits, request metrics, and resolving names |
+//! | `caches` | recent changes, and sorted lists |
 //!
-//! `core.rs` holds their shared state. Any node accepts any request. A locked node forwards the request to a node that
+//! Nothing imports `node`, `api` or `operations` from further down this table. `core.rs` holds the state that all
+//! modules share. Any node accepts any request. A locked node forwards the request to a node that
 //! has the keys, and a follower forwards the prepared command to the leader.
 //!
 //! **Invariants**
@@ -28,20 +33,27 @@
 
 mod api;
 mod audit;
+mod backups;
+mod caches;
+mod clock;
 mod cluster;
 mod core;
 mod error;
 mod keys;
+mod lookups;
 mod node;
 mod operations;
+mod request;
 
 pub use api::rest::forms::{Form as RestForm, Read as RestRead, forms as rest_forms};
-pub use api::{need::Need, operation::Declaration, rpcs::rpcs};
 pub use audit::exported as exported_audit_entry;
+pub use backups::find_newer_backup;
 pub use cluster::bootstrap::BootstrapError;
 pub use cluster::{
     lost_history::LostHistory,
     succession::{FormerNode, write_former_nodes},
 };
 pub use node::options::{ControlObserver, ControlOptions};
-pub use node::{error::ControlError, level_file::describe_low_level, server::Control, snapshots::find_newer_backup};
+pub use node::{error::ControlError, level_file::describe_low_level, server::Control};
+pub use operations::{operation::Declaration, rpcs::rpcs};
+pub use request::need::Need;

@@ -1,15 +1,10 @@
 //! Node startup, shutdown and background jobs.
 
-pub(crate) mod backups;
 pub(crate) mod bring_up;
 pub(crate) mod chain_points;
-pub(crate) mod clock;
 pub(crate) mod error;
 pub(crate) mod housekeeping;
 pub(crate) mod level_file;
-pub(crate) mod lookups;
 pub(crate) mod options;
 pub(crate) mod publish;
-pub(crate) mod recent;
 pub(crate) mod server;
-pub(crate) mod snapshots;

@@ -1,5 +1,5 @@
 //! The operations of the public API. Each is one function that all protocols share, with its
-//! [declaration](crate::api::operation) above it. The gRPC and REST front ends parse a request, run the operation, and
+//! [declaration](crate::operations::operation) above it. The gRPC and REST front ends parse a request, run the operation, and
 //! render its result. Most request and reply types are the gRPC messages.
 //!
 //! Each gRPC service has a module of the same name. `CONTRIBUTING.md` has the steps for adding an operation.
@@ -24,24 +24,24 @@ pub(crate) mod lists;
 pub(crate) mod logins;
 pub(crate) mod members;
 pub(crate) mod nodes;
+pub(crate) mod operation;
 mod outcome;
 mod ownership;
 mod planning;
 pub(crate) mod receipts;
-pub(crate) mod resolve;
 pub(crate) mod retries;
 pub(crate) mod rollouts;
 pub(crate) mod rotators;
-pub(crate) mod search;
+pub(crate) mod rpcs;
 pub(crate) mod secrets;
 pub(crate) mod sessions;
 pub(crate) mod show;
 pub(crate) mod snapshots;
-pub(crate) mod sorted;
 pub(crate) mod status;
 pub(crate) mod stores;
 mod token_copies;
 pub(crate) mod tokens;
+pub(crate) mod unused;
 pub(crate) mod usage;
 pub(crate) mod workers;
 pub(crate) mod write;

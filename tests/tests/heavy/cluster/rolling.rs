@@ -144,9 +144,9 @@ async fn use_both_clis(fleet: &Fleet, name: &str) {
     assert!(written.code == 0 || written.stderr.contains("upgrade"), "{written:?}");
     let current_version = if written.code == 0 { 3 } else { 2 };
 
-    // A released node would ignore that this is only a candidate, and publish it.
-    let staged = current.pipe(b"staged", &["secret", "set", &secret, "--cas", "1"]).await;
-    assert!(staged.code == 0 || staged.stderr.contains("upgrade"), "{staged:?}");
+    // A released node would ignore the condition, and overwrite the value.
+    let stale = current.pipe(b"stale", &["secret", "set", &secret, "--cas", "1"]).await;
+    assert_ne!(stale.code, 0, "{stale:?}");
 
     for cli in [&current, &released] {
         let shown = cli.ok(&["secret", "show", &secret, "--format", "json"]).await.json();

@@ -23,13 +23,13 @@ use types::NodeId;
 use wire::ErrorKind;
 
 use crate::{
-    api::{
-        call::{Call, Credential, find_session, read_session, read_token},
-        caller::{Caller, find_valid_token},
-    },
     audit,
     core::Core,
     error::ApiError,
+    request::{
+        call::{Call, Credential, find_session, read_session, read_token},
+        caller::{Caller, find_valid_token},
+    },
 };
 
 /// Client-streaming calls, which have no body timeout. They detect an idle caller themselves.

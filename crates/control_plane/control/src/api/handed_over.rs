@@ -11,13 +11,13 @@ use wire::{
 use zeroize::Zeroizing;
 
 use crate::{
-    api::{
-        call::{Call, LABEL_BYTES_MAX},
+    core::Core,
+    error::ApiError,
+    operations::{
         operation::{EncodedReply, unknown_hand_over},
         rpcs::find_operation,
     },
-    core::Core,
-    error::ApiError,
+    request::call::{Call, LABEL_BYTES_MAX},
 };
 
 /// The maximum size of a caller's origin: an address and port, or a user and process, possibly marked as coming from

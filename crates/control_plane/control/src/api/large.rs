@@ -16,10 +16,10 @@ use tonic::Status;
 use wire::{ErrorKind, REQUEST_BYTES_MAX, requirement::accept_call};
 
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
     error::ApiError,
     operations::workers,
+    request::{call::Call, caller::Caller},
 };
 
 /// The maximum number of large uploads in memory at the same time.

@@ -8,7 +8,7 @@ use tonic::{Status, service::Routes};
 use tonic_reflection::server::Builder;
 use tower::ServiceExt;
 
-use super::rpcs::rpcs;
+use crate::operations::rpcs::rpcs;
 
 /// A request has only a host, and the name of a file or a symbol.
 const REQUEST_BYTES_MAX: usize = 4096;

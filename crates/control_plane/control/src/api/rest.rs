@@ -53,11 +53,9 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use self::response::Failure;
 use crate::{
-    api::{
-        admission::{Access, guard_routes},
-        call::Call,
-    },
+    api::admission::{Access, guard_routes},
     core::Core,
+    request::call::Call,
 };
 
 /// All routes are below this path.

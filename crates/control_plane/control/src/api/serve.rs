@@ -25,9 +25,9 @@ use crate::{
     api::{
         admission::{Access, guard_routes},
         reflection, rest,
-        services::{Services, history, public, serve_in_frames},
+        services::{Services, history, peers::PeersService, public, serve_in_frames},
     },
-    cluster::{peers::RaftService, scripts, watermarks::PeersService},
+    cluster::{peers::RaftService, scripts},
     core::Core,
 };
 

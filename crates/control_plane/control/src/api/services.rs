@@ -5,6 +5,7 @@ mod enrol;
 mod feed;
 pub(super) mod history;
 mod message;
+pub(crate) mod peers;
 pub(super) mod public;
 mod reads;
 mod runners;
@@ -22,12 +23,10 @@ use tonic::{
 
 pub(crate) use self::feed::serve_in_frames;
 use crate::{
-    api::{
-        call::{Call, Credential, Trace},
-        operation::Operation,
-    },
     cluster::doctor::expiry,
     core::Core,
+    operations::operation::Operation,
+    request::call::{Call, Credential, Trace},
 };
 
 #[derive(Clone)]

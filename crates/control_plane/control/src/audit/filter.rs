@@ -11,7 +11,10 @@ use wire::{
     v1,
 };
 
-use crate::{api::caller::Caller, error::ApiError, operations::resolve};
+use crate::{
+    error::ApiError,
+    request::{caller::Caller, resolve},
+};
 
 /// The accounts and stores, or the whole cluster, whose audit entries a caller may read.
 #[derive(Clone, Debug, Default)]

@@ -32,8 +32,8 @@ use wire::{ErrorKind, PublicError};
 
 use super::table::RowKey;
 use crate::{
-    api::call::{Call, Credential, Trace},
     core::Core,
+    request::call::{Call, Credential, Trace},
 };
 
 /// The spool's location within the data directory.
@@ -102,7 +102,7 @@ pub(crate) fn note_start_by_recovery_key(core: &Core) {
         store: None,
         rejected: None,
     };
-    core.audit.notes.count(row, core.clock.wall(), &crate::api::call::own_call(core).origin);
+    core.audit.notes.count(row, core.clock.wall(), &crate::request::call::own_call(core).origin);
     core.audit.notes.mark_urgent();
 }
 
@@ -266,7 +266,7 @@ async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>>
         principal: Principal::Node { node: core.node },
         stamp: core.clock.wall(),
         request: Some(RequestKey { id: RequestId::from_bytes(id), fingerprint: *hash.as_bytes() }),
-        origin: crate::api::call::own_call(core).origin,
+        origin: crate::request::call::own_call(core).origin,
         modifiers: Vec::new(),
         body: CommandBody::NoteCalls(Box::new(notes)),
     };

@@ -17,7 +17,7 @@ use super::{
     acquire_reader_permit, read_log, read_log_with_permit,
     scan::{Page, Span, scan},
 };
-use crate::{api::call::Call, core::Core, error::ApiError};
+use crate::{core::Core, error::ApiError, request::call::Call};
 
 /// The search timeout. It is long enough to search a log of 1 GiB, the default limit, and shorter than clients'
 /// timeouts.

@@ -9,7 +9,7 @@ use types::SecretId;
 use wire::v1;
 
 use super::filter::row_principal;
-use crate::operations::rollouts::wording::describe_event;
+use crate::cluster::rollouts::wording::describe_event;
 
 fn text<T: ToString>(value: Option<T>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()

@@ -1,10 +1,10 @@
 //! Bootstraps a cluster by proposing its first log entry, and registers the nodes listed in this node's configuration.
 
 use crate::{
-    api::call::own_call,
     core::Core,
     error::{ApiError, IntoApi},
     keys::{NewKek, stored_recipient},
+    request::call::own_call,
 };
 use std::{
     collections::BTreeMap,

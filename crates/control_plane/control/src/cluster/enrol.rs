@@ -26,7 +26,6 @@ pub(crate) mod renew;
 pub(crate) mod replace;
 pub(crate) mod signers;
 pub(crate) mod terms;
-pub(crate) mod voting;
 
 pub(crate) use limits::{JoinLimiter, RenewalLimiter};
 pub(crate) use own::set_up_renewal;

@@ -33,10 +33,10 @@ use wire::{
 use zeroize::Zeroizing;
 
 use crate::{
-    api::call::{Call, Credential},
     cluster::peers::classify_failure,
     core::Core,
     error::ApiError,
+    request::call::{Call, Credential},
 };
 
 /// The maximum number of bytes that forwarding adds to a request.

@@ -28,7 +28,7 @@ pub(crate) use self::{
     verdict::{HeldSecrets, Use},
 };
 use super::usage_reports::Received;
-use crate::{core::Core, node::recent::RecentChanges};
+use crate::{caches::recent::RecentChanges, core::Core};
 
 const INSTANCES_NAMED: usize = 5;
 

@@ -31,10 +31,10 @@ use wire::{ErrorKind, parse, parse::FieldError};
 
 use self::kubernetes::KubernetesCluster;
 use crate::{
-    api::{call::Call, operation::run_detached},
     cluster::doctor::memory::{FetchFailure, FetchFailures},
     core::Core,
     error::ApiError,
+    request::{call::Call, supervise::run_detached},
 };
 
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);

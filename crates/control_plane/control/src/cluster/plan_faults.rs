@@ -7,7 +7,7 @@ use state::{
 use types::{Position, SecretId, StoreId, escape_invisible};
 
 use super::holders::HolderSurvey;
-use crate::{api::call::Call, core::Core};
+use crate::{core::Core, request::call::Call};
 
 /// Describes the faults of a plan for these secrets of a store.
 pub(crate) fn list_faults(

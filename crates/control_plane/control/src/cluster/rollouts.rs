@@ -3,6 +3,8 @@
 //! Plans and failures are in the state, and every control node gets the edges' reports, so a new leader simply
 //! continues. Without a leader, every rollout stays at its current stage.
 
+pub(crate) mod wording;
+
 use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{self, Job, Outcome};

@@ -31,7 +31,6 @@ mod listen;
 mod peer_reports;
 mod recall;
 mod reporter;
-mod service;
 #[cfg(test)]
 mod tests;
 
@@ -49,12 +48,11 @@ pub(crate) use self::{
     peer_reports::{ControlStatus, PeerReports},
     recall::recall,
     reporter::Reporter,
-    service::PeersService,
 };
 use crate::core::Core;
 
 /// A message has at most this many rows, which take about 64 KiB.
-const ROWS_MAX: usize = 1000;
+pub(crate) const ROWS_MAX: usize = 1000;
 /// The minimum interval between two messages with changes.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum interval between two messages while a caller is waiting for a receipt.

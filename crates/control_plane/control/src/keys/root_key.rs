@@ -12,9 +12,8 @@ use wire::v1;
 
 use crate::{
     core::Core,
-    error::ApiError,
+    error::{ApiError, convert_check_result},
     keys::{self, keepers},
-    operations::write::convert_check_result,
 };
 
 /// Opens this node's root key file, in order to wrap a KEK with it. Returns `None` if the root key is missing or

@@ -22,13 +22,14 @@ use state::{
 use types::NodeId;
 
 use crate::{
+    backups, clock,
     cluster::{
         bootstrap::{self, BootstrapOptions},
         elections, former, integrity, issuers, membership, progress, quorum, rollouts,
     },
     core::Core,
     keys::{self, epochs},
-    node::{chain_points, clock, error::ControlError, housekeeping, snapshots},
+    node::{chain_points, error::ControlError, housekeeping},
 };
 
 /// The node's membership and other conditions are checked this often.
@@ -199,7 +200,7 @@ fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     core.publisher.watch_for_fork();
     chain_points::start_job(core, file);
 
-    snapshots::start_jobs(core, config);
+    backups::start_jobs(core, config);
     epochs::start_jobs(core, unlocked);
     keys::jobs::start(core);
     housekeeping::start_jobs(core);

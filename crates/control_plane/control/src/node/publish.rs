@@ -9,9 +9,8 @@ use state::{ChangeSet, State};
 use types::{ClusterId, NodeId, UnixMillis};
 
 use crate::{
-    cluster::lost_history::HistoryGuard,
-    keys::Envelopes,
-    node::{lookups::Lookups, options::ControlObserver, recent::RecentChanges},
+    caches::recent::RecentChanges, cluster::lost_history::HistoryGuard, keys::Envelopes, lookups::Lookups,
+    node::options::ControlObserver,
 };
 
 pub(crate) struct AppliedFanOut {

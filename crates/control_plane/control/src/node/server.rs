@@ -36,16 +36,19 @@ use types::{ClusterId, FeatureLevel, NodeId, to_millis};
 
 use crate::{
     api::{
-        limits, rest,
+        rest,
         serve::{build_dashboard_routes, serve},
+        services::peers::PeersService,
     },
     audit::{self, Spool, cuts::Cuts, log::Audit},
+    backups::own::Backups,
+    caches::{recent::RecentChanges, sorted::SortCache},
     cluster::{
         bootstrap, doctor,
         enrol::{
             JoinLimiter, RenewalLimiter,
             enrolment::{Enrolment, open_root},
-            set_up_renewal, voting,
+            set_up_renewal,
         },
         integrity,
         lost_history::{self, HistoryGuard},
@@ -54,21 +57,20 @@ use crate::{
         scripts::{self, Scripts},
         succession::{self, Succession},
         usage, usage_reports,
-        watermarks::{self, Exchange, PeerReports, PeersService},
+        watermarks::{self, Exchange, PeerReports},
     },
     core::{Core, Parts},
     keys::keepers,
+    lookups::{self, Lookups},
     node::{
-        backups::Backups,
         bring_up::{Checks, Startup, bring_up},
         error::ControlError,
         level_file,
-        lookups::{self, Lookups},
         options::ControlOptions,
         publish::{AppliedFanOut, build_publisher},
-        recent::RecentChanges,
     },
-    operations::{snapshots::SAVES_MAX, sorted::SortCache},
+    operations::{cluster::voting, snapshots::SAVES_MAX},
+    request::limits,
 };
 
 /// The election timeout range, in heartbeats. A node that receives no heartbeat waits for the maximum (the leader's

@@ -28,19 +28,17 @@ pub(crate) use files::{LIST_FILES, RECORD_FILE};
 pub(crate) use offboard::OFFBOARD;
 pub(crate) use preview::PREVIEW;
 
-use super::{
-    page_token, parse_page,
-    resolve::{self, parse_required},
-};
+use super::{page_token, parse_page};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, from_rejection, internal},
     keys,
+    operations::operation::{Need, Operation},
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, parse_required},
+    },
 };
 
 /// A person's review before it is split into pages.

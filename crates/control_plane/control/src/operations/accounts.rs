@@ -14,14 +14,13 @@ use wire::{
 
 use super::{page_token, parse_page};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, wrong_reply},
-    operations::{resolve, show, write},
+    operations::{
+        operation::{Need, Operation},
+        show, write,
+    },
+    request::{call::Call, caller::Caller, resolve},
 };
 
 fn show_account(state: &State, id: AccountId) -> Result<v1::Account, ApiError> {

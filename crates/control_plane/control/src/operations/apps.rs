@@ -4,7 +4,6 @@ mod compare;
 mod history;
 mod inspect;
 mod list;
-mod projects;
 pub(super) mod view;
 pub(super) mod warnings;
 
@@ -30,25 +29,26 @@ pub(crate) use self::{
     history::{HISTORY, ROLL_BACK},
     inspect::SHOW,
     list::{FIND, LIST, LIST_PROJECTS},
-    projects::ProjectCache,
 };
 pub(crate) use super::secrets::promotion::PROMOTE;
 use super::{
     outcome,
-    resolve::{self, parse_required},
     secrets::{Declarations, NewItem, check_count},
     write,
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{KeyUse, Need, Operation},
-    },
     core::Core,
     error::{ApiError, from_rejection, wrong_reply},
     keys::SealingKey,
-    operations::planning::{Planned, Planning},
+    operations::{
+        operation::{KeyUse, Need, Operation},
+        planning::{Planned, Planning},
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, parse_required},
+    },
 };
 
 pub(crate) static CREATE: Operation<v1::CreateAppWithValuesRequest, v1::CreateAppWithValuesReply> =

@@ -8,14 +8,11 @@ use state::{Right, State};
 use wire::{PAGE_MAX, PAGE_USUAL, parse::FieldError, v1};
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     audit::{Filter, Page, Span, Visibility, filter, read_log, scan, show},
     core::Core,
     error::ApiError,
+    operations::operation::{Need, Operation},
+    request::{call::Call, caller::Caller},
 };
 pub(crate) use export::EXPORT;
 

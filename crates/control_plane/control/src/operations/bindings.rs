@@ -15,19 +15,18 @@ use wire::{
 
 use super::{exclusions::add_exclusions, page_token, parse_page};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, wrong_reply},
     operations::{
         lists,
+        operation::{Need, Operation},
         planning::{Planned, Planning},
-        resolve,
-        resolve::parse_required,
         show, write,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, parse_required},
     },
 };
 

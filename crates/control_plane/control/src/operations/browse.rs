@@ -13,20 +13,21 @@ use wire::{
 };
 
 use super::{
-    lists,
-    lists::{CountedPage, Window},
-    resolve,
-    resolve::parse_required,
-    search::{Search, UnusedSince},
+    lists::{self, CountedPage, Window},
     show,
 };
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
+    caches::sorted::Search,
     core::Core,
     error::ApiError,
+    operations::{
+        operation::{Need, Operation},
+        unused::UnusedSince,
+    },
+    request::{
+        call::Call,
+        resolve::{self, parse_required},
+    },
 };
 
 pub(super) fn parse_window(skip: u64, take: u32) -> Result<Window, FieldError> {

@@ -7,6 +7,7 @@
 mod authority;
 mod notes;
 mod time;
+pub(crate) mod voting;
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,13 +21,11 @@ pub(crate) use self::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHOR
 use self::notes::note_change;
 pub(crate) use self::time::RESET_TIME;
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     cluster::{doctor, enrol::signers, hand_over},
     core::Core,
     error::{ApiError, not_read},
+    operations::operation::{Need, Operation},
+    request::call::Call,
 };
 
 /// `status` waits this long for an election before it reports that there is no leader.

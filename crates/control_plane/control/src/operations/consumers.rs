@@ -23,18 +23,18 @@ use super::{
     page_token, parse_page, token_copies,
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, from_rejection, wrong_reply},
     keys,
     operations::{
+        operation::{Need, Operation},
         planning::{Planned, Planning},
-        resolve::{self, parse_required},
         show, write,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, parse_required},
     },
 };
 

@@ -4,8 +4,8 @@ use state::{CommandBody, DestroyedSecret, State};
 use types::{AccountId, SecretId, StoreId};
 
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
+    request::{call::Call, caller::Caller},
 };
 
 /// Warnings travel in a response header, whose size gRPC clients limit.

@@ -6,13 +6,11 @@ use state::{GrantScope, Right};
 use wire::v1;
 
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     cluster::doctor,
     core::Core,
     error::ApiError,
+    operations::operation::{Need, Operation},
+    request::call::Call,
 };
 
 pub(crate) static DIAGNOSE: Operation<v1::DiagnoseRequest, v1::DiagnoseReply> =

@@ -12,12 +12,10 @@ use wire::v1;
 
 use super::{nodes::show_role, page_token, parse_page, show, status::last_seen_ms};
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
+    operations::operation::{Need, Operation},
+    request::call::Call,
 };
 
 /// Shown as the leader's upstream, instead of a node name.

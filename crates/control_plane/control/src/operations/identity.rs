@@ -10,14 +10,17 @@ use super::{
     lists::{CountedPage, Window},
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::{Caller, CallerIdentity},
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, IntoApi},
-    operations::{resolve, show},
+    operations::{
+        operation::{Need, Operation},
+        show,
+    },
+    request::{
+        call::Call,
+        caller::{Caller, CallerIdentity},
+        resolve,
+    },
 };
 
 pub(crate) struct Identity {

@@ -14,15 +14,16 @@ use wire::{parse, parse::FieldError, v1};
 
 pub(crate) use self::rules::{CREATE_RULE, DELETE_RULE, LIST_RULES, TEST, plan_create_rule, plan_delete_rule};
 use crate::{
-    api::{
-        call::Call,
-        operation::{KeyUse, Need, Operation},
-    },
     cluster::issuers::provider,
     core::Core,
     error::ApiError,
     keys::client_secrets,
-    operations::{nodes, write},
+    operations::{
+        nodes,
+        operation::{KeyUse, Need, Operation},
+        write,
+    },
+    request::call::Call,
 };
 
 /// The maximum size of an issuer's CA certificates. Together with the limits below, it ensures that an issuer fits into

@@ -21,13 +21,11 @@ pub(crate) use self::{
     root::ROTATE_ROOT,
 };
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
     keys::{self, keepers},
+    operations::operation::{Need, Operation},
+    request::call::Call,
 };
 
 pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =

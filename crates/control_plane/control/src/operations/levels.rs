@@ -12,14 +12,14 @@ use wire::{ErrorKind, v1};
 
 use super::nodes::show_role;
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     cluster::level::{self, NAMED_MAX},
     core::Core,
     error::{ApiError, wrong_reply},
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::call::Call,
 };
 
 /// An edge without a stream counts as running for this long, because it may be switching to another control node.

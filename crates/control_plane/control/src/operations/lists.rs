@@ -4,7 +4,7 @@
 //! The state keeps secrets sorted by name. A page in that order reads only its own entries, because the state skips
 //! earlier ones leaf by leaf (`state::counted`). Any other order, a search or a filter scans the whole store. Scans run
 //! on blocking threads, two at a time per process ([`SCANS_MAX`]), and return only the first [`DEPTH_MAX`] entries.
-//! From the second page on, the node caches the order ([`SortCache`](crate::operations::sorted::SortCache)), so reading
+//! From the second page on, the node caches the order ([`SortCache`](crate::caches::sorted::SortCache)), so reading
 //! all pages costs two or three scans instead of one per page.
 
 use std::{
@@ -29,16 +29,16 @@ use wire::{
 
 use super::bindings::BindingOwner;
 use crate::{
-    api::{call::Call, caller::Caller, limits::acquire_permit},
+    caches::sorted::{Filter, Order, Search, SortQuery, SortedIds},
     cluster::live::find_counted_domain,
     core::Core,
     error::{ApiError, IntoApi, shutting_down},
-    operations::{
+    operations::{show, write},
+    request::{
+        call::Call,
+        caller::Caller,
+        limits::acquire_permit,
         resolve::{self, parse_required},
-        search::Search,
-        show,
-        sorted::{Filter, Order, SortQuery, SortedIds},
-        write,
     },
 };
 

@@ -17,17 +17,17 @@ use wire::{ErrorKind, parse, parse::FieldError, v1};
 pub(crate) use super::cluster::SHOW_TRUST;
 use super::consumers::list_lookup_addresses;
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        limits::acquire_permit,
-        operation::{Need, Operation},
-    },
     cluster::issuers::{Identified, identify_holder, name_login, provider},
     core::Core,
-    error::{ApiError, broken, wrong_reply},
+    error::{ApiError, broken, convert_check_result, wrong_reply},
     keys,
-    operations::{access::left_behind, members, write},
+    operations::{
+        access::left_behind,
+        members,
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller, limits::acquire_permit},
 };
 
 pub(crate) static DESCRIBE: Operation<v1::DescribeLoginRequest, v1::DescribeLoginReply> =
@@ -220,12 +220,7 @@ async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<Repl
     )?;
 
     let state = core.consensus.local_state();
-    write::convert_check_result(state.dry_run_with_modifiers(
-        principal,
-        &body,
-        &call.modifiers,
-        keys::now(core, &state),
-    ))?;
+    convert_check_result(state.dry_run_with_modifiers(principal, &body, &call.modifiers, keys::now(core, &state)))?;
     drop(state);
 
     Ok(core.propose(call, principal, body).await?.body)

@@ -15,19 +15,16 @@ use super::{
     tokens::{GrantTarget, check_name_not_reserved, show_grant, show_reach},
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-        rpcs::rpcs,
-    },
     core::Core,
     error::{ApiError, wrong_reply},
     operations::{
         access::left_behind,
+        operation::{Need, Operation},
         planning::{Planned, Planning},
-        resolve, write,
+        rpcs::rpcs,
+        write,
     },
+    request::{call::Call, caller::Caller, resolve},
 };
 
 /// A member as the request names it. The account has not been looked up yet.

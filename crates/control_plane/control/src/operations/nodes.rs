@@ -35,16 +35,15 @@ use super::{
     page_token, parse_page, token_copies,
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     cluster::{enrol::replace, vanished::ABSENCE_MIN},
     core::Core,
     error::{ApiError, broken, wrong_reply},
     keys::{self, exposure},
-    operations::{show, write},
+    operations::{
+        operation::{Need, Operation},
+        show, write,
+    },
+    request::{call::Call, caller::Caller},
 };
 
 const DEFAULT_JOIN_TOKEN_LIFETIME_MS: u64 = 60 * 60 * 1000;

@@ -14,9 +14,9 @@ use wire::v1;
 
 use super::show;
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
     error::ApiError,
+    request::{call::Call, caller::Caller},
 };
 
 /// Returns the outcome that `apply` stored for this call. Use it only after the write has succeeded.

@@ -5,8 +5,8 @@ use types::UnixMillis;
 use wire::v1;
 
 use crate::{
-    api::call::{Call, Credential},
     core::Core,
+    request::call::{Call, Credential},
 };
 
 pub(super) fn show_ownership(record: &OwnershipRecord) -> v1::Ownership {

@@ -8,8 +8,8 @@ use state::State;
 use types::UnixMillis;
 
 use crate::{
-    api::{call::PlannedCommand, caller::Caller},
     error::ApiError,
+    request::{call::PlannedCommand, caller::Caller},
 };
 
 /// All that a plan may depend on, besides its request.

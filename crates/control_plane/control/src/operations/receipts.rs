@@ -10,15 +10,11 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     cluster::live::find_counted_domain,
     core::Core,
     error::{ApiError, shutting_down},
-    operations::resolve,
+    operations::operation::{Need, Operation},
+    request::{call::Call, caller::Caller, resolve},
 };
 
 /// The wait stops up to this long before the call's deadline, so that the response still arrives.

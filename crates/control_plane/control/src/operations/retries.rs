@@ -37,14 +37,14 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
-    operations::resolve::{self, parse_required},
+    operations::operation::{Need, Operation},
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, parse_required},
+    },
 };
 
 /// How many identical requests from one caller can be recorded at a time. Further ones are not recorded.

@@ -2,7 +2,6 @@
 //! advances them.
 
 pub(crate) mod plans;
-pub(crate) mod wording;
 
 use std::sync::Arc;
 
@@ -19,20 +18,21 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
+    cluster::rollouts::wording,
     cluster::usage,
     core::Core,
     error::{ApiError, wrong_reply},
     keys,
     operations::{
         lists,
+        operation::{Need, Operation},
         planning::{Planned, Planning},
-        resolve::{self, ResolvedSecret, parse_required},
         write::{commit_command, commit_confirmed, commit_request},
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, ResolvedSecret, parse_required},
     },
 };
 

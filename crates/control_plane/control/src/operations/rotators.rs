@@ -20,8 +20,6 @@ use wire::{
 
 use super::{
     lists::run_scan,
-    resolve,
-    resolve::{ResolvedSecret, parse_required},
     rollouts::show_rollout,
     secrets::{
         Declarations, find_writable_secret,
@@ -30,16 +28,18 @@ use super::{
     write,
 };
 use crate::{
-    api::call::{PlannedCommand, expect_etags},
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{KeyUse, Need, Operation},
-    },
     cluster::rotators::Rotation,
     core::Core,
-    error::{ApiError, from_rejection},
-    operations::planning::{Planned, Planning},
+    error::{ApiError, convert_check_result, from_rejection},
+    operations::{
+        operation::{KeyUse, Need, Operation},
+        planning::{Planned, Planning},
+    },
+    request::{
+        call::{Call, PlannedCommand, expect_etags},
+        caller::Caller,
+        resolve::{self, ResolvedSecret, parse_required},
+    },
 };
 
 const SECRETS_MAX: usize = 8;
@@ -125,7 +125,7 @@ pub(crate) fn plan_change(planning: Planning<'_>, message: v1::ChangeRotatorRequ
         CommandBody::ChangeRotator { account: secret.store.account, store: secret.store.id, secret: secret.id, change };
     // The user name might be a password pasted by mistake. A dry run rejects an unknown name before it reaches the
     // audit log.
-    write::convert_check_result(state.dry_run_body(caller.principal(), &body, now))?;
+    convert_check_result(state.dry_run_body(caller.principal(), &body, now))?;
     Ok(PlannedCommand { body, modifiers: Vec::from_iter(expect_etags([&message.etag])) })
 }
 

@@ -48,24 +48,22 @@ pub(crate) use super::{
     browse::BROWSE,
     usage::{PREVIEW_CHANGE, USAGE, holders::HOLDERS},
 };
-use super::{
-    lists, outcome, page_token, parse_page,
-    search::{Search, UnusedSince},
-};
+use super::{lists, outcome, page_token, parse_page};
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-        operation::{Need, Operation},
-    },
+    caches::{recent::identify_history, sorted::Search},
     core::Core,
     error::{ApiError, wrong_reply},
     keys::{SealingKey, SecretLocation},
-    node::recent::identify_history,
     operations::{
-        resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
+        operation::{Need, Operation},
         show,
+        unused::UnusedSince,
         write::commit_confirmed,
+    },
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
     },
 };
 

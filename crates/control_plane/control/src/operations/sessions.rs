@@ -11,13 +11,13 @@ use state::{CommandBody, Principal, Reason, ReplyBody, State, record::SessionSta
 use wire::{ErrorKind, v1};
 
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, IntoApi, from_rejection, wrong_reply},
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::call::Call,
 };
 
 pub(crate) static CREATE_CODE: Operation<v1::CreateSignInCodeRequest, v1::SignInCode> =

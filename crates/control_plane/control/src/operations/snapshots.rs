@@ -13,15 +13,11 @@ use wire::{ErrorKind, v1, v1::save_snapshot_reply::Part};
 pub(crate) use super::secrets::recovery::RECOVER;
 use super::send_part;
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        limits::acquire_permit,
-        operation::{Need, Operation},
-    },
+    backups::{draft_backup, note_saved},
     core::Core,
     error::ApiError,
-    node::snapshots::{draft_backup, note_saved},
+    operations::operation::{Need, Operation},
+    request::{call::Call, caller::Caller, limits::acquire_permit},
 };
 
 /// The limit on concurrent backups. Each holds a whole state in memory, and uses one CPU core for encryption.

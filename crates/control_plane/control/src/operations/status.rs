@@ -12,15 +12,12 @@ use wire::v1;
 
 use super::{fleet::lag, tokens};
 use crate::{
-    api::{
-        call::Call,
-        caller::CallerIdentity,
-        operation::{Need, Operation},
-    },
+    backups,
     core::Core,
     error::ApiError,
     keys::{keepers, run_blocking},
-    node::snapshots,
+    operations::operation::{Need, Operation},
+    request::{call::Call, caller::CallerIdentity},
 };
 
 fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, ApiError> {
@@ -93,7 +90,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         feature_level: state.settings()?.map_or(0, |settings| settings.feature_level.get()),
         edges,
         keepers,
-        archives: if may_read_cluster { Some(snapshots::describe(&core, &state)?) } else { None },
+        archives: if may_read_cluster { Some(backups::describe(&core, &state)?) } else { None },
         age_ms: None,
         connected: true,
         problems: if crate::keys::is_locked(&core) {

@@ -20,19 +20,18 @@ pub(crate) use self::compare::COMPARE_MANY;
 pub(crate) use super::usage::PREVIEW_EDIT;
 use super::{lists, page_token, parse_page, secrets, usage};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
-    error::{ApiError, wrong_reply},
+    error::{ApiError, convert_check_result, wrong_reply},
     operations::{
+        operation::{Need, Operation},
         outcome,
         planning::{Planned, Planning},
-        resolve,
-        resolve::parse_required,
         show, write,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, parse_required},
     },
 };
 
@@ -169,7 +168,7 @@ fn preview_version_limit(state: &State, store: StoreId, versions: u64) -> Result
     Ok(v1::SetVersionLimitReply {
         store: record.map(|record| show::present_store(state, store, &record)).transpose()?,
         receipt: Some(state.position().into()),
-        excess_versions: write::convert_check_result(state.count_excess_versions(store, versions).map(Ok))?,
+        excess_versions: convert_check_result(state.count_excess_versions(store, versions).map(Ok))?,
         trimming: state.is_trimming(store)?,
     })
 }
@@ -276,7 +275,7 @@ async fn preview_delete(
 
     let preview = move || {
         let DeletionPreview { secrets, kept, displaced, destroyed } =
-            write::convert_check_result(state.preview_deletion(store.account, store.id, ids.as_deref()).map(Ok))?;
+            convert_check_result(state.preview_deletion(store.account, store.id, ids.as_deref()).map(Ok))?;
         let dependents = match ids {
             None => usage::find_dependents(&state, store.id, usage::each_secret(&state, store.id), true)?,
             Some(_) => usage::find_dependents(&state, store.id, found.into_iter().map(Ok), false)?,

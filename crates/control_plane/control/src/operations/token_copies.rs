@@ -7,9 +7,9 @@ use state::{Modifier, Reply, State};
 use types::TokenId;
 
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
     error::ApiError,
+    request::{call::Call, caller::Caller},
 };
 
 /// Adds a copy of `token` to the call's command, if the call can be retried.

@@ -21,16 +21,16 @@ use super::{
     page_token, parse_page, token_copies,
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     cluster::bootstrap::FIRST_OPERATOR,
     core::Core,
     error::{ApiError, wrong_reply},
     keys,
-    operations::{access::left_behind, resolve, write},
+    operations::{
+        access::left_behind,
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller, resolve},
 };
 
 /// If several tokens have the same name, an error lists at most this many of them.

@@ -25,17 +25,15 @@ use wire::{
     v1,
 };
 
-use super::{
-    bad_page_token, lists::run_scan, page_token, parse_page, resolve, resolve::parse_required,
-    secrets::edits::parse_edits, show, write::convert_check_result,
-};
+use super::{bad_page_token, lists::run_scan, page_token, parse_page, secrets::edits::parse_edits, show};
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     core::Core,
-    error::{ApiError, IntoApi},
+    error::{ApiError, IntoApi, convert_check_result},
+    operations::operation::{Need, Operation},
+    request::{
+        call::Call,
+        resolve::{self, parse_required},
+    },
 };
 
 /// A preview names at most this many uses or consumers, and counts the others.

@@ -20,14 +20,13 @@ use wire::{
 use self::show::{show_deployment, show_limits, show_version, show_worker};
 pub(crate) use self::upload::{ADD_BINDING, UPLOAD};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
-    operations::{outcome, resolve, write},
+    operations::{
+        operation::{Need, Operation},
+        outcome, write,
+    },
+    request::{call::Call, caller::Caller, resolve},
 };
 
 pub(crate) struct NamedWorker {

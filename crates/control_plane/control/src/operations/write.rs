@@ -25,19 +25,19 @@ use types::{KeyDomain, RequestId};
 use wire::ErrorKind;
 
 use crate::{
-    api::{
-        call::{Call, IdempotentRequest, PlannedCommand, own_call},
-        caller::Caller,
-    },
     cluster::{level, plan_faults},
     core::Core,
-    error::{self, ApiError, IntoApi},
+    error::{self, ApiError, IntoApi, convert_check_result},
     keys,
     operations::{
         apps::warnings::VariableChange,
         deletions::Deletion,
         planning::{Planned, Planning},
         secrets::ingredients::LinkedSecrets,
+    },
+    request::{
+        call::{Call, IdempotentRequest, PlannedCommand, own_call},
+        caller::Caller,
     },
 };
 
@@ -292,15 +292,6 @@ pub(super) fn apply_to_copy(
     let index = copy.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
     let reply = convert_check_result(copy.apply(index, &command).map(|applied| applied.result))?;
     Ok((command, reply))
-}
-
-/// Converts the result of a state machine check. A `Halt` means that the state is corrupt.
-#[track_caller]
-pub(crate) fn convert_check_result<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, ApiError> {
-    match result {
-        Ok(checked) => checked.map_err(error::from_rejection),
-        Err(halt) => Err(error::internal("this node's state is corrupt", &halt)),
-    }
 }
 
 impl Core {

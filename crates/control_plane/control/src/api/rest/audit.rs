@@ -21,12 +21,15 @@ use super::{
     response::{Envelope, Failure, RestResponse, respond},
 };
 use crate::{
-    api::{call::Call, operation::Operation, rpcs::find_operation},
-    audit,
-    audit::{Page, SearchResult, Span, Visibility},
+    audit::{self, Page, SearchResult, Span, Visibility},
     core::Core,
     error::ApiError,
-    operations::audit::{AuditQuery, LIST, resolve_query},
+    operations::{
+        audit::{AuditQuery, LIST, resolve_query},
+        operation::Operation,
+        rpcs::find_operation,
+    },
+    request::call::Call,
 };
 
 /// The default page size.
@@ -371,7 +374,7 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
     if let Some(detail) = entry.detail.as_ref().filter(|detail| !detail.rollouts.is_empty()) {
         add_detail(
             "rollouts",
-            json!(detail.rollouts.iter().map(crate::operations::rollouts::wording::describe_event).collect::<Vec<_>>()),
+            json!(detail.rollouts.iter().map(crate::cluster::rollouts::wording::describe_event).collect::<Vec<_>>()),
         );
     }
 

@@ -15,9 +15,11 @@ use super::{
     secrets, stores, versions,
 };
 use crate::{
-    api::call::{Credential, read_token},
     error::ApiError,
-    operations::resolve::parse_required,
+    request::{
+        call::{Credential, read_token},
+        resolve::parse_required,
+    },
 };
 
 /// A part of a request, with its parser.

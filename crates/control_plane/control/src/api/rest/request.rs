@@ -1,16 +1,18 @@
 //! Handlers receive a [`RestRequest`]: a request that was authenticated on the local state, with its body read.
 
 use crate::{
-    api::{admission, call::Call, large, operation::Operation},
+    api::{admission, large},
     cluster::scripts,
     core::Core,
     error::ApiError,
     operations::{
         identity,
         lists::Window,
+        operation::Operation,
         retries::{self, CountedRequest, Effect},
         workers,
     },
+    request::call::Call,
 };
 use std::sync::Arc;
 

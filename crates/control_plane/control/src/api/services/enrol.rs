@@ -18,16 +18,15 @@ use zeroize::Zeroize;
 
 use super::{Services, run_grpc};
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     cluster::enrol::{
         self,
         terms::{Proof, invalid_join_token},
     },
     core::Core,
     error::ApiError,
+    operations::cluster::voting,
+    operations::operation::{Need, Operation},
+    request::call::Call,
 };
 
 /// A message together with its connection's peer, whose certificate identifies the calling node.
@@ -93,7 +92,7 @@ async fn become_member(
     call: Call,
     FromPeer { peer, message }: FromPeer<BecomeMemberRequest>,
 ) -> Result<BecomeMemberReply, ApiError> {
-    enrol::voting::admit(&core, &call, peer.as_ref(), message).await.map(|()| BecomeMemberReply {})
+    voting::admit(&core, &call, peer.as_ref(), message).await.map(|()| BecomeMemberReply {})
 }
 
 static RECOVER: Operation<RecoverRequest, RecoverReply> =

@@ -15,12 +15,12 @@ use wire::{PublicError, requirement, rpc::ByteCodec};
 
 use super::{Labels, message, take_call};
 use crate::{
-    api::{
+    core::Core,
+    operations::{
+        apps,
         operation::{AnyOperation, EncodedReply},
         rpcs::RPCS,
     },
-    core::Core,
-    operations::apps,
 };
 
 /// Lists the public services, such as `Stores`.

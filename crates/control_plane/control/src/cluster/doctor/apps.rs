@@ -7,7 +7,7 @@ use state::{RecordError, State, VariableSurvey, limits::PAGE_MAX, read_all_pages
 use types::{join_first, variables::Status};
 use wire::v1::{FindingKind, ReaderProblem, SecretHolder};
 
-use crate::{cluster::holders::HolderSurvey, core::Core, operations::secrets::ingredients::show_outdated};
+use crate::{cluster::holders::HolderSurvey, core::Core, request::names::show_outdated};
 
 const NAMED_MAX: usize = 5;
 

@@ -14,12 +14,14 @@ use wire::{
 
 use super::memory::{FetchFailure, Progress, Scan};
 use crate::{
-    cluster::level::{self, OutdatedNode},
-    cluster::progress::STALLED_AFTER,
+    backups,
+    cluster::{
+        level::{self, OutdatedNode},
+        progress::STALLED_AFTER,
+    },
     core::Core,
     error::ApiError,
     keys::keepers::find_replacement_step,
-    node::snapshots,
 };
 
 #[derive(Default)]
@@ -185,7 +187,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     let scan = core.doctor.scan();
     let name = |node: NodeId| core.name_nodes([node]).concat();
     let level = state.feature_level()?;
-    let backup = snapshots::describe(core, state)?;
+    let backup = backups::describe(core, state)?;
 
     let mut failing_issuers = Vec::new();
     for (issuer, FetchFailure { modified, reason }) in core.doctor.fetch_failures() {

@@ -21,10 +21,10 @@ use super::{
     terms::{JoinStatus, JoinTerms, Proof},
 };
 use crate::{
-    api::call::Call,
     core::Core,
     error::{ApiError, IntoApi, broken, wrong_reply},
     keys,
+    request::call::Call,
 };
 
 /// How many times a join is attempted. A concurrent join invalidates the prepared command, which must then be rebuilt.

@@ -9,7 +9,7 @@ use types::NodeName;
 use wire::{ErrorKind, internal::LeaveReply};
 
 use super::terms::{JoinTerms, Proof};
-use crate::{api::call::Call, core::Core, error::ApiError};
+use crate::{core::Core, error::ApiError, request::call::Call};
 
 /// How long an edge must be silent before another may replace it. Until then, it may just be restarting.
 const SILENCE_MIN: Duration = Duration::from_secs(60);

@@ -12,10 +12,10 @@ use wire::parse::FieldError;
 
 use super::{renew::identify_member, signers};
 use crate::{
-    api::call::{Call, own_call},
     core::Core,
     error::{ApiError, broken, internal},
     keys,
+    request::call::{Call, own_call},
 };
 
 /// How long after a key replacement the node has to close the connections that use its old key.

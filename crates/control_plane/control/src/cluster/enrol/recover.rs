@@ -12,7 +12,7 @@ use wire::{
     parse, reason,
 };
 
-use crate::{api::call::Call, core::Core, error::ApiError};
+use crate::{core::Core, error::ApiError, request::call::Call};
 
 /// How far the signing time may differ from this node's clock, in either direction. This limits replays.
 const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(300);

@@ -22,10 +22,10 @@ use super::{
     registry::{certificate_request, control_nodes},
     replace,
 };
-use crate::{api::call::Call, core::Core, error::ApiError};
+use crate::{core::Core, error::ApiError, request::call::Call};
 
 /// Authenticates a registered, unrevoked node against the newest state, which is also returned.
-pub(super) async fn identify_member<'a>(
+pub(crate) async fn identify_member<'a>(
     core: &Arc<Core>,
     call: &Call,
     peer: Option<&'a Peer>,

@@ -13,10 +13,10 @@ use wire::ErrorKind;
 
 use super::authority::{self, TrustOverlap};
 use crate::{
-    api::call::{Call, own_call},
     core::Core,
     error::ApiError,
     keys,
+    request::call::{Call, own_call},
 };
 
 /// How many times a CA rotation is attempted. A concurrent registry change invalidates the new CA, which must then be

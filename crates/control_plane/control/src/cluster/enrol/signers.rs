@@ -8,7 +8,7 @@ use state::{
 use types::NodeId;
 use wire::{ErrorKind, PublicError};
 
-use crate::{api::call::Call, core::Core, error::ApiError};
+use crate::{core::Core, error::ApiError, request::call::Call};
 
 /// How many times a new signer set is proposed. A concurrent change invalidates the set, which must then be rebuilt.
 const ATTEMPTS_MAX: u32 = 4;

@@ -13,12 +13,11 @@ use types::{NodeId, NodeName, to_hex};
 use wire::{ErrorKind, parse};
 
 use crate::{
-    api::call::Call,
     cluster::issuers,
     core::Core,
-    error::{ApiError, broken},
+    error::{ApiError, broken, convert_check_result},
     keys,
-    operations::write::convert_check_result,
+    request::call::Call,
 };
 
 /// The role, name, labels and key domains that a join token or pod token grants to a joining node.

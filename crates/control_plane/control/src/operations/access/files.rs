@@ -13,14 +13,13 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
-    operations::{page_token, parse_page, resolve, write},
+    operations::{
+        operation::{Need, Operation},
+        page_token, parse_page, write,
+    },
+    request::{call::Call, caller::Caller, resolve},
 };
 
 pub(super) fn parse_object(account: AccountId, object: v1::FileObject) -> Result<FileObject, ApiError> {

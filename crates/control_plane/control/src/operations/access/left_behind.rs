@@ -9,10 +9,10 @@ use types::{PrincipalName, TokenId, UnixMillis, join_first};
 
 use super::{may_list_entry, person::concerns_caller, show};
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
     error::{ApiError, internal},
     keys,
+    request::{call::Call, caller::Caller},
 };
 
 /// Warnings travel in a response header, whose size gRPC clients limit.

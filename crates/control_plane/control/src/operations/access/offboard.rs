@@ -19,14 +19,10 @@ use super::{
     scan_newest_state,
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation, run_detached},
-    },
     core::Core,
-    error::ApiError,
-    operations::write::convert_check_result,
+    error::{ApiError, convert_check_result},
+    operations::operation::{Need, Operation},
+    request::{call::Call, caller::Caller, supervise::run_detached},
 };
 
 const ROUNDS_MAX: usize = 8;

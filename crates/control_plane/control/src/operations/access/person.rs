@@ -12,7 +12,7 @@ use types::{PrincipalName, UnixMillis};
 use wire::{parse, v1};
 
 use super::{Review, may_list_entry, show};
-use crate::{api::caller::Caller, error::ApiError};
+use crate::{error::ApiError, request::caller::Caller};
 
 /// Spaces become underscores, as they do in the name of a login.
 pub(super) fn parse_name(name: &str) -> Result<PrincipalName, ApiError> {

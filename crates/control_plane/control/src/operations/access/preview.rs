@@ -25,18 +25,19 @@ use wire::{
 use self::outcome::Outcome;
 use super::files;
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
-    error::{ApiError, internal},
+    error::{ApiError, convert_check_result, internal},
     keys,
     operations::{
         apps, bindings, consumers, issuers, members,
+        operation::{Need, Operation},
         planning::{Planned, Planning},
-        resolve, rollouts, rotators, stores, write,
+        rollouts, rotators, stores,
+    },
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        resolve,
     },
 };
 
@@ -73,7 +74,7 @@ async fn preview(
     let needs = outcome::parse_needs(account, needs)?;
 
     let now = keys::now(&core, &before);
-    let rehearsal = write::convert_check_result(Rehearsal::new(&before, caller.grants(), now).map(Ok))?;
+    let rehearsal = convert_check_result(Rehearsal::new(&before, caller.grants(), now).map(Ok))?;
     let mut run = Run { rehearsal, token, now, entropy: core.entropy.clone(), denials: BTreeSet::new() };
     let mut tried = Vec::new();
     for step in steps {
@@ -149,7 +150,7 @@ impl Run {
         let PlannedCommand { body, modifiers } = self.plan_step(token, request)?;
         let ended = outcome::count_ended(state, &body)?;
 
-        let effects = write::convert_check_result(self.rehearsal.apply(token, body.clone(), modifiers))?;
+        let effects = convert_check_result(self.rehearsal.apply(token, body.clone(), modifiers))?;
         Ok(TriedStep { preview: v1::StepPreview { effects, ..ended }, command: Some(body) })
     }
 

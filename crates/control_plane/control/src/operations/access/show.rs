@@ -7,7 +7,7 @@ use state::{
 use types::UnixMillis;
 use wire::v1;
 
-use crate::{api::caller::Caller, error::ApiError, operations::ownership::show_ownership};
+use crate::{error::ApiError, operations::ownership::show_ownership, request::caller::Caller};
 
 pub(super) fn entry(
     state: &State,

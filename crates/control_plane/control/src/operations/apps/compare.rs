@@ -11,20 +11,20 @@ use wire::{
 
 use super::{
     inspect::VARIABLES_MAX,
-    view::{ResolvedApp, SourceView, resolve_pair},
+    view::{SourceView, resolve_pair},
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
     operations::{
         lists::run_scan,
-        resolve::parse_required,
+        operation::{Need, Operation},
         secrets::{comparison::Comparer, promotion::compare_values},
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{ResolvedApp, parse_required},
     },
 };
 

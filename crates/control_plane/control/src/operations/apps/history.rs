@@ -16,23 +16,23 @@ use state::{
 use types::{Position, SecretId, StoreId};
 use wire::{ErrorKind, parse::ConsumerTarget, v1};
 
-use super::view::ResolvedApp;
+use crate::request::resolve::ResolvedApp;
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, from_rejection},
     operations::{
         lists::run_scan,
-        resolve::{self, parse_required},
+        operation::{Need, Operation},
         secrets::{
             changes::ChangeView,
             plans::{self, Base, Draft},
         },
         write::commit_confirmed,
+    },
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        resolve::{self, parse_required},
     },
 };
 

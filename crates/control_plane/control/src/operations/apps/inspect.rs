@@ -12,22 +12,19 @@ use types::{
 };
 use wire::{parse::ConsumerTarget, v1};
 
-use super::{
-    list::show_uncounted,
-    view::{ResolvedApp, SourceView},
-};
+use super::{list::show_uncounted, view::SourceView};
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     cluster::holders::{ConsumerInstance, HolderSurvey, is_lost},
     core::Core,
     error::ApiError,
     operations::{
         lists::run_scan,
-        resolve::{self, parse_required},
-        secrets::ingredients::show_outdated,
+        operation::{Need, Operation},
+    },
+    request::{
+        call::Call,
+        names::show_outdated,
+        resolve::{self, ResolvedApp, parse_required},
     },
 };
 

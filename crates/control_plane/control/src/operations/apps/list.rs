@@ -10,19 +10,19 @@ use wire::{
     v1,
 };
 
-use super::projects::{ListedApp, find_project};
+use crate::caches::projects::{ListedApp, find_project};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
     operations::{
         browse::parse_window,
         lists::run_scan,
+        operation::{Need, Operation},
         page_token, parse_page,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
         resolve::{self, parse_required},
     },
 };

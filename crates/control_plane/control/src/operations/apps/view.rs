@@ -1,39 +1,22 @@
 //! Decides how much of an app or consumer a caller may see.
 
-use state::{BoundSecret, GrantScope, RecordError, Right, State, record::AppRecord};
+use state::{BoundSecret, GrantScope, RecordError, Right, State};
 use types::{
     ConsumerRef, StoreId,
     variables::{Origin, Source},
 };
 use wire::{
-    ErrorKind,
     parse::{ConsumerTarget, FieldError},
     v1,
 };
 
 use crate::{
-    api::caller::Caller,
     error::ApiError,
-    operations::resolve::{self, ResolvedStore},
+    request::{
+        caller::Caller,
+        resolve::{self, ResolvedApp},
+    },
 };
-
-pub(crate) struct ResolvedApp {
-    pub(crate) consumer: ConsumerRef,
-    pub(crate) record: AppRecord,
-}
-
-impl ResolvedApp {
-    /// Returns the scope of the app's own store.
-    pub(crate) fn reach(&self) -> GrantScope {
-        GrantScope::Store(self.consumer.account, self.record.store)
-    }
-
-    pub(crate) fn find_store(&self, state: &State) -> Result<ResolvedStore, ApiError> {
-        let id = self.record.store;
-        let deleted = || ApiError::new(ErrorKind::Precondition, format!("the store of {} was deleted", self.consumer));
-        Ok(ResolvedStore { account: self.consumer.account, id, record: state.store(id)?.ok_or_else(deleted)? })
-    }
-}
 
 /// Finds two different apps of one account.
 pub(crate) fn resolve_pair(

@@ -14,15 +14,15 @@ use state::{
     target::{SecretEffect, StoreEffect, Target},
 };
 use types::{
-    ConsumerKind, ConsumerRef, SecretId, StoreId, join_first,
+    ConsumerRef, SecretId, StoreId, join_first,
     variables::{NameRisk, Origin, Source, Status, Variable},
 };
 
 use self::changed_names::{Candidates, ChangedNames};
 use super::view::SourceView;
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
+    request::{call::Call, caller::Caller, names::name_app},
 };
 
 /// Bounds the work for a store that very many consumers read.
@@ -253,10 +253,6 @@ impl AppliedChange {
 
 /// Stands for the apps in a sentence, so that equal sentences about several apps become one warning.
 const APPS: &str = "{apps}";
-
-pub(super) fn name_app(consumer: &ConsumerRef) -> String {
-    if consumer.kind == ConsumerKind::Worker { consumer.name.to_string() } else { consumer.to_string() }
-}
 
 /// One consumer before and after a command.
 struct Comparison<'a> {

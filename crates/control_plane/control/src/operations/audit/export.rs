@@ -16,15 +16,14 @@ use wire::{ErrorKind, parse::FieldError, reason, v1};
 
 use super::{AuditQuery, require_visibility, resolve_query};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     audit::{acquire_reader_permit, peers::fetch_entries, prepare_log, show, unread},
     core::Core,
     error::{ApiError, IntoApi},
-    operations::send_part,
+    operations::{
+        operation::{Need, Operation},
+        send_part,
+    },
+    request::{call::Call, caller::Caller},
 };
 
 /// How many parts are buffered for a slow receiver.

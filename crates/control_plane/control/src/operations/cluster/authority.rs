@@ -7,18 +7,17 @@ use types::UnixMillis;
 use wire::{ErrorKind, v1};
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     cluster::enrol::{
         authority::{self, TrustOverlap},
         replace::{self, RenewalProgress, nodes_behind},
     },
     core::Core,
     error::{ApiError, broken},
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller},
 };
 
 /// By default, people and services have this long to switch to the new CA.

@@ -15,9 +15,9 @@ use state::{ChangePhase, CommandBody, MemberChange, MemberNote, Principal};
 use types::NodeId;
 
 use crate::{
-    api::{call::Call, operation::run_detached},
     core::Core,
     error::ApiError,
+    request::{call::Call, supervise::run_detached},
 };
 
 /// The maximum size of the failure reason in an audit entry.

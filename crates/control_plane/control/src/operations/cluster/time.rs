@@ -8,12 +8,10 @@ use state::{CommandBody, CommandKind, ReplyBody};
 use wire::{ErrorKind, v1};
 
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, wrong_reply},
+    operations::operation::{Need, Operation},
+    request::call::Call,
 };
 
 pub(crate) static RESET_TIME: Operation<v1::ResetTimeRequest, v1::ResetTimeReply> =

@@ -15,21 +15,21 @@ use wire::{
 
 use super::find_managed;
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
-    error::{ApiError, broken, from_rejection, wrong_reply},
+    error::{ApiError, broken, convert_check_result, from_rejection, wrong_reply},
     keys,
     operations::{
         compute_expiry,
         members::show_named_ref,
+        operation::{Need, Operation},
         ownership::{show_ownership, warn_if_outlives_caller},
         planning::{Planned, Planning},
-        resolve::parse_required,
         write,
+    },
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        resolve::parse_required,
     },
 };
 
@@ -153,7 +153,7 @@ async fn create_read_token(
 
     let plan = |state: &State, caller: &Caller| {
         let body = CommandBody::CreateReadToken { consumer: find_granted(state, caller, &target)?, hash: token.hash() };
-        write::convert_check_result(state.dry_run_body(caller.principal(), &body, keys::now(&core, state)))?;
+        convert_check_result(state.dry_run_body(caller.principal(), &body, keys::now(&core, state)))?;
         Ok(body)
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;

@@ -17,22 +17,22 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     cluster::issuers::{overlaps::describe_overlap, verify_with_newest_keys},
     core::Core,
     error::{ApiError, from_rejection},
     operations::{
-        members,
-        members::MemberTarget,
+        members::{self, MemberTarget},
+        operation::{Need, Operation},
         page_token, parse_page,
         planning::{Planned, Planning},
-        resolve, show,
+        show,
         tokens::show_reach,
         write,
+    },
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        resolve,
     },
 };
 

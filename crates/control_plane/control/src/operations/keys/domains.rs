@@ -7,14 +7,15 @@ use types::{KekEpoch, KeyDomain};
 use wire::{parse, v1};
 
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
     keys,
-    operations::{lists, write},
+    operations::{
+        lists,
+        operation::{Need, Operation},
+        write,
+    },
+    request::call::Call,
 };
 
 pub(crate) static CREATE_DOMAIN: Operation<v1::CreateDomainRequest, v1::CreateDomainReply> =

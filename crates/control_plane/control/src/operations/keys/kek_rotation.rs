@@ -15,14 +15,14 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
     keys::{self, rotate},
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::call::Call,
 };
 
 pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, ApiError> {

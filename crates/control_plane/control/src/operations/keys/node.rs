@@ -6,14 +6,14 @@ use state::{CommandBody, CommandKind, GrantScope, ReplyBody, State};
 use wire::{parse::IdOrName, v1};
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, wrong_reply},
-    operations::{nodes::revoke::find_node, write},
+    operations::{
+        nodes::revoke::find_node,
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller},
 };
 
 pub(crate) static ROTATE_NODE_KEYS: Operation<v1::RotateNodeKeysRequest, v1::RotateNodeKeysReply> = Operation::change(

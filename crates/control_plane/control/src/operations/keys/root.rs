@@ -7,15 +7,14 @@ use types::UnixMillis;
 use wire::{ErrorKind, v1};
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::{ApiError, wrong_reply},
     keys::{keepers, root_key},
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller},
 };
 
 pub(super) fn show_status(core: &Core, state: &State) -> Result<v1::RootStatus, ApiError> {

@@ -10,14 +10,13 @@ use wire::{
 
 use super::{revoke::find_node, show_node};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller},
 };
 
 pub(crate) static LABEL: Operation<v1::LabelNodeRequest, v1::LabelNodeReply> =

@@ -13,16 +13,15 @@ use wire::{
 
 use super::{revoke::find_node, show_node};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     cluster::{holders::HolderSurvey, vanished::measure_absence},
     core::Core,
     error::{ApiError, broken, wrong_reply},
     keys::rotate,
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller},
 };
 
 /// The minimum absence after which an edge may be removed as vanished. Until then, receipts still wait for the edge.

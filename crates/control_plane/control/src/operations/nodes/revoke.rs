@@ -10,12 +10,12 @@ use types::{Hash, KekEpoch, KeyDomain, NodeId, NodeName};
 use wire::{ErrorKind, parse::IdOrName, reason};
 
 use crate::{
-    api::call::Call,
     cluster::enrol::{replace, signers},
     core::Core,
     error::{ApiError, IntoApi, broken},
     keys,
     operations::outcome,
+    request::call::Call,
 };
 
 /// How many times the command is built if the key epochs or the signer set change concurrently.

@@ -6,10 +6,9 @@ use std::time::Duration;
 use state::{CommandBody, PointerMove, Reason, RotatorChange, State, record::RotatorRules};
 
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
     error::{ApiError, from_rejection},
-    operations::resolve::ResolvedSecret,
+    request::{call::Call, caller::Caller, resolve::ResolvedSecret},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -7,7 +7,7 @@ use state::{
 use types::{AccountId, Scope, SecretId, StoreId, Version};
 use wire::v1::{self, ChangeAction};
 
-use crate::{api::caller::Caller, core::Core, error::ApiError, keys};
+use crate::{core::Core, error::ApiError, keys, request::caller::Caller};
 
 /// With two such values for each of 1,000 secrets, a response still fits into one gRPC message.
 const VALUE_BYTES_SHOWN: usize = 1024;

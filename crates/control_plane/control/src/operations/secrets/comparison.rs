@@ -20,7 +20,7 @@ use state::{
 use types::{ConsumerKind, ConsumerRef, ScopeSet, SecretId, Version};
 
 use super::value_ids;
-use crate::{api::caller::Caller, core::Core, keys};
+use crate::{core::Core, keys, request::caller::Caller};
 
 pub(crate) struct Comparer<'a> {
     core: &'a Core,

@@ -15,19 +15,18 @@ use wire::{
 
 use super::{Declarations, check_count, find_writable_secret, find_writable_store, parse_secret_refs, with_subject};
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-        operation::{KeyUse, Need, Operation},
-    },
     core::Core,
     error::{ApiError, IntoApi, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
-        outcome,
-        resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
-        show,
+        operation::{KeyUse, Need, Operation},
+        outcome, show,
         write::{self, commit},
+    },
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
     },
 };
 

@@ -9,9 +9,9 @@ use types::{SecretId, SecretName, StoreId, variables::name_variable};
 use wire::parse::FieldError;
 
 use crate::{
-    api::call::PlannedCommand,
     error::{ApiError, from_rejection},
     keys::SecretLocation,
+    request::call::PlannedCommand,
 };
 
 #[derive(Default)]

@@ -12,18 +12,18 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
+    caches::sorted::Search,
     core::Core,
     error::{ApiError, wrong_reply},
     operations::{
-        lists, outcome, page_token, parse_page,
+        lists,
+        operation::{Need, Operation},
+        outcome, page_token, parse_page, show, write,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
         resolve::{self, parse_required},
-        search::Search,
-        show, write,
     },
 };
 

@@ -16,18 +16,18 @@ use wire::{
 
 use super::find_writable_secret;
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{KeyUse, Need, Operation},
-    },
     core::Core,
     error::ApiError,
     keys,
     operations::{
+        operation::{KeyUse, Need, Operation},
         outcome,
-        resolve::{ResolvedSecret, parse_required},
         write::commit,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{ResolvedSecret, parse_required},
     },
 };
 

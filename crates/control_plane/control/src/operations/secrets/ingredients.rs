@@ -4,16 +4,19 @@
 use std::collections::BTreeSet;
 
 use state::{
-    Command, Modifier, OutdatedValue, RecordError, State,
+    Command, Modifier, RecordError, State,
     record::{SecretRecord, VersionRef},
     target::{SecretEffect, Target},
 };
 use types::{SecretId, StoreId};
-use wire::v1;
 
 use crate::{
-    api::{call::Call, caller::Caller},
     core::Core,
+    request::{
+        call::Call,
+        caller::Caller,
+        names::{name_secret, show_outdated},
+    },
 };
 
 /// Warnings travel in a response header, whose size gRPC clients limit.
@@ -34,33 +37,6 @@ pub(super) fn contains(value: &[u8], part: &[u8]) -> bool {
         (Ok(value), Ok(part)) => !part.is_empty() && value.contains(part),
         _ => false,
     }
-}
-
-/// Returns `STORE/NAME`, or `None` if the secret is gone or the caller may not see it. Without a caller, all are seen.
-pub(crate) fn name_secret(
-    state: &State,
-    caller: Option<&Caller>,
-    store: StoreId,
-    secret: SecretId,
-) -> Result<Option<String>, RecordError> {
-    let Some(record) = state.secret_even_deleted(store, secret)? else { return Ok(None) };
-    if caller.is_some_and(|caller| !caller.sees_store(record.account, store)) {
-        return Ok(None);
-    }
-    Ok(state.store(store)?.map(|store| format!("{}/{}", store.name, record.name)))
-}
-
-pub(crate) fn show_outdated(
-    state: &State,
-    caller: Option<&Caller>,
-    outdated: OutdatedValue,
-) -> Result<v1::OutdatedValue, RecordError> {
-    let name = |of: VersionRef| name_secret(state, caller, of.store, of.secret).map(Option::unwrap_or_default);
-    Ok(v1::OutdatedValue {
-        secret: name(outdated.value)?,
-        ingredient: name(outdated.ingredient)?,
-        version: outdated.ingredient.version.get(),
-    })
 }
 
 /// The secrets of a command that are built from others, or that others are built from.

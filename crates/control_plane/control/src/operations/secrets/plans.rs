@@ -15,13 +15,13 @@ use wire::v1::{self, ChangeAction};
 
 use super::changes::ChangeView;
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-    },
     core::Core,
     error::{ApiError, from_rejection},
     operations::write::dry_run,
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+    },
 };
 
 /// The secrets that a change was decided on. Like an etag, it says nothing about their values.

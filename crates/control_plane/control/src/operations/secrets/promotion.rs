@@ -33,18 +33,18 @@ use super::{
     store_write::{name_by_id, warn_about_unstaged},
 };
 use crate::{
-    api::{
-        call::{Call, PlannedCommand},
-        caller::Caller,
-        operation::{KeyUse, Need, Operation},
-    },
     core::Core,
     error::{ApiError, broken, from_rejection, wrong_reply},
     keys,
     operations::{
-        apps::view::{ResolvedApp, resolve_pair},
-        resolve::{self, ResolvedStore, parse_required},
+        apps::view::resolve_pair,
+        operation::{KeyUse, Need, Operation},
         write::commit_confirmed,
+    },
+    request::{
+        call::{Call, PlannedCommand},
+        caller::Caller,
+        resolve::{self, ResolvedApp, ResolvedStore, parse_required},
     },
 };
 

@@ -20,16 +20,14 @@ use self::{
     source::{Opening, Source},
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        limits::acquire_permit,
-        operation::{Need, Operation, run_detached},
-    },
     core::Core,
     error::ApiError,
     keys::run_blocking,
-    operations::write,
+    operations::{
+        operation::{Need, Operation},
+        write,
+    },
+    request::{call::Call, caller::Caller, limits::acquire_permit, supervise::run_detached},
 };
 
 /// Only a Super Administrator has this right. A recovery can move values between key domains.

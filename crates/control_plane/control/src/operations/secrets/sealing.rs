@@ -16,7 +16,7 @@ use crate::{
     core::Core,
     error::ApiError,
     keys::{SealingKey, SecretLocation},
-    operations::resolve::ResolvedStore,
+    request::resolve::ResolvedStore,
 };
 
 /// A new value from the request. The plaintext is wiped on drop.

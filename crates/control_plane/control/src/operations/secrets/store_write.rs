@@ -28,14 +28,14 @@ use super::{
     plans::{self, Draft, Rehearsed},
 };
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{KeyUse, Need, Operation},
-    },
     core::Core,
     error::{ApiError, broken, from_rejection, wrong_reply},
-    operations::{receipts::EdgeCounter, resolve::ResolvedStore, write::commit_confirmed},
+    operations::{
+        operation::{KeyUse, Need, Operation},
+        receipts::EdgeCounter,
+        write::commit_confirmed,
+    },
+    request::{call::Call, caller::Caller, resolve::ResolvedStore},
 };
 
 pub(crate) static WRITE: Operation<v1::WriteSecretsRequest, v1::WriteSecretsReply> =

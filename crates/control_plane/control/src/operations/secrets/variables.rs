@@ -7,15 +7,15 @@ use wire::{parse::FieldError, v1};
 
 use super::parse_secret_refs;
 use crate::{
-    api::{
-        call::Call,
-        operation::{Need, Operation},
-    },
     cluster::hand_over::hand_over,
     core::Core,
     error::{ApiError, broken},
     keys,
-    operations::{resolve, resolve::parse_required},
+    operations::operation::{Need, Operation},
+    request::{
+        call::Call,
+        resolve::{self, parse_required},
+    },
 };
 
 /// The limit on variables per request, so that their values fit into one gRPC message.

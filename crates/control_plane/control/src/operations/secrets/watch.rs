@@ -4,71 +4,41 @@
 //! state of that moment, so a slow reader gets merged updates and keeps no old state in memory. An update is complete
 //! when no name is left.
 //!
-//! It learns which secrets have changed from `node/recent.rs`.
+//! It learns which secrets have changed from `caches/recent.rs`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use state::{Key, Right, State};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use types::{Position, SecretName, StoreId, TokenId};
+use types::{Position, SecretName, StoreId};
 use wire::{
-    ErrorKind,
     parse::{self, IdOrName, StoreTarget},
     v1,
 };
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
+    caches::recent::identify_history,
     core::Core,
     error::{ApiError, shutting_down},
-    node::recent::identify_history,
     operations::{
         lists,
+        operation::{Need, Operation},
+    },
+    request::{
+        call::Call,
+        caller::Caller,
         resolve::{self, parse_required},
     },
 };
 
 /// At this interval, a watch confirms with a quorum that it has missed nothing, and says so.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
-const WATCHES_MAX: usize = 4096;
-const WATCHES_PER_TOKEN_MAX: usize = WATCHES_MAX / 4;
 /// As many as one write can change. Such a part has at most 2 MiB.
 const PART_SECRETS_MAX: usize = state::limits::ITEMS_MAX;
 
 type Part = Result<v1::WatchSecretsReply, Status>;
-
-/// Counts each token's watches as the clones of one `Arc`.
-#[derive(Default)]
-pub(crate) struct OpenWatches(Mutex<BTreeMap<Option<TokenId>, Arc<()>>>);
-
-impl OpenWatches {
-    fn acquire(&self, caller: &Caller) -> Result<Arc<()>, ApiError> {
-        let count = |permit: &Arc<()>| Arc::strong_count(permit) - 1;
-        let mut open = self.0.lock();
-        open.retain(|_, permit| count(permit) > 0);
-
-        let total: usize = open.values().map(count).sum();
-        let own = open.entry(caller.token_id()).or_default();
-        if total >= WATCHES_MAX || count(own) >= WATCHES_PER_TOKEN_MAX {
-            let message = format!(
-                "too many watches: the limit is {WATCHES_PER_TOKEN_MAX} per token, and {WATCHES_MAX} on this node"
-            );
-            return Err(ApiError::new(ErrorKind::Busy, message));
-        }
-        Ok(own.clone())
-    }
-}
 
 pub(crate) static WATCH: Operation<v1::WatchSecretsRequest, ReceiverStream<Part>> =
     Operation::read("secrets.watch", Need::Of(Right::ReadMetadata), &start);
@@ -84,7 +54,7 @@ async fn start(
 
     let (caller, state) = core.identify_on_newest(&call).await?;
     let store = resolve::store(&state, &caller, &target)?;
-    let permits = (call.begin_wait()?, core.watches.acquire(&caller)?);
+    let permits = (call.begin_wait()?, core.watches.acquire(caller.token_id())?);
 
     let mut tracked = core.recent.watch_tracked();
     tracked.wait_for(|tracked| *tracked >= state.position()).await.map_err(|_| shutting_down())?;

@@ -13,17 +13,14 @@ use wire::{
 };
 
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{Need, Operation},
-    },
     core::Core,
     error::ApiError,
     operations::{
         browse::{parse_window, read_by_name},
-        lists, resolve,
+        lists,
+        operation::{Need, Operation},
     },
+    request::{call::Call, caller::Caller, resolve},
 };
 
 pub(crate) static COMPARE_MANY: Operation<v1::CompareManyStoresRequest, v1::CompareManyStoresReply> =

@@ -9,13 +9,12 @@ use wire::{PAGE_MAX, parse::SecretTarget, v1};
 
 use super::{Call, Core, IntoApi, Need, Operation, parse_required, resolve, run_scan};
 use crate::{
-    api::caller::Caller,
     cluster::{
         holders::{HolderSurvey, Versions},
         live::find_counted_domain,
     },
     error::ApiError,
-    operations::secrets::ingredients::show_outdated,
+    request::{caller::Caller, names::show_outdated},
 };
 
 pub(crate) static HOLDERS: Operation<v1::ListHoldersRequest, v1::ListHoldersReply> =

@@ -26,18 +26,18 @@ use zeroize::Zeroizing;
 
 use super::{NamedWorker, not_found, parse_worker, show::show_version};
 use crate::{
-    api::{
-        call::Call,
-        caller::Caller,
-        operation::{KeyUse, Need, Operation},
-    },
     core::Core,
     error::{ApiError, broken, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
-        resolve::{self, parse_required},
+        operation::{KeyUse, Need, Operation},
         secrets::value_ids,
         write,
+    },
+    request::{
+        call::Call,
+        caller::Caller,
+        resolve::{self, parse_required},
     },
 };
 

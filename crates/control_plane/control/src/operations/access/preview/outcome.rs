@@ -19,13 +19,10 @@ use wire::{parse::ConsumerTarget, v1};
 
 use super::{TriedStep, remarks, variables};
 use crate::{
-    api::caller::Caller,
     core::Core,
     error::ApiError,
-    operations::{
-        access::{may_list_entry, show::name_kind},
-        resolve::parse_required,
-    },
+    operations::access::{may_list_entry, show::name_kind},
+    request::{caller::Caller, resolve::parse_required},
 };
 
 /// These leave room for the rest in a reply of 4 MiB, which is the most that gRPC clients accept by default.

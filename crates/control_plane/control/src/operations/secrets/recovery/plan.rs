@@ -14,11 +14,11 @@ use super::{
     source::{SavedSecret, Source},
 };
 use crate::{
-    api::call::PlannedCommand,
     core::Core,
     error::ApiError,
     keys::{self, SealingKey, SecretLocation},
     operations::secrets::Declarations,
+    request::call::PlannedCommand,
 };
 
 /// The limit on the total size of the values in one write.

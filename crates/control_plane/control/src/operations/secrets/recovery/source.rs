@@ -20,12 +20,14 @@ use wire::{
 };
 
 use crate::{
-    api::caller::Caller,
+    backups::directory::Directory,
     core::Core,
     error::{ApiError, broken},
     keys,
-    node::snapshots::directory::Directory,
-    operations::resolve::{self, parse_required},
+    request::{
+        caller::Caller,
+        resolve::{self, parse_required},
+    },
 };
 
 pub(super) fn choose_file(core: &Core, message: &v1::RecoverSecretsRequest) -> Result<String, ApiError> {

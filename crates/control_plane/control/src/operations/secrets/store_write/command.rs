@@ -13,16 +13,13 @@ use super::{
     resolve::{Resolved, Update},
 };
 use crate::{
-    api::call::PlannedCommand,
     core::Core,
-    error::ApiError,
-    operations::{
-        secrets::{
-            plans::Base,
-            sealing::{RequestedValue, SealedBatch, seal_batch},
-        },
-        write::convert_check_result,
+    error::{ApiError, convert_check_result},
+    operations::secrets::{
+        plans::Base,
+        sealing::{RequestedValue, SealedBatch, seal_batch},
     },
+    request::call::PlannedCommand,
 };
 
 /// Added to the wait for a replaced Worker version, because the retry may reach a node whose clock is behind.

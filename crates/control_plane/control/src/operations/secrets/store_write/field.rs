@@ -17,12 +17,15 @@ use zeroize::Zeroizing;
 
 use super::{WRITE, request::Request, resolve::Update};
 use crate::{
-    api::call::{Call, PlannedCommand},
     cluster::hand_over::hand_to_leader,
     core::Core,
-    error::{ApiError, broken, internal},
+    error::{ApiError, broken, convert_check_result, internal},
     keys,
-    operations::{resolve::ResolvedStore, secrets::sealing::RequestedValue, write::convert_check_result},
+    operations::secrets::sealing::RequestedValue,
+    request::{
+        call::{Call, PlannedCommand},
+        resolve::ResolvedStore,
+    },
 };
 
 const NAME_BYTES_MAX: usize = 255;

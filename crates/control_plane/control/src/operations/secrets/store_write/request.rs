@@ -17,10 +17,10 @@ use super::field::FieldEdit;
 use crate::{
     error::{ApiError, from_rejection},
     operations::{
-        resolve::{self, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
         secrets::{NewItem, check_count, edits::parse_reminder, parse_built_from, sealing::RequestedValue},
     },
+    request::resolve::{self, ResolvedStore, parse_required},
 };
 
 /// How an entry of the request refers to its secret.

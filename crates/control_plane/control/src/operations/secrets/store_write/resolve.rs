@@ -11,17 +11,14 @@ use wire::v1::{self, ChangeAction};
 
 use super::request::{Addressed, Condition, Put, Request, reject_repeated_name};
 use crate::{
-    api::caller::Caller,
     core::Core,
     error::{ApiError, from_rejection},
-    operations::{
-        resolve::ResolvedStore,
-        secrets::{
-            Comparer, NewItem, find_writable_store,
-            plans::{Base, describe_target},
-            sealing::FoundSecret,
-        },
+    operations::secrets::{
+        Comparer, NewItem, find_writable_store,
+        plans::{Base, describe_target},
+        sealing::FoundSecret,
     },
+    request::{caller::Caller, resolve::ResolvedStore},
 };
 
 const NAMED_MAX: usize = 5;

@@ -9,10 +9,10 @@ use wire::v1;
 
 use super::{request::Request, resolve::Resolved};
 use crate::{
-    api::call::Call,
     core::Core,
     error::{ApiError, wrong_reply},
     operations::{outcome, show},
+    request::call::Call,
 };
 
 impl Request {

@@ -50,13 +50,13 @@ impl Core {
 
 /// The node's clock without its lead over the quorum, so that no token expires early in a lookup. A slow clock needs no
 /// correction: lookups never use a time before the last tick.
-pub(super) struct LookupClock {
+pub(crate) struct LookupClock {
     own: Arc<dyn Clock>,
     ahead_ms: AtomicU64,
 }
 
 impl LookupClock {
-    pub(super) fn new(own: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(own: Arc<dyn Clock>) -> Self {
         Self { own, ahead_ms: AtomicU64::new(0) }
     }
 

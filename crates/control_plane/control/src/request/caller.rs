@@ -15,12 +15,12 @@ use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
 use wire::{ErrorKind, reason};
 
 use crate::{
-    api::{
+    core::Core,
+    error::{self, ApiError, broken},
+    request::{
         call::{Call, Credential, Trace},
         need::Need,
     },
-    core::Core,
-    error::{self, ApiError, broken},
 };
 
 /// [`Core::identify_here`] waits this long for the newest state before it checks whether there is a leader.

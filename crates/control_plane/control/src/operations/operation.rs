@@ -25,19 +25,16 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-pub(crate) use crate::api::{
-    need::Need,
-    supervise::{Pending, run_detached},
-};
+pub(crate) use crate::request::{need::Need, supervise::Pending};
 use crate::{
-    api::{
-        call::{Call, IdempotentRequest},
-        supervise::{Work, supervise},
-    },
     cluster::hand_over::hand_over,
     core::Core,
     error::ApiError,
     keys,
+    request::{
+        call::{Call, IdempotentRequest},
+        supervise::{Work, supervise},
+    },
 };
 
 /// Implemented by every `async fn(Arc<Core>, Call, M) -> Result<R, ApiError>`.

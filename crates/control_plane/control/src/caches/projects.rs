@@ -10,23 +10,24 @@ use parking_lot::Mutex;
 use state::{RecordError, State, limits::PAGE_MAX, read_all_pages, record::AppRecord};
 use types::{AccountId, ConsumerRef};
 
-use crate::node::recent::RecentChanges;
+use crate::caches::recent::RecentChanges;
+use crate::request::names::name_app;
 
 /// How many accounts a node caches. One with 10,000 apps takes about 4 MB.
 const CACHED_ACCOUNTS_MAX: usize = 4;
 /// The usual order of environments, by how their names begin. Other names come before `prod`.
 const STAGES: [&str; 5] = ["local", "dev", "test", "qa", "stag"];
 
-pub(super) struct ListedApp {
-    pub(super) consumer: ConsumerRef,
-    pub(super) record: AppRecord,
+pub(crate) struct ListedApp {
+    pub(crate) consumer: ConsumerRef,
+    pub(crate) record: AppRecord,
     /// Its name, project and environment in lower case, each on a line.
     searched: String,
 }
 
 impl ListedApp {
     /// `search` must be in lower case.
-    pub(super) fn matches(&self, search: &str) -> bool {
+    pub(crate) fn matches(&self, search: &str) -> bool {
         self.searched.contains(search)
     }
 }
@@ -38,7 +39,7 @@ type Projects = Arc<[Vec<ListedApp>]>;
 pub(crate) struct ProjectCache(Mutex<VecDeque<(AccountId, u64, Projects)>>);
 
 impl ProjectCache {
-    pub(super) fn read(
+    pub(crate) fn read(
         &self,
         recent: &RecentChanges,
         state: &State,
@@ -59,7 +60,7 @@ impl ProjectCache {
 }
 
 /// Returns the apps of the project with this name.
-pub(super) fn find_project<'a>(projects: &'a Projects, name: &str) -> &'a [ListedApp] {
+pub(crate) fn find_project<'a>(projects: &'a Projects, name: &str) -> &'a [ListedApp] {
     let found = projects.binary_search_by(|apps| match apps.first().and_then(|app| app.record.project.as_ref()) {
         Some(project) => project.as_str().cmp(name),
         None => Ordering::Greater,
@@ -73,8 +74,7 @@ fn group_apps(state: &State, account: AccountId) -> Result<Projects, RecordError
     for app in read_all_pages(|after| state.apps(account, after, PAGE_MAX, |_| true)) {
         let (consumer, record) = app?;
         let project = record.project.as_ref().map_or("", |project| project.as_str()).to_owned();
-        let searched =
-            [&super::warnings::name_app(&consumer), &project, name_environment(&record)].join("\n").to_lowercase();
+        let searched = [&name_app(&consumer), &project, name_environment(&record)].join("\n").to_lowercase();
 
         let app = ListedApp { consumer, record, searched };
         if project.is_empty() {

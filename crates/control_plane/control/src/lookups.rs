@@ -40,7 +40,7 @@ use super::clock::LookupClock;
 pub(crate) struct Lookups {
     node: NodeId,
     serving: Arc<Serving>,
-    pub(super) clock: Arc<LookupClock>,
+    pub(crate) clock: Arc<LookupClock>,
     /// False until the state may be served.
     open: Mutex<bool>,
     /// Lookups over TLS are served at this address.
@@ -77,7 +77,7 @@ impl Lookups {
 
     /// Starts serving. `local` returns the newest state. It is called under the lock, so that its result cannot
     /// overwrite a newer batch that was published in the meantime.
-    pub(super) fn open(&self, local: impl FnOnce() -> State) {
+    pub(crate) fn open(&self, local: impl FnOnce() -> State) {
         let mut open = self.open.lock();
         *open = true;
         self.publish(&local());

@@ -26,7 +26,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use types::{IssuerName, to_millis};
+use types::{IssuerName, TokenId, to_millis};
 use wire::ErrorKind;
 
 use crate::error::ApiError;
@@ -222,6 +222,31 @@ fn evict_half<K: Ord>(cells: &mut BTreeMap<K, Nanos>) {
     let (_, middle, _) = times.select_nth_unstable(middle);
     let middle = *middle;
     cells.retain(|_, time| *time > middle);
+}
+
+const WATCHES_MAX: usize = 4096;
+const WATCHES_PER_TOKEN_MAX: usize = WATCHES_MAX / 4;
+
+/// Counts each token's watches as the clones of one `Arc`.
+#[derive(Default)]
+pub(crate) struct OpenWatches(Mutex<BTreeMap<Option<TokenId>, Arc<()>>>);
+
+impl OpenWatches {
+    pub(crate) fn acquire(&self, token: Option<TokenId>) -> Result<Arc<()>, ApiError> {
+        let count = |permit: &Arc<()>| Arc::strong_count(permit) - 1;
+        let mut open = self.0.lock();
+        open.retain(|_, permit| count(permit) > 0);
+
+        let total: usize = open.values().map(count).sum();
+        let own = open.entry(token).or_default();
+        if total >= WATCHES_MAX || count(own) >= WATCHES_PER_TOKEN_MAX {
+            let message = format!(
+                "too many watches: the limit is {WATCHES_PER_TOKEN_MAX} per token, and {WATCHES_MAX} on this node"
+            );
+            return Err(ApiError::new(ErrorKind::Busy, message));
+        }
+        Ok(own.clone())
+    }
 }
 
 #[cfg(test)]

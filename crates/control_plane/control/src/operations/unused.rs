@@ -1,4 +1,4 @@
-//! Filters for secret lists: by search text, and by time since last use.
+//! Filters a list of secrets by the time since their last use.
 
 use std::time::Duration;
 
@@ -18,25 +18,6 @@ use crate::{
 
 const UNKNOWN_NAMED_MAX: usize = 100;
 const REASONS_MAX: usize = 20;
-
-/// Matches secrets whose name or comment contains a string, ignoring case. An empty string matches all.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Search(String);
-
-impl Search {
-    pub(crate) fn new(text: &str) -> Self {
-        Self(text.to_lowercase())
-    }
-
-    pub(crate) fn matches_all(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(crate) fn matches(&self, record: &SecretRecord) -> bool {
-        self.matches_all()
-            || [record.name.as_str(), record.comment.as_str()].iter().any(|text| text.to_lowercase().contains(&self.0))
-    }
-}
 
 /// Matches secrets that nobody holds, and that nobody has read or changed since `time`.
 pub(super) struct UnusedSince {

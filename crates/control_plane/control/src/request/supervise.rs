@@ -11,23 +11,23 @@ use tracing::Instrument;
 use wire::ErrorKind;
 
 use crate::{
-    api::{call::Call, limits::acquire_permit},
     audit,
     core::Core,
     error::{ApiError, shutting_down},
+    request::{call::Call, limits::acquire_permit},
 };
 
 pub(crate) type Pending<R> = BoxFuture<'static, Result<R, ApiError>>;
 
 /// An operation that has not started yet.
-pub(super) enum Work<R> {
+pub(crate) enum Work<R> {
     /// Runs in the caller's task, so that it is cancelled with the call.
     Attached { run: Pending<R>, notes_success: bool },
     /// A write, which gets a task of its own. An invalid one counts against the rate limit too.
     Detached(Result<Pending<R>, ApiError>),
 }
 
-pub(super) fn supervise<R: Send + 'static>(
+pub(crate) fn supervise<R: Send + 'static>(
     core: Arc<Core>,
     name: &'static str,
     call: Call,

@@ -21,8 +21,8 @@ use wire::{
     internal::{BecomeMemberRequest, enrol_client::EnrolClient},
 };
 
-use super::renew::identify_member;
-use crate::{api::call::Call, core::Core, error::ApiError, operations::cluster};
+use crate::cluster::enrol::renew::identify_member;
+use crate::{core::Core, error::ApiError, operations::cluster, request::call::Call};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 

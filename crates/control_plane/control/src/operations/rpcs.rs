@@ -1,9 +1,9 @@
 //! Lists the operations of the public gRPC API. The RPC `Stores.ListDeleted` is the operation
 //! `operations::stores::LIST_DELETED`, so an RPC in `proto` without its operation does not compile.
 
-use crate::{
-    api::operation::{AnyOperation, Declaration},
-    operations,
+use crate::operations::{
+    self,
+    operation::{AnyOperation, Declaration},
 };
 
 macro_rules! list_operations {
@@ -13,7 +13,7 @@ macro_rules! list_operations {
     } streams {
         $($_stream:ident = $stream_rpc:ident $_start:ident $stream_operation:ident($_first:ty) -> $_part:ty;)*
     })*) => {
-        pub(super) static RPCS: &[(&str, &dyn AnyOperation)] = &[$(
+        pub(crate) static RPCS: &[(&str, &dyn AnyOperation)] = &[$(
             $((concat!(stringify!($service), ".", stringify!($rpc)), &operations::$module::$operation),)*
             $((concat!(stringify!($service), ".", stringify!($stream_rpc)), &operations::$module::$stream_operation),)*
         )*];

@@ -7,6 +7,7 @@
 use state::{
     GrantScope, Right, State,
     limits::PAGE_MAX,
+    record::AppRecord,
     record::{AccountRecord, SecretRecord, StoreRecord},
 };
 use types::{AccountId, AccountName, ConsumerKind, ConsumerRef, Scope, SecretId, SecretName, StoreId, StoreName};
@@ -16,10 +17,9 @@ use wire::{
     reason,
 };
 
-use super::apps::view::ResolvedApp;
 use crate::{
-    api::caller::Caller,
     error::{ApiError, IntoApi},
+    request::caller::Caller,
 };
 
 pub(crate) struct ResolvedStore {
@@ -182,7 +182,7 @@ pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
     Err(not_found("secret", format_args!("secret {} in the account", target.secret), sees_all_stores(caller, account)))
 }
 
-pub(super) fn find_in_store(
+pub(crate) fn find_in_store(
     state: &State,
     store: StoreId,
     secret: &IdOrName<SecretId, SecretName>,
@@ -324,6 +324,24 @@ pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) 
     Ok(ConsumerRef { account, kind: target.kind, name: target.name.clone() })
 }
 
+pub(crate) struct ResolvedApp {
+    pub(crate) consumer: ConsumerRef,
+    pub(crate) record: AppRecord,
+}
+
+impl ResolvedApp {
+    /// Returns the scope of the app's own store.
+    pub(crate) fn reach(&self) -> GrantScope {
+        GrantScope::Store(self.consumer.account, self.record.store)
+    }
+
+    pub(crate) fn find_store(&self, state: &State) -> Result<ResolvedStore, ApiError> {
+        let id = self.record.store;
+        let deleted = || ApiError::new(ErrorKind::Precondition, format!("the store of {} was deleted", self.consumer));
+        Ok(ResolvedStore { account: self.consumer.account, id, record: state.store(id)?.ok_or_else(deleted)? })
+    }
+}
+
 /// Finds the app, if the caller may read the metadata of its store.
 pub(crate) fn app(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ResolvedApp, ApiError> {
     let consumer = consumer(state, caller, target)?;
@@ -364,7 +382,7 @@ mod tests {
     use types::{TokenId, UnixMillis};
 
     use super::*;
-    use crate::api::{
+    use crate::request::{
         call::{Call, Credential},
         need::Need,
     };

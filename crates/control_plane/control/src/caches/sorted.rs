@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 use state::{State, record::SecretRecord};
 use types::{Position, Scope, SecretId, StoreId};
 
-use super::search::Search;
 use crate::error::ApiError;
 
 /// How many lists a node caches. Each takes up to 1.6 MB.
@@ -59,6 +58,25 @@ impl SortCache {
             lists.pop_front();
         }
         lists.push_back((query, ids.clone()));
+    }
+}
+
+/// Matches secrets whose name or comment contains a string, ignoring case. An empty string matches all.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Search(String);
+
+impl Search {
+    pub(crate) fn new(text: &str) -> Self {
+        Self(text.to_lowercase())
+    }
+
+    pub(crate) fn matches_all(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn matches(&self, record: &SecretRecord) -> bool {
+        self.matches_all()
+            || [record.name.as_str(), record.comment.as_str()].iter().any(|text| text.to_lowercase().contains(&self.0))
     }
 }
 

@@ -4,6 +4,7 @@
 mod age;
 mod audit_files;
 pub(crate) mod directory;
+pub(crate) mod own;
 mod retention;
 mod schedule;
 mod space;

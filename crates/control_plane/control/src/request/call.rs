@@ -11,7 +11,7 @@ use types::{NodeId, RequestId, TokenId};
 use wire::{ErrorKind, parse::FieldError};
 use zeroize::Zeroizing;
 
-use crate::{api::need::Need, core::Core, error::ApiError};
+use crate::{core::Core, error::ApiError, request::need::Need};
 
 /// The maximum length of the label that a client may give its request. The node replaces a longer label with its own.
 pub(crate) const LABEL_BYTES_MAX: usize = 64;

@@ -19,7 +19,7 @@ use wire::{
     },
 };
 
-use super::{Exchange, ROWS_MAX, Reporter};
+use crate::cluster::watermarks::{Exchange, ROWS_MAX, Reporter};
 use crate::{api::handed_over, audit, cluster::hand_over, core::Core, error::ApiError};
 
 #[derive(Clone)]
