@@ -54,6 +54,7 @@ data:
       "cinnabar-control-1.cinnabar-control.cinnabar.svc:7400",
       "cinnabar-control-2.cinnabar-control.cinnabar.svc:7400"
     ]
+    # [backups] under its former name. A pod of 0.4.0 that restarts during the upgrade reads this file too.
     [snapshots]
     folder = "/var/backups/cinnabar"
     every = "1h"

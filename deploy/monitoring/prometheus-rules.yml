@@ -3,7 +3,7 @@
 # Scrape `listen.health` on every server, and adjust these rules for your cluster:
 # - CinnabarServerDown: use dedicated scrape jobs whose names start with `cinnabar`. Any other job is covered for only a day after its
 #   last successful scrape.
-# - CinnabarBackupOld: set the threshold to twice `snapshots.every`. Without scheduled backups, remove this rule and CinnabarNoBackup.
+# - CinnabarBackupOld: set the threshold to twice `backups.every`. Without scheduled backups, remove this rule and CinnabarNoBackup.
 # - CinnabarCertificateEnds: set the threshold to one sixth of `certificates.lifetime`.
 # - CinnabarKeysInTheClear: remove it if you deliberately run without keepers.
 # - CinnabarWarning: exclude any finding kinds that you accept, next to keys_in_the_clear.
@@ -314,7 +314,7 @@ groups:
         annotations:
           summary: 'No scheduled backup is reported.'
           description: >-
-            No control node has reported a backup for 15 minutes. Configure [snapshots] on all of them, and check the log on the leader. See
+            No control node has reported a backup for 15 minutes. Configure [backups] on all of them, and check the log on the leader. See
             docs/operations/backup.md.
           first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
       - alert: CinnabarKeyJobStuck

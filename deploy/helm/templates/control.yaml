@@ -10,6 +10,7 @@ health = "[::]:7401"
 [join]
 token_file = "/var/lib/cinnabar/join.token"
 endpoints = {{ include "cinnabar.endpoints" . }}
+# [backups] under its former name. A pod of 0.4.0 that restarts during the upgrade reads this file too.
 [snapshots]
 folder = "/var/backups/cinnabar"
 every = {{ .Values.backups.every | quote }}

@@ -35,7 +35,7 @@ async fn manifests_and_embedded_configs_are_valid() {
     let control: ControlConfig = parse(Path::new("control.toml"), &text("control.toml")).unwrap();
     let edge: EdgeConfig = parse(Path::new("edge.toml"), &text("edge.toml")).unwrap();
     assert_eq!(edge.control.endpoints, control.join.endpoints, "edges follow the control nodes");
-    assert!(control.snapshots.every.duration().is_some(), "the cluster saves backups");
+    assert!(control.backups.every.duration().is_some(), "the cluster saves backups");
 
     let kustomization = std::fs::read_to_string(Path::new(manifests).join("kustomization.yaml")).unwrap();
     assert!(

@@ -8,7 +8,7 @@ mod setup;
 mod workers;
 
 use cli_core::{
-    AuditCommand, ClusterCommand, Command, Failure, GatewayArgs, Global, NodeCommand, ServerCommand, SnapshotCommand,
+    AuditCommand, BackupCommand, ClusterCommand, Command, Failure, GatewayArgs, Global, NodeCommand, ServerCommand,
     TokenCommand, WorkerCommand,
 };
 pub(crate) use mimalloc::MiMalloc as Allocator;
@@ -51,12 +51,12 @@ async fn dispatch_command(global: &Global, command: Command, passed: PassedSocke
         Command::Audit(AuditCommand::Export(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
             audit::run_export(global, dir, arguments).await
         }
-        Command::Snapshot(SnapshotCommand::Save(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
+        Command::Backup(BackupCommand::Save(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
             backups::run_save(global, dir, arguments).await
         }
-        Command::Snapshot(SnapshotCommand::Verify(arguments)) => backups::run_verify(global, arguments).await,
-        Command::Snapshot(SnapshotCommand::Restore(arguments)) => backups::run_restore(global, arguments).await,
-        Command::Snapshot(SnapshotCommand::Recover(arguments)) => {
+        Command::Backup(BackupCommand::Verify(arguments)) => backups::run_verify(global, arguments).await,
+        Command::Backup(BackupCommand::Restore(arguments)) => backups::run_restore(global, arguments).await,
+        Command::Backup(BackupCommand::Recover(arguments)) => {
             let key = backups::read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
             let unlock = |locked| backups::rewrap_keys(&key, locked).map_err(cli_core::failed);
             cli::recover(&cli_core::Session::new(global), &arguments, Some(&unlock)).await

@@ -1,7 +1,7 @@
 //! Tells server commands from those of the client. Both builds dispatch by this list.
 
 use cli_core::{
-    AuditCommand, ClusterCommand, Command, ConfigCommand, NodeCommand, ServerCommand, SnapshotCommand, TokenCommand,
+    AuditCommand, BackupCommand, ClusterCommand, Command, ConfigCommand, NodeCommand, ServerCommand, TokenCommand,
     WorkerCommand,
 };
 
@@ -13,7 +13,7 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
         Command::Init(_)
         | Command::Join(_)
         | Command::Cluster(ClusterCommand::Init(_))
-        | Command::Snapshot(SnapshotCommand::Restore(_)) => Some("the Linux server that is to become a node"),
+        | Command::Backup(BackupCommand::Restore(_)) => Some("the Linux server that is to become a node"),
 
         Command::Server(ServerCommand::Control(_) | ServerCommand::Edge(_) | ServerCommand::Keeper(_))
         | Command::RejectClients
@@ -22,20 +22,20 @@ pub(crate) fn find_machine(command: &Command) -> Option<&'static str> {
         Command::Worker(WorkerCommand::Run(_) | WorkerCommand::Config { .. }) => Some("a Linux server with an edge"),
 
         Command::Audit(AuditCommand::Export(export)) if export.data.from_data.is_some() => Some(WITH_DATA),
-        Command::Snapshot(SnapshotCommand::Save(save)) if save.data.from_data.is_some() => Some(WITH_DATA),
+        Command::Backup(BackupCommand::Save(save)) if save.data.from_data.is_some() => Some(WITH_DATA),
 
         Command::Server(ServerCommand::Config(
             ConfigCommand::Check { role, .. } | ConfigCommand::Show { role, .. },
         )) if role != "render" && role != "rotator" => Some("the Linux server that uses this file"),
 
-        Command::Snapshot(SnapshotCommand::Recover(recover)) if recover.recovery_key_file.is_some() => {
+        Command::Backup(BackupCommand::Recover(recover)) if recover.recovery_key_file.is_some() => {
             Some("any Linux machine")
         }
         Command::Dev(_)
         | Command::Server(ServerCommand::Gateway(_))
         | Command::Token(TokenCommand::Recover { .. })
         | Command::Audit(AuditCommand::Verify(_))
-        | Command::Snapshot(SnapshotCommand::Verify(_)) => Some("any Linux machine"),
+        | Command::Backup(BackupCommand::Verify(_)) => Some("any Linux machine"),
 
         _ => None,
     }

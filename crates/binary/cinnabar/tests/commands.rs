@@ -188,7 +188,7 @@ fn config_check_only_warns_about_unusable_files() {
             "dashboard.cert",
             "[dashboard]\nlisten = '127.0.0.1:1'\nurl = 'https://a.example'\ncert = '~/junk'\nkey = '~/junk'",
         ),
-        ("control", "snapshots.folder", "[snapshots]\nevery = '1h'\nfolder = '~/junk/below'"),
+        ("control", "backups.folder", "[backups]\nevery = '1h'\nfolder = '~/junk/below'"),
         ("control", "keys.root", "[keys]\nroot = '~/junk'"),
         ("control", "tls.cert", "[tls]\ncert = '~/junk'"),
         ("edge", "keeper.path", "[[keeper]]\nname = 'k'\nkind = 'file'\npath = '~/junk'"),

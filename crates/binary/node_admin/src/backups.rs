@@ -11,7 +11,7 @@ pub use crate::key_files::read_recovery_key;
 use std::path::{Path, PathBuf};
 
 use backup::{CheckedBackup, OpenedBackup, Origin};
-use cli_core::{Failure, Global, Output, SnapshotRestore, SnapshotSave, SnapshotVerify, failed, misused};
+use cli_core::{BackupRestore, BackupSave, BackupVerify, Failure, Global, Output, failed, misused};
 use keeper::{KeyName, KeyStore};
 use restore::{choose_origin, directory, explain_rejection, is_stdin, open_backup};
 use runtime::config;
@@ -25,19 +25,19 @@ use crate::{
 };
 
 /// Runs `backup save --from-data`.
-pub async fn run_save(global: &Global, dir: PathBuf, arguments: SnapshotSave) -> Result<(), Failure> {
+pub async fn run_save(global: &Global, dir: PathBuf, arguments: BackupSave) -> Result<(), Failure> {
     let global = global.clone();
     run_blocking(move || from_data::save(&global, &dir, &arguments)).await
 }
 
 /// Runs `backup verify`.
-pub async fn run_verify(global: &Global, arguments: SnapshotVerify) -> Result<(), Failure> {
+pub async fn run_verify(global: &Global, arguments: BackupVerify) -> Result<(), Failure> {
     let global = global.clone();
     run_blocking(move || verify(&global, &arguments)).await
 }
 
 /// Runs `backup restore`.
-pub async fn run_restore(global: &Global, arguments: SnapshotRestore) -> Result<(), Failure> {
+pub async fn run_restore(global: &Global, arguments: BackupRestore) -> Result<(), Failure> {
     let global = global.clone();
     run_blocking(move || restoring::run(&global, &arguments)).await
 }
@@ -77,7 +77,7 @@ struct ContentsReport {
     signers: String,
 }
 
-fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
+fn verify(global: &Global, arguments: &BackupVerify) -> Result<(), Failure> {
     let path = &arguments.file;
     check_stdin_is_used_once(
         [Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref(), arguments.config.as_ref()]
@@ -140,7 +140,7 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
 }
 
 /// Checks all files as a restore would, and returns the newest backup.
-fn verify_directory(out: Output, arguments: &SnapshotVerify, key: Option<&DecryptionKey>) -> Result<PathBuf, Failure> {
+fn verify_directory(out: Output, arguments: &BackupVerify, key: Option<&DecryptionKey>) -> Result<PathBuf, Failure> {
     let Some(DecryptionKey::Recovery(recovery)) = key else {
         return Err(Failure::usage("to verify a directory, add --recovery-key-file"));
     };

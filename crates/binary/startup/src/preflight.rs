@@ -43,8 +43,8 @@ impl Preflight {
         });
 
         self.check_socket("lookups.unix.path", config.lookups.unix.as_ref().map(|unix| &*unix.path));
-        let backups = config.snapshots.every.duration().map(|_| &config.snapshots.folder);
-        self.check("snapshots.folder", backups, |path| Ok(check_writable(path)?));
+        let backups = config.backups.every.duration().map(|_| &config.backups.folder);
+        self.check("backups.folder", backups, |path| Ok(check_writable(path)?));
 
         for node in &config.register {
             self.check("register.certificate", Some(&node.certificate), |path| Ok(PeerCertificate::read_pem(path)?));

@@ -5,6 +5,7 @@ mod accounts;
 mod apps;
 mod audit;
 mod authority;
+mod backups;
 mod bindings;
 mod cluster;
 mod connection_line;
@@ -35,14 +36,13 @@ mod secret_rows;
 mod secret_writes;
 mod secrets;
 mod secrets_store;
-mod snapshots;
 mod status;
 mod stores;
 mod tokens;
 mod usage;
 mod workers;
 
-use cli_core::{AuditCommand, Command, Failure, Global, Session, SnapshotCommand, TreeArgs};
+use cli_core::{AuditCommand, BackupCommand, Command, Failure, Global, Session, TreeArgs};
 use futures::future::LocalBoxFuture;
 
 /// Runs an operator command. Fails for a command that the binary should have dispatched to another crate.
@@ -76,15 +76,15 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
         Command::Issuer(command) => issuers::run(session, command).await,
-        Command::Snapshot(SnapshotCommand::Save(arguments)) => {
-            snapshots::save(session, &arguments.file, arguments.force).await
+        Command::Backup(BackupCommand::Save(arguments)) => {
+            backups::save(session, &arguments.file, arguments.force).await
         }
-        Command::Snapshot(SnapshotCommand::Recover(arguments)) => recovery::recover(session, &arguments, None).await,
+        Command::Backup(BackupCommand::Recover(arguments)) => recovery::recover(session, &arguments, None).await,
         Command::Worker(command) => workers::run(session, command).await,
         Command::SecretsStore(command) => secrets_store::run(session, command).await,
         Command::Cluster(command) => cluster::run(session, command).await,
         Command::Audit(AuditCommand::Verify(_))
-        | Command::Snapshot(SnapshotCommand::Verify(_) | SnapshotCommand::Restore(_))
+        | Command::Backup(BackupCommand::Verify(_) | BackupCommand::Restore(_))
         | Command::Exec(_)
         | Command::Render(_)
         | Command::Get(_)

@@ -8,6 +8,7 @@ mod accounts;
 mod app;
 mod apply;
 mod audit;
+mod backup;
 mod cluster;
 mod exec;
 mod issuers;
@@ -22,7 +23,6 @@ mod secret;
 mod secrets_store;
 mod server;
 mod setup;
-mod snapshot;
 mod worker;
 
 use std::{path::PathBuf, time::Duration};
@@ -42,6 +42,7 @@ pub use accounts::{
 pub use app::{AppAccess, AppCommand, AppCreate, AppDelete, AppExport, AppPromote, AppRollback, ReviewArgs};
 pub use apply::ApplyArgs;
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
+pub use backup::{BackupCommand, BackupRecover, BackupRestore, BackupSave, BackupVerify, FromData};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
@@ -60,7 +61,6 @@ pub use secrets_store::{
 };
 pub use server::{ConfigCommand, ControlArgs, GatewayArgs, ServerArgs, ServerCommand};
 pub use setup::{InitArgs, JoinArgs, MachineArgs};
-pub use snapshot::{FromData, SnapshotCommand, SnapshotRecover, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
 
 /// A self-hosted secret store with a replicated control plane and an encrypted replica on every edge
@@ -239,7 +239,7 @@ pub enum Command {
     Key(KeyCommand),
     /// Save, verify and restore backups
     #[command(subcommand, name = "backup")]
-    Snapshot(SnapshotCommand),
+    Backup(BackupCommand),
     /// Run a node or gateway, and test a configuration or auto-unseal
     #[command(subcommand)]
     Server(ServerCommand),

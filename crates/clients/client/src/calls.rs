@@ -91,7 +91,13 @@ struct Target {
 
 impl Target {
     fn choose_path(self) -> PathAndQuery {
-        PathAndQuery::from_static(self.requirement.map_or(self.path, |requirement| requirement.path))
+        PathAndQuery::from_static(match self.requirement.map_or(self.path, |requirement| requirement.path) {
+            // Kept for the upgrade from 0.4.0. Its nodes know only these names, and clients are upgraded first.
+            v1::SaveBackupRequest::PATH => "/cinnabar.v1.Snapshots/Save",
+            v1::ConfirmBackupRequest::PATH => "/cinnabar.v1.Snapshots/Confirm",
+            v1::RecoverSecretsRequest::PATH => "/cinnabar.v1.Snapshots/Recover",
+            path => path,
+        })
     }
 
     fn explain_status(self, status: Status) -> Status {

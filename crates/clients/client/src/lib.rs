@@ -36,6 +36,7 @@
 #![warn(missing_docs)]
 
 mod audit;
+mod backups;
 mod calls;
 mod client;
 mod config;
@@ -48,13 +49,13 @@ mod proxy;
 mod remote;
 mod retry;
 mod server;
-mod snapshots;
 #[cfg(test)]
 mod tests;
 mod trust;
 mod watch_all;
 
 pub use audit::AuditParts;
+pub use backups::SavedParts;
 pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{Config, Identity, Tls, Token};
@@ -65,7 +66,6 @@ pub use pinned::{PinError, fetch_pinned_authority};
 pub use proxy::Proxy;
 pub use remote::{find_cluster, parse_edge_urls};
 pub use retry::Retries;
-pub use snapshots::SavedParts;
 pub use trust::{trust_pem, trust_version};
 pub use types::{ClusterId, Generation, Position, Revision};
 pub use watch_all::{StoreWatch, Values, WatchAll};

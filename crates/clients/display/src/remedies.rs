@@ -125,9 +125,9 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Stop the node, empty its data directory and rejoin it: `cinnabar node token create edge`",
         FindingKind::ArchiveOverdue =>
             "Save a backup now: `cinnabar backup save FILE`. For the cause, check `journalctl -u cinnabar-control \
-             -g 'no snapshot'` on the leader.",
+             -g 'backup failed'` on the leader.",
         FindingKind::NoRecentArchive =>
-            "Save a backup with `cinnabar backup save FILE`, and set snapshots.every on all control nodes.",
+            "Save a backup with `cinnabar backup save FILE`, and set backups.every on all control nodes.",
         FindingKind::ArchiveOutdated => "Save a new backup: `cinnabar backup save FILE`",
         FindingKind::ReloadFailed =>
             "Do not restart the node. Find the error there with `journalctl -u 'cinnabar-*' -g reload`, fix the file, \
@@ -160,10 +160,10 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Check the disk, and verify a new `cinnabar audit export FILE`. Then move the files out of that directory, \
              and leave it empty.",
         FindingKind::BackupFails =>
-            "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar server config \
+            "Make backups.folder writable by the node's user, then test it on the node with `cinnabar server config \
              check --role control FILE`",
         FindingKind::BackupUnscheduled =>
-            "Copy [snapshots] from another control node's configuration, and restart the node.",
+            "Copy [backups] from another control node's configuration, and restart the node.",
         FindingKind::EdgeCannotCall =>
             "Find the edge's relays with `cinnabar status --tree`. On each, replace relay.tunnels_max = 0 with \
              relay.nodes_only = true. Upgrade the control nodes first.",

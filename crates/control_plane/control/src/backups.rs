@@ -1,4 +1,4 @@
-//! A control node creates backups on request (`Snapshots.Save`), and on the schedule in `[snapshots]`. The `backup`
+//! A control node creates backups on request (`Backups.Save`), and on the schedule in `[backups]`. The `backup`
 //! crate defines the file format.
 
 mod age;

@@ -183,7 +183,7 @@ fn list_manual_checks(config: &ControlConfig, opened: &Source, withdrawals: With
 
 /// Describes a scheduled backup of this node that is newer than the chosen one, if there is any.
 fn describe_newer_backup(config: &ControlConfig, opened: &Source) -> Option<String> {
-    let newer = control::find_newer_backup(&config.snapshots.folder, opened.state.position(), opened.created)?;
+    let newer = control::find_newer_backup(&config.backups.folder, opened.state.position(), opened.created)?;
     Some(format!("{} is newer than this backup", newer.display()))
 }
 

@@ -15,6 +15,7 @@
 
 mod access_log;
 mod audit;
+mod backups;
 mod control;
 mod dashboard;
 mod edge;
@@ -24,7 +25,6 @@ mod rates;
 mod relay;
 mod reload;
 mod sections;
-mod snapshots;
 mod units;
 mod workers;
 
@@ -35,6 +35,7 @@ use std::{
 
 pub use access_log::AccessLogConfig;
 pub use audit::AuditConfig;
+pub use backups::BackupsConfig;
 pub use control::{
     Audiences, ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, KeySource, NewCluster,
     Registered, RegisteredRole, Voters,
@@ -50,7 +51,6 @@ pub use sections::{
     CERTIFICATE_NAMES_MAX, ConnectionLimits, IDENTITY_DIR, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles,
     UnixListen,
 };
-pub use snapshots::SnapshotsConfig;
 #[doc(hidden)]
 pub use toml;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError, duration};

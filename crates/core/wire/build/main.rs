@@ -38,7 +38,7 @@ const FILES: &[&str] = &[
     "cinnabar/v1/sessions.proto",
     "cinnabar/v1/issuers.proto",
     "cinnabar/v1/logins.proto",
-    "cinnabar/v1/snapshots.proto",
+    "cinnabar/v1/backups.proto",
     "cinnabar/v1/doctor.proto",
     "cinnabar/v1/fleet.proto",
     "cinnabar/v1/cluster.proto",

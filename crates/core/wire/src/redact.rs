@@ -136,7 +136,7 @@ mod tests {
                     // These messages have public bytes: a saved snapshot is sealed, a certificate is public, an audit
                     // entry has only ids and names, a module is code, and a resume token is a cursor.
                     let is_public = [
-                        "SaveSnapshotReply",
+                        "SaveBackupReply",
                         "LockedBackupKeys",
                         "WrappedBackupKey",
                         "Authority",

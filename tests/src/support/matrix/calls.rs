@@ -556,8 +556,8 @@ fn cluster() -> Vec<Call> {
         // These two work only through the dashboard.
         call("Sessions.Start", |_, _| v1::StartSessionRequest { code: UNKNOWN.into() }.encode_to_vec()),
         call("Sessions.End", |_, _| v1::EndSessionRequest {}.encode_to_vec()),
-        call("Snapshots.Save", |_, _| v1::SaveSnapshotRequest::default().encode_to_vec()),
-        call("Snapshots.Recover", |_, _| v1::RecoverSecretsRequest::default().encode_to_vec()),
-        call("Snapshots.Confirm", |_, _| v1::ConfirmSnapshotRequest { index: 1 }.encode_to_vec()),
+        call("Backups.Save", |_, _| v1::SaveBackupRequest::default().encode_to_vec()),
+        call("Backups.Recover", |_, _| v1::RecoverSecretsRequest::default().encode_to_vec()),
+        call("Backups.Confirm", |_, _| v1::ConfirmBackupRequest { index: 1 }.encode_to_vec()),
     ]
 }

@@ -54,7 +54,7 @@ async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, voters: &[String]) ->
 async fn heavy_control_plane_restored_from_backup_replicates_to_edges_that_kept_running() {
     let scheduled = tempfile::tempdir().unwrap();
     let dir = scheduled.path().join("archives");
-    let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {BACKUPS_KEPT}\n", dir.display());
+    let control = format!("\n[backups]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {BACKUPS_KEPT}\n", dir.display());
     let mut fleet = Fleet::start_with(3, 2, FleetOptions { control, ..FleetOptions::default() }).await;
     let operator = fleet.operator();
     operator.create_bound("KEPT", b"as it was saved").await;

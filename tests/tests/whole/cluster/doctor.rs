@@ -112,7 +112,7 @@ async fn doctor_reports_unusable_dashboard_and_backup_directory() {
         fs::write(
             &file,
             format!(
-                "{original}\n[dashboard]\n{dashboard}\n[snapshots]\nevery = '1h'\nfolder = {:?}\n",
+                "{original}\n[dashboard]\n{dashboard}\n[backups]\nevery = '1h'\nfolder = {:?}\n",
                 file.join("below")
             ),
         )

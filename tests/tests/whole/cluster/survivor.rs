@@ -136,7 +136,7 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_preserves_revocations_made_after_backup() {
     let scheduled = tempfile::tempdir().unwrap();
-    let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1d\"\n", scheduled.path().display());
+    let control = format!("\n[backups]\nfolder = \"{}\"\nevery = \"1d\"\n", scheduled.path().display());
     let mut fleet = Fleet::start_with(1, 2, FleetOptions { control, ..FleetOptions::default() }).await;
     fleet.cli.ok(&["key", "domain", "create", "eu"]).await;
     fleet.add_edge_for_domains("edge-eu", "global,eu").await;
@@ -153,7 +153,7 @@ async fn restore_preserves_revocations_made_after_backup() {
 
     // The backup role can save a backup, but cannot list the fleet.
     let nightly = client_without_retries(&fleet, "control-1", backup_token["token"].as_str());
-    let mut parts = nightly.save_snapshot().await.unwrap();
+    let mut parts = nightly.save_backup().await.unwrap();
     while parts.next().await.unwrap().is_some() {}
     assert_eq!(nightly.list_fleet(Default::default()).await.unwrap_err().kind(), wire::ErrorKind::Denied);
 

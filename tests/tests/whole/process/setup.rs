@@ -254,7 +254,7 @@ async fn init_can_resume_after_any_keeper_call_fails() {
 async fn init_and_join_never_overwrite_existing_state() {
     let mut fixture = Fixture::new();
     let init = "init --advertise 127.0.0.1";
-    assert!(fixture.set_up(0, "one", &format!("{init} --dry-run")).await.contains("[snapshots]"));
+    assert!(fixture.set_up(0, "one", &format!("{init} --dry-run")).await.contains("[backups]"));
     assert!(!fixture.at("one").exists() && !fixture.at("contexts.toml").exists());
 
     for wrong in ["0.0.0.0", "192.0.2.1", "https://x/", "127.0.0.1 --keeper vault"] {

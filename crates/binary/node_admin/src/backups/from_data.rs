@@ -4,13 +4,13 @@
 use std::{io, path::Path};
 
 use backup::{BackupError, Draft, Identity};
-use cli_core::{Failure, Global, LogEnd, Output, SavedBackup, SnapshotSave, choose_backup_destination, failed};
+use cli_core::{BackupSave, Failure, Global, LogEnd, Output, SavedBackup, choose_backup_destination, failed};
 use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 
 use crate::stopped::StoppedNode;
 
-pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Result<(), Failure> {
+pub(super) fn save(global: &Global, dir: &Path, arguments: &BackupSave) -> Result<(), Failure> {
     let destination = choose_backup_destination(&arguments.file, arguments.force)?;
     let stopped = StoppedNode::read(global, dir, &arguments.data)?;
     let state = &stopped.salvaged.state;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cli_core::{Failure, Global, Output, SnapshotRestore, arguments::parse_past_time, misused};
+use cli_core::{BackupRestore, Failure, Global, Output, arguments::parse_past_time, misused};
 use enrol::identity::describe_keepers;
 use restore::{Notice, Options, Outcome, Review};
 use runtime::config::{self, ControlConfig};
@@ -32,7 +32,7 @@ struct Restored<'a> {
     review: &'a Review,
 }
 
-pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Failure> {
+pub(super) fn run(global: &Global, arguments: &BackupRestore) -> Result<(), Failure> {
     let out = Output::new(global);
     let options = read_options(arguments)?;
     // Without a file, the recovery key comes from stdin, too.
@@ -82,7 +82,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     Ok(())
 }
 
-fn read_options(arguments: &SnapshotRestore) -> Result<Options, Failure> {
+fn read_options(arguments: &BackupRestore) -> Result<Options, Failure> {
     let at = arguments.at.as_deref().map(|text| parse_past_time("--at", text)).transpose()?;
     Ok(Options {
         file: arguments.file.clone(),
@@ -149,7 +149,7 @@ fn print_summary(
     out.record(restored, &[&fields[..], &restored.review.summarize()].concat())
 }
 
-fn print_warnings(out: Output, arguments: &SnapshotRestore, outcome: &Outcome) {
+fn print_warnings(out: Output, arguments: &BackupRestore, outcome: &Outcome) {
     if let Some(position) = outcome.lost_until {
         out.warn(&format!(
             "revocations are repeated from an edge's copy at {}. An edge that is off may hold later ones. Edges do not \
@@ -190,7 +190,7 @@ fn print_warnings(out: Output, arguments: &SnapshotRestore, outcome: &Outcome) {
     }
 }
 
-fn print_next_steps(out: Output, arguments: &SnapshotRestore, restored: &Restored<'_>, outcome: &Outcome) {
+fn print_next_steps(out: Output, arguments: &BackupRestore, restored: &Restored<'_>, outcome: &Outcome) {
     if let Some(signers) = outcome.unproven_signers {
         // Successful decryption does not prove the backup's origin, because anyone with the public recovery key can
         // forge a backup.

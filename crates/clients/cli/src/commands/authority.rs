@@ -8,7 +8,7 @@ use serde::Serialize;
 use types::{join_first_of, to_millis};
 use wire::v1;
 
-use super::{connection_line, snapshots};
+use super::{backups, connection_line};
 
 const NODES_SHOWN_MAX: usize = 16;
 
@@ -74,7 +74,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
                 "unused join tokens no longer work: create new ones. `cinnabar cluster ca show` lists the nodes \
                  that still need a new certificate, and how long the old CA stays trusted",
             );
-            snapshots::advise_backup(session, &client, "edges will not follow a cluster restored from an older one")
+            backups::advise_backup(session, &client, "edges will not follow a cluster restored from an older one")
                 .await;
 
             print_authorities(session, reply)

@@ -9,8 +9,8 @@ use types::to_millis;
 use wire::v1;
 
 use super::{
+    backups,
     domains::{self, DomainColumn},
-    snapshots,
 };
 
 /// How many of the most recently joined nodes are listed for each join token.
@@ -415,7 +415,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     if row.node_id == BOOTSTRAP_NODE_ID {
         warn_of_first_token(session, &client).await;
     }
-    snapshots::advise_backup(session, &client, "restoring an older one would undo the revocation").await;
+    backups::advise_backup(session, &client, "restoring an older one would undo the revocation").await;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Runs `backup recover`.
 
-use cli_core::{Failure, Session, SnapshotRecover, arguments::parse_past_time};
+use cli_core::{BackupRecover, Failure, Session, arguments::parse_past_time};
 use client::Client;
 use serde::Serialize;
 use wire::{
@@ -20,7 +20,7 @@ struct RecoveryRow<'a> {
 
 pub async fn recover(
     session: &Session,
-    arguments: &SnapshotRecover,
+    arguments: &BackupRecover,
     unlock: Option<&UnlockKeys<'_>>,
 ) -> Result<(), Failure> {
     let mut request = build_request(session, arguments)?;
@@ -44,7 +44,7 @@ pub async fn recover(
     print_reply(session, &reply)
 }
 
-fn build_request(session: &Session, arguments: &SnapshotRecover) -> Result<v1::RecoverSecretsRequest, Failure> {
+fn build_request(session: &Session, arguments: &BackupRecover) -> Result<v1::RecoverSecretsRequest, Failure> {
     if arguments.at.is_none() && arguments.file.is_none() {
         return Err(Failure::usage("choose a backup with --at TIME, or name its file"));
     }

@@ -6,10 +6,10 @@ use serde::Serialize;
 use wire::{ErrorKind, v1};
 
 use super::{
+    backups::BackupsReport,
     fleet::{self, FleetRow},
     keys::keepers::KeepersReport,
     roles,
-    snapshots::BackupsReport,
 };
 
 #[derive(Serialize)]

@@ -1,4 +1,4 @@
-//! The files in `snapshots.folder`. Other voters and other clusters may write to the same directory.
+//! The files in `backups.folder`. Other voters and other clusters may write to the same directory.
 //!
 //! ```text
 //! cinnabar-20261122T154500Z-1.42.cbsnap          a scheduled backup: its UTC time and position

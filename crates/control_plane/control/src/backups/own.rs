@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use parking_lot::Mutex;
-use runtime::config::SnapshotsConfig;
+use runtime::config::BackupsConfig;
 use state::record::LastBackupRecord;
 
 pub(crate) struct Backups {
@@ -16,7 +16,7 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn new(config: &SnapshotsConfig) -> Self {
+    pub(crate) fn new(config: &BackupsConfig) -> Self {
         Self {
             every: config.every.duration(),
             dir: config.folder.clone(),

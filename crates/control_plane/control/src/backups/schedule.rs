@@ -37,7 +37,7 @@ const COOLDOWN_FACTOR: u32 = 10;
 
 /// Starts the scheduled backups, if they are on.
 pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
-    let Some(every) = config.snapshots.every.duration() else { return };
+    let Some(every) = config.backups.every.duration() else { return };
 
     // Export the counters as zero, because an alert needs an earlier sample to detect the first failure.
     for outcome in ["ok", "failed"] {
@@ -47,10 +47,10 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     let newest = Arc::<Mutex<_>>::default();
     let schedule = Arc::new(Mutex::new(Schedule {
         core: core.clone(),
-        directory: Directory::new(config.snapshots.folder.clone(), core.cluster, core.node),
+        directory: Directory::new(config.backups.folder.clone(), core.cluster, core.node),
         reserve: Reserve::new(core.clone(), config),
         every,
-        keep: config.snapshots.keep,
+        keep: config.backups.keep,
         cooldown_until: Duration::ZERO,
         audit_due_at: Duration::ZERO,
         audit_covers: LogIndex::default(),
@@ -190,7 +190,7 @@ impl Schedule {
             tracing::error!(
                 path = %path.display(),
                 error = types::with_causes(error),
-                "scheduled backup failed: no snapshot was saved; retrying"
+                "scheduled backup failed; retrying"
             );
         })?;
         tracing::info!(path = %path.display(), position = %name.position, "saved and verified a scheduled backup");

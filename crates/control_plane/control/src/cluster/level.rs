@@ -101,7 +101,7 @@ fn runs_below_minimum(kind: CommandKind) -> bool {
         | Right::ReadTokens
         | Right::ReadAudit
         | Right::ReadCluster
-        | Right::SaveSnapshots
+        | Right::SaveBackups
         | Right::ManageDataKeys
         | Right::ManageKekEpochs
         | Right::ManageNodes

@@ -69,7 +69,7 @@ use crate::{
         options::ControlOptions,
         publish::{AppliedFanOut, build_publisher},
     },
-    operations::{cluster::voting, snapshots::SAVES_MAX},
+    operations::{backups::SAVES_MAX, cluster::voting},
     request::limits,
 };
 
@@ -248,7 +248,7 @@ impl Control {
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
-            backups: Backups::new(&config.snapshots),
+            backups: Backups::new(&config.backups),
             level_max,
             request_timeout: config.connections.request_timeout,
         });

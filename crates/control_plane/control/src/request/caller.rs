@@ -112,7 +112,7 @@ impl Caller {
             !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
 
         match call.need {
-            Some(Need::Everywhere(right)) if is_backup_only && right != Right::SaveSnapshots => {
+            Some(Need::Everywhere(right)) if is_backup_only && right != Right::SaveBackups => {
                 Err(Self::rejection(right, "the whole cluster"))
             }
             Some(Need::Of(right) | Need::Somewhere(right)) if is_backup_only => {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "helpers of tests fail as tests do")]
 mod audit;
+mod backups;
 mod browse;
 mod cluster;
 mod deleted;
@@ -31,7 +32,6 @@ mod rollouts;
 mod rotation;
 mod search;
 mod set_values;
-mod snapshots;
 mod store_watches;
 mod store_writes;
 mod tokens;

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName};
 
 use super::{
-    AccessLogConfig, AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, HostPort,
-    InvalidSetting, Join, KeeperConfig, LogConfig, Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles,
-    UnixListen, check_range, check_range_ms,
+    AccessLogConfig, AuditConfig, BackupsConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever,
+    HostPort, InvalidSetting, Join, KeeperConfig, LogConfig, Node, PeerRule, Rates, Shutdown, TlsFiles, UnixListen,
+    check_range, check_range_ms,
     keepers::check_keepers,
     sections::{check_names, identity_path, resolve_paths},
     to_table,
@@ -45,7 +45,9 @@ pub struct ControlConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dashboard: Option<DashboardConfig>,
     pub audit: AuditConfig,
-    pub snapshots: SnapshotsConfig,
+    // Kept for the upgrade from 0.4.0, whose files have `[snapshots]`.
+    #[serde(alias = "snapshots")]
+    pub backups: BackupsConfig,
     pub log: LogConfig,
     pub access_log: AccessLogConfig,
     pub shutdown: Shutdown,
@@ -332,7 +334,7 @@ impl Default for ControlConfig {
             dashboard: None,
             key_source: Vec::new(),
             audit: AuditConfig::default(),
-            snapshots: SnapshotsConfig::default(),
+            backups: BackupsConfig::default(),
             log: LogConfig::default(),
             access_log: AccessLogConfig::default(),
             shutdown: Shutdown::default(),
@@ -344,7 +346,7 @@ impl Default for ControlConfig {
 }
 
 impl ControlConfig {
-    pub const SHARED_SECTIONS: [&str; 6] = ["snapshots", "dashboard", "voters", "certificates", "audit", "audiences"];
+    pub const SHARED_SECTIONS: [&str; 6] = ["backups", "dashboard", "voters", "certificates", "audit", "audiences"];
 
     /// The advertised address of this node's gRPC listener.
     pub fn advertise(&self) -> HostPort {
@@ -565,7 +567,7 @@ impl Checks for ControlConfig {
 
         self.connections.check()?;
         self.rates.check()?;
-        self.snapshots.check()?;
+        self.backups.check()?;
         self.audit.check()?;
         self.log.check()?;
         self.access_log.check()?;

@@ -137,7 +137,7 @@ impl<'a> Init<'a> {
     ) -> Result<Self, Failure> {
         let name = machine.arguments.name.as_deref();
         let advertise = machine.arguments.advertise.as_deref().unwrap_or_default();
-        let shared = "snapshots = { every = '1h', keep = 2160 }\ndashboard = {}".parse().map_err(failed)?;
+        let shared = "backups = { every = '1h', keep = 2160 }\ndashboard = {}".parse().map_err(failed)?;
         let draft = settings::draft_control(machine, name, advertise, shared)?;
         let control: ControlConfig = files.control.decide(draft, stage.has_cluster())?;
 
@@ -317,7 +317,7 @@ impl<'a> Init<'a> {
     async fn provision(&self, token_file: &Path) -> Result<(), Failure> {
         let metrics = telemetry::init_metrics().map_err(failed)?;
         let mut config = self.control.clone();
-        config.snapshots.every = DurationOrNever::NEVER;
+        config.backups.every = DurationOrNever::NEVER;
         let is_stopped = DataLock::acquire(&config.node.data_dir).is_ok();
         let control = if is_stopped {
             Some(Control::start(ControlOptions::new(config, metrics.clone())).await.map_err(failed)?)

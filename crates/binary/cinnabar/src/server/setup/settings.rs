@@ -107,7 +107,7 @@ pub(crate) fn draft_control(
         draft.set("certificates", "names", vec![listen.to_string()]);
     }
     if !machine.has_systemd() {
-        draft.set("snapshots", "folder", machine.locate("backups"));
+        draft.set("backups", "folder", machine.locate("backups"));
     }
     draft_dashboard(machine, &mut draft, &advertise, listen);
     Ok(draft)
@@ -287,7 +287,7 @@ pub(crate) fn install_certificate(machine: &Machine<'_>) -> Result<(), Failure> 
 }
 
 pub(crate) fn describe_control(config: &ControlConfig) -> Vec<(&'static str, String)> {
-    let backups = &config.snapshots;
+    let backups = &config.backups;
     let off = || "off".to_owned();
     vec![
         ("control node", config.node.name.to_string()),

@@ -32,8 +32,13 @@ pub(crate) fn list_services() -> BTreeSet<&'static str> {
 pub(crate) fn build_service(core: &Arc<Core>, name: &str, bytes_max: usize) -> Router {
     let methods =
         RPCS.iter().filter_map(|(rpc, operation)| Some((rpc.strip_prefix(name)?.strip_prefix('.')?, *operation)));
-    let prefix = format!("/cinnabar.v1.{name}/");
-    Service { core: core.clone(), prefix, methods: methods.collect(), bytes_max }.into_router()
+    let route = |name: &str| {
+        let prefix = format!("/cinnabar.v1.{name}/");
+        Service { core: core.clone(), prefix, methods: methods.clone().collect(), bytes_max }.into_router()
+    };
+
+    // Kept for the upgrade from 0.4.0. A backup job cannot know which of the two releases will respond.
+    if name == "Backups" { route(name).merge(route("Snapshots")) } else { route(name) }
 }
 
 /// Builds the route of the lists that only the dashboard may ask for.

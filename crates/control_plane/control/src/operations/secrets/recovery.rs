@@ -32,7 +32,7 @@ use crate::{
 
 /// Only a Super Administrator has this right. A recovery can move values between key domains.
 pub(crate) static RECOVER: Operation<v1::RecoverSecretsRequest, v1::RecoverSecretsReply> =
-    Operation::repeatable_change("snapshots.recover", Need::Everywhere(Right::ManageDomains), &recover);
+    Operation::repeatable_change("backups.recover", Need::Everywhere(Right::ManageDomains), &recover);
 
 async fn recover(
     core: Arc<Core>,
@@ -57,7 +57,7 @@ async fn recover(
         && !is_dry_run
     {
         let writing = Box::pin(commit(core.clone(), Call { deadline: None, ..call }, principal, plan));
-        reply.receipt = run_detached(&core, "snapshots.recover", writing).await?;
+        reply.receipt = run_detached(&core, "backups.recover", writing).await?;
     }
     Ok(reply)
 }

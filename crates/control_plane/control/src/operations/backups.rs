@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::LogIndex;
-use wire::{ErrorKind, v1, v1::save_snapshot_reply::Part};
+use wire::{ErrorKind, v1, v1::save_backup_reply::Part};
 
 pub(crate) use super::secrets::recovery::RECOVER;
 use super::send_part;
@@ -25,14 +25,14 @@ pub(crate) const SAVES_MAX: usize = 2;
 /// How many parts are buffered for a slow receiver: half a MiB in total.
 const QUEUED_PARTS_MAX: usize = 2;
 
-pub(crate) type Parts = ReceiverStream<Result<v1::SaveSnapshotReply, Status>>;
+pub(crate) type Parts = ReceiverStream<Result<v1::SaveBackupReply, Status>>;
 
-pub(crate) static SAVE: Operation<v1::SaveSnapshotRequest, Parts> =
-    Operation::read("snapshots.save", Need::Everywhere(Right::SaveSnapshots), &save);
+pub(crate) static SAVE: Operation<v1::SaveBackupRequest, Parts> =
+    Operation::read("backups.save", Need::Everywhere(Right::SaveBackups), &save);
 
 /// Starts a backup and returns its stream. However slowly the stream is read, it stops at the next part if the receiver
 /// disconnects, or if the caller's token is revoked, expires or loses the permission to save backups.
-async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> Result<Parts, ApiError> {
+async fn save(core: Arc<Core>, call: Call, message: v1::SaveBackupRequest) -> Result<Parts, ApiError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
 
@@ -60,13 +60,13 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
             let allowed = identified.and_then(|caller| caller.require(GrantScope::Cluster));
             allowed.map_err(|error| Status::from(error.with_request_id(request_id.clone())))
         };
-        let emit = |reply: Result<v1::SaveSnapshotReply, Status>| {
+        let emit = |reply: Result<v1::SaveBackupReply, Status>| {
             let reply = reply.and_then(|reply| reauthorize().map(|()| reply));
             let rejected = reply.is_err();
             if send_part(&core, &sender, reply) && !rejected { Ok(()) } else { Err(stream_closed()) }
         };
 
-        let emit_part = |part| emit(Ok(v1::SaveSnapshotReply { part: Some(part) }));
+        let emit_part = |part| emit(Ok(v1::SaveBackupReply { part: Some(part) }));
         match stream_backup(&core, state, message.will_confirm, emit_part) {
             Ok(bytes) => tracing::info!(bytes, request = request_id, "saved a backup"),
             Err(BackupError::Io { .. }) => {
@@ -100,7 +100,7 @@ fn stream_backup(
     let draft = draft_backup(core, state)?;
     let index = draft.header().applied;
 
-    emit(Part::Begin(v1::SnapshotBegin {
+    emit(Part::Begin(v1::BackupBegin {
         cluster_id: draft.header().cluster.to_string(),
         position: Some(draft.header().position.into()),
         records: draft.header().records,
@@ -114,25 +114,25 @@ fn stream_backup(
         note_saved(core, index);
     }
     let index = if will_confirm { index.get() } else { 0 };
-    emit(Part::End(v1::SnapshotEnd { bytes, index }))?;
+    emit(Part::End(v1::BackupEnd { bytes, index }))?;
     Ok(bytes)
 }
 
-pub(crate) static CONFIRM: Operation<v1::ConfirmSnapshotRequest, v1::ConfirmSnapshotReply> =
-    Operation::repeatable_change("snapshots.confirm", Need::Everywhere(Right::SaveSnapshots), &confirm);
+pub(crate) static CONFIRM: Operation<v1::ConfirmBackupRequest, v1::ConfirmBackupReply> =
+    Operation::repeatable_change("backups.confirm", Need::Everywhere(Right::SaveBackups), &confirm);
 
 /// Records that the caller has stored a backup. Only the caller can know this, because the last parts may be lost in
 /// transit.
 async fn confirm(
     core: Arc<Core>,
     call: Call,
-    message: v1::ConfirmSnapshotRequest,
-) -> Result<v1::ConfirmSnapshotReply, ApiError> {
+    message: v1::ConfirmBackupRequest,
+) -> Result<v1::ConfirmBackupReply, ApiError> {
     let (_, state) = core.require_everywhere(&call).await?;
     if !(1..=state.applied_index().get()).contains(&message.index) {
         return Err(ApiError::new(ErrorKind::InvalidArgument, "index: no backup of this cluster ends at this index"));
     }
 
     note_saved(&core, LogIndex::new(message.index));
-    Ok(v1::ConfirmSnapshotReply {})
+    Ok(v1::ConfirmBackupReply {})
 }

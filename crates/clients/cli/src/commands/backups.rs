@@ -6,7 +6,7 @@ use std::path::Path;
 use cli_core::{Failure, SavedBackup, Session, choose_backup_destination};
 use display::{format_position, time_or_none};
 use serde::Serialize;
-use wire::v1::{self, save_snapshot_reply::Part};
+use wire::v1::{self, save_backup_reply::Part};
 
 pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<(), Failure> {
     let destination = choose_backup_destination(path, force)?;
@@ -15,7 +15,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     // Open the destination before calling the server. Opening a named pipe blocks until it has a reader, and the call
     // could time out in the meantime.
     let mut file = destination.open()?;
-    let mut parts = client.save_snapshot_to_confirm().await?;
+    let mut parts = client.save_backup_to_confirm().await?;
     let bar = session.out.show_progress(|| {
         let style =
             indicatif::ProgressStyle::with_template("{msg} {bar:30} {bytes} of about {total_bytes}, {bytes_per_sec}");
@@ -52,7 +52,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     file.finish()?;
 
     // A failed confirmation is only a warning, because the file is still valid.
-    if let Err(error) = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: end.index }).await {
+    if let Err(error) = client.confirm_backup(v1::ConfirmBackupRequest { index: end.index }).await {
         session.out.warn(&format!("the backup was saved, but may not appear in `cinnabar status`: {error}"));
     }
 
@@ -93,7 +93,7 @@ impl BackupsReport {
         let advice = if self.scheduled { "see the leader's log" } else { "run `cinnabar backup save FILE`" };
         match &self.saved {
             None if self.scheduled => format!("NONE recorded on this node: {advice}"),
-            None => format!("NONE: set `snapshots.every`, or {advice}"),
+            None => format!("NONE: set `backups.every`, or {advice}"),
             Some(saved) if self.overdue => format!("{saved}, TOO OLD: {advice}"),
             Some(saved) if self.outdated && self.scheduled => {
                 format!("{saved}, OUTDATED: a new one is being saved")

@@ -1,4 +1,4 @@
-//! `[snapshots]`: scheduled backups of the whole state.
+//! `[backups]`: scheduled backups of the whole state.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use super::{DurationOrNever, InvalidSetting, check_range, check_range_ms};
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct SnapshotsConfig {
+pub struct BackupsConfig {
     /// Backup directory, created with mode 0700 if missing. Voters may share one. Copy it to another machine
     /// regularly. The systemd unit allows writes only to the default directory; to use another, add `ReadWritePaths=`
     /// with `systemctl edit cinnabar-control`.
@@ -29,21 +29,21 @@ const KEEP: u32 = 14;
 const INTERVAL_MIN_MS: u128 = 1000;
 const INTERVAL_MAX_MS: u128 = 366 * 86_400_000;
 
-impl Default for SnapshotsConfig {
+impl Default for BackupsConfig {
     fn default() -> Self {
         Self { folder: "/var/backups/cinnabar".into(), every: DurationOrNever::NEVER, keep: KEEP }
     }
 }
 
-impl SnapshotsConfig {
+impl BackupsConfig {
     pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         if let Some(every) = self.every.duration() {
-            check_range_ms("snapshots.every", every, INTERVAL_MIN_MS, INTERVAL_MAX_MS)?;
+            check_range_ms("backups.every", every, INTERVAL_MIN_MS, INTERVAL_MAX_MS)?;
             if !self.folder.is_absolute() {
-                return Err(("snapshots.folder", "must be an absolute path, such as \"/var/backups/cinnabar\"".into()));
+                return Err(("backups.folder", "must be an absolute path, such as \"/var/backups/cinnabar\"".into()));
             }
         }
-        check_range("snapshots.keep", self.keep, 1, 10_000)
+        check_range("backups.keep", self.keep, 1, 10_000)
     }
 }
 
@@ -53,16 +53,16 @@ mod tests {
 
     #[test]
     fn scheduled_backups_are_off_by_default() {
-        let config = |every: &str, folder: &str, keep| SnapshotsConfig {
+        let config = |every: &str, folder: &str, keep| BackupsConfig {
             folder: folder.into(),
             every: every.parse().unwrap(),
             keep,
         };
 
-        assert_eq!(SnapshotsConfig::default().every.duration(), None);
+        assert_eq!(BackupsConfig::default().every.duration(), None);
         assert!(config("1h", "/backup", 3).check().is_ok());
-        assert_eq!(config("1h", "backup", 3).check().unwrap_err().0, "snapshots.folder");
-        assert_eq!(config("10ms", "/backup", 3).check().unwrap_err().0, "snapshots.every");
-        assert_eq!(config("1h", "/backup", 0).check().unwrap_err().0, "snapshots.keep");
+        assert_eq!(config("1h", "backup", 3).check().unwrap_err().0, "backups.folder");
+        assert_eq!(config("10ms", "/backup", 3).check().unwrap_err().0, "backups.every");
+        assert_eq!(config("1h", "/backup", 0).check().unwrap_err().0, "backups.keep");
     }
 }

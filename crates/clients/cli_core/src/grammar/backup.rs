@@ -5,17 +5,17 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
-pub enum SnapshotCommand {
+pub enum BackupCommand {
     /// Back up the cluster to a single encrypted file.
     ///
     /// A dropped connection or a full disk leaves no partial file. After permanent quorum loss, use --from-data to back
     /// up a stopped control node.
-    Save(SnapshotSave),
+    Save(BackupSave),
     /// Verify a backup offline.
     ///
     /// Without a key, this only detects corruption. With a key, it also decrypts the backup and verifies its records,
     /// signature and key epochs. The recovery key additionally proves which cluster the backup came from.
-    Verify(SnapshotVerify),
+    Verify(BackupVerify),
     /// Restore a lost control plane from a backup (disaster recovery).
     ///
     /// Runs offline and creates the data directory for one new control node. Stop all remaining old control nodes
@@ -23,16 +23,16 @@ pub enum SnapshotCommand {
     ///
     /// From a directory, it takes the nodes, revocations and audit log from the newest data. A single backup knows no
     /// later revocations. List what the restored cluster would trust with --dry-run.
-    Restore(SnapshotRestore),
+    Restore(BackupRestore),
     /// Bring back a store or a secret from a backup, while the cluster runs.
     ///
     /// The values in the backup become new versions. Newer secrets stay, and no access is restored. Values that were
     /// destroyed on purpose or belong to a rotator are skipped. Needs the cluster's Super Administrator.
-    Recover(SnapshotRecover),
+    Recover(BackupRecover),
 }
 
 #[derive(Debug, Args)]
-pub struct SnapshotRecover {
+pub struct BackupRecover {
     /// The store or secret, by its name in the backup
     #[arg(value_name = "STORE[/NAME]")]
     pub target: String,
@@ -54,7 +54,7 @@ pub struct SnapshotRecover {
 }
 
 #[derive(Debug, Args)]
-pub struct SnapshotSave {
+pub struct BackupSave {
     /// The file to write, such as backup.cbsnap; `-` is stdout
     pub file: PathBuf,
     /// Overwrite an existing file, or write to a device
@@ -83,7 +83,7 @@ pub struct FromData {
 }
 
 #[derive(Debug, Args)]
-pub struct SnapshotVerify {
+pub struct BackupVerify {
     /// A backup, or with the recovery key a backup directory; `-` is stdin
     pub file: PathBuf,
     /// Decrypt the backup with the recovery key in this file; `-` is stdin
@@ -104,7 +104,7 @@ pub struct SnapshotVerify {
 }
 
 #[derive(Debug, Args)]
-pub struct SnapshotRestore {
+pub struct BackupRestore {
     /// A backup directory, or a single backup; `-` is stdin
     #[arg(required_unless_present = "from_data")]
     pub file: Option<PathBuf>,

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use backup::{OpenedBackup, Origin};
-use runtime::config::{DurationOrNever, SnapshotsConfig};
+use runtime::config::{BackupsConfig, DurationOrNever};
 use seal::NodeKeyPair;
 use state::{Grant, GrantScope, Role};
 use wire::{
     ErrorKind,
-    v1::{self, save_snapshot_reply::Part},
+    v1::{self, save_backup_reply::Part},
 };
 
 use crate::harness::{Fixture, create, item, rejected, until, with_store};
 
-/// Saves a snapshot. Returns the message before its data, and the data itself.
-async fn save(client: &client::Client) -> (v1::SnapshotBegin, Vec<u8>) {
-    let mut parts = client.save_snapshot().await.unwrap();
+/// Saves a backup. Returns the message before its data, and the data itself.
+async fn save(client: &client::Client) -> (v1::BackupBegin, Vec<u8>) {
+    let mut parts = client.save_backup().await.unwrap();
     let Some(Part::Begin(begin)) = parts.next().await.unwrap() else { panic!("the beginning comes first") };
 
     let mut bytes = Vec::new();
@@ -67,18 +67,18 @@ async fn backup_counts_as_saved_only_once_confirmed() {
     let client = node.operator();
     let is_counted = async || client.status(v1::ShowStatusRequest {}).await.unwrap().archives.unwrap().saved_ms != 0;
 
-    let mut parts = client.save_snapshot_to_confirm().await.unwrap();
+    let mut parts = client.save_backup_to_confirm().await.unwrap();
     let index = loop {
         if let Part::End(end) = parts.next().await.unwrap().unwrap() {
             break end.index;
         }
     };
 
-    let rejection = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: u64::MAX }).await.unwrap_err();
+    let rejection = client.confirm_backup(v1::ConfirmBackupRequest { index: u64::MAX }).await.unwrap_err();
     assert_eq!(rejection.kind(), ErrorKind::InvalidArgument);
     assert!(!is_counted().await);
 
-    client.confirm_snapshot(v1::ConfirmSnapshotRequest { index }).await.unwrap();
+    client.confirm_backup(v1::ConfirmBackupRequest { index }).await.unwrap();
     assert!(is_counted().await);
     node.stop().await;
 }
@@ -107,7 +107,7 @@ async fn backup_stream_aborts_when_token_or_role_is_revoked() {
     for expected in [ErrorKind::Unauthenticated, ErrorKind::Denied] {
         let request = v1::CreateTokenRequest { member: member.clone(), ..Default::default() };
         let created = operator.create_token(request).await.unwrap();
-        let mut parts = node.client(&created.token).save_snapshot().await.unwrap();
+        let mut parts = node.client(&created.token).save_backup().await.unwrap();
         assert!(matches!(parts.next().await.unwrap(), Some(Part::Begin(_))));
 
         if expected == ErrorKind::Unauthenticated {
@@ -164,8 +164,8 @@ async fn backup_requires_cluster_super_administrator() {
 
     let node = fixture.start().await;
     for token in [admin, own_account] {
-        let rejection = node.client(&token).save_snapshot().await.map(drop);
-        assert!(rejected(rejection, ErrorKind::Denied).contains("may not save snapshots"));
+        let rejection = node.client(&token).save_backup().await.map(drop);
+        assert!(rejected(rejection, ErrorKind::Denied).contains("may not save backups"));
     }
     save(&node.client(&cluster)).await;
     node.stop().await;
@@ -176,8 +176,8 @@ async fn scheduled_backups_are_valid_and_pruned() {
     let fixture = Fixture::new();
     let mut config = fixture.config();
     let dir = fixture.at("backups");
-    config.snapshots =
-        SnapshotsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
+    config.backups =
+        BackupsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
 
     // A backup dated in the future must neither stop the schedule nor count towards `keep`.
     let future = "cinnabar-21000101T000000Z-1.1.cbsnap";
@@ -192,7 +192,7 @@ async fn scheduled_backups_are_valid_and_pruned() {
         names.sort();
         names
     };
-    let first = until("a snapshot by schedule", async || names().first().cloned()).await;
+    let first = until("a scheduled backup", async || names().first().cloned()).await;
     until("the first to be pushed out by two others", async || {
         (names().len() == 2 && !names().contains(&first)).then_some(())
     })
@@ -221,7 +221,7 @@ async fn backup_interrupted_by_shutdown_returns_error() {
         client.write_secrets(create(items)).await.unwrap();
     }
 
-    let mut parts = client.save_snapshot().await.unwrap();
+    let mut parts = client.save_backup().await.unwrap();
     parts.next().await.unwrap();
     node.stop().await;
 

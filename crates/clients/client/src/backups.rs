@@ -14,18 +14,18 @@ const PART_TIMEOUT: Duration = Duration::from_secs(60);
 impl Client {
     /// Starts a backup of the latest state. A broken stream is not resumed, because parts from different attempts
     /// cannot be combined.
-    pub async fn save_snapshot(&self) -> Result<SavedParts, ClientError> {
-        self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: false }).await
+    pub async fn save_backup(&self) -> Result<SavedParts, ClientError> {
+        self.open_backup(v1::SaveBackupRequest { will_confirm: false }).await
     }
 
-    /// Like [`Client::save_snapshot`], but the cluster counts the backup only after [`Client::confirm_snapshot`]. If
+    /// Like [`Client::save_backup`], but the cluster counts the backup only after [`Client::confirm_backup`]. If
     /// the caller fails to store the file, the cluster can then still alert about the missing backup.
-    pub async fn save_snapshot_to_confirm(&self) -> Result<SavedParts, ClientError> {
-        self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: true }).await
+    pub async fn save_backup_to_confirm(&self) -> Result<SavedParts, ClientError> {
+        self.open_backup(v1::SaveBackupRequest { will_confirm: true }).await
     }
 
-    async fn open_snapshot(&self, request: v1::SaveSnapshotRequest) -> Result<SavedParts, ClientError> {
-        let (stream, route) = self.open_at_any("snapshots.save", request, start_stream).await?;
+    async fn open_backup(&self, request: v1::SaveBackupRequest) -> Result<SavedParts, ClientError> {
+        let (stream, route) = self.open_at_any("backups.save", request, start_stream).await?;
         Ok(SavedParts { stream, route, ended: false })
     }
 }
@@ -41,7 +41,7 @@ fn explain_broken_stream(status: &Status) -> PublicError {
 
 /// The parts of a backup, in order.
 pub struct SavedParts {
-    stream: Streaming<v1::SaveSnapshotReply>,
+    stream: Streaming<v1::SaveBackupReply>,
     route: Route,
     ended: bool,
 }
@@ -52,12 +52,12 @@ impl SavedParts {
     ///
     /// # Errors
     /// Returns [`ClientError`] if the stream fails, is truncated, or is idle for a minute.
-    pub async fn next(&mut self) -> Result<Option<v1::save_snapshot_reply::Part>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<v1::save_backup_reply::Part>, ClientError> {
         if self.ended {
             return Ok(None);
         }
 
-        let failed = |error| ClientError::new("snapshots.save", &self.route.server, error);
+        let failed = |error| ClientError::new("backups.save", &self.route.server, error);
         let Ok(received) = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await else {
             let message = format!("no backup data received within {} s", PART_TIMEOUT.as_secs());
             return Err(failed(PublicError::new(ErrorKind::DeadlineExceeded, message)));
@@ -68,7 +68,7 @@ impl SavedParts {
             return Err(failed(PublicError::new(ErrorKind::Unavailable, message)));
         };
 
-        self.ended = matches!(part, v1::save_snapshot_reply::Part::End(_));
+        self.ended = matches!(part, v1::save_backup_reply::Part::End(_));
         Ok(Some(part))
     }
 }
