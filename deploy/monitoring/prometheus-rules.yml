@@ -297,7 +297,7 @@ groups:
           description: >-
             A backup could not be written or verified in the last 10 minutes. The node retries within 5 minutes. Check the backup
             directory and free space.
-          first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
+          first_command: 'on the leader: journalctl -u cinnabar-control -g "backup failed"'
       - alert: CinnabarBackupOld
         expr: cinnabar_control_snapshot_age_seconds > 2 * 86400
         for: 5m
@@ -306,7 +306,7 @@ groups:
           summary: 'Latest backup is too old.'
           description: >-
             The latest backup is more than two days old. Check the backup directory, free space and keys on this node.
-          first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
+          first_command: 'on the leader: journalctl -u cinnabar-control -g "backup failed"'
       - alert: CinnabarNoBackup
         expr: absent(cinnabar_control_snapshot_age_seconds >= 0)
         for: 15m
@@ -316,7 +316,7 @@ groups:
           description: >-
             No control node has reported a backup for 15 minutes. Configure [backups] on all of them, and check the log on the leader. See
             docs/operations/backup.md.
-          first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
+          first_command: 'on the leader: journalctl -u cinnabar-control -g "backup failed"'
       - alert: CinnabarKeyJobStuck
         expr: cinnabar_control_key_job_seconds > 6 * 3600
         labels: {severity: warning}

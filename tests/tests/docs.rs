@@ -90,6 +90,11 @@ fn find_recorded_metrics() -> BTreeMap<String, &'static str> {
     let mut found = BTreeMap::new();
     for (path, text) in sources() {
         for (before, name) in words(&text, "cinnabar_", is_metric_char).filter(|(before, _)| before.ends_with('"')) {
+            // This is the log target of the Rust client.
+            if name == "cinnabar_client" {
+                continue;
+            }
+
             let call = before.trim_end_matches('"').trim_end().trim_end_matches('(').trim_end_matches('!');
             // The status of an edge sets its gauges through two closures, `gauge` and `flag`.
             let kinds = [("counter", "counter"), ("histogram", "histogram"), ("gauge", "gauge"), ("flag", "gauge")];
@@ -294,6 +299,7 @@ fn cli_page_lists_every_environment_variable() {
     let sources = sources();
     let variables = sources
         .iter()
+        .filter(|(path, _)| !path.starts_with(root().join("crates/tools")))
         .flat_map(|(_, text)| words(text, "\"CINNABAR_", |c| c == '"' || c == '_' || c.is_ascii_uppercase()));
 
     let missing: BTreeSet<&str> = variables

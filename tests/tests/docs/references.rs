@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// A word with one of these extensions is a file name, even if it looks like a key, as `node.pem` does.
-const FILE_EXTENSIONS: &[&str] = &[".toml", ".rs", ".md", ".pem", ".key", ".sock", ".token", ".yaml", ".jsonl"];
+const FILE_EXTENSIONS: &[&str] = &[".toml", ".rs", ".md", ".pem", ".key", ".sock", ".token", ".yaml", ".jsonl", ".gz"];
 
 /// Lists the files of the checkout, including new ones that git does not ignore.
 fn list_files() -> Vec<String> {
@@ -262,7 +262,7 @@ fn documented_journalctl_patterns_match_log_messages() {
         .filter(|phrase| *phrase != "ERROR")
         .collect();
 
-    assert!(phrases.contains("no snapshot"));
+    assert!(phrases.contains("backup failed"));
     for phrase in phrases {
         assert!(calls.iter().any(|call| call.contains(phrase)), "nothing logs {phrase:?}");
     }

@@ -103,7 +103,7 @@ async fn data_below_the_minimum_level_serves_lookups_and_revocations() {
         })
         .await;
 
-        for revocation in ["token revoke ci --yes", "consumer unbind worker/shop DB --wait"] {
+        for revocation in ["token revoke ci", "consumer unbind worker/shop DB --wait"] {
             cluster.cli.ok(&Vec::from_iter(revocation.split(' '))).await;
         }
         assert_ne!(cluster.cli.try_run(&["get", "worker/shop", "DB"]).await.code, 0);
@@ -334,13 +334,7 @@ fn changelog_names_everything_that_the_last_release_had_and_this_build_lacks() {
         .unwrap();
     }
 
-    let changes = include_str!("../../../CHANGELOG.md")
-        .split(
-            "
-## ",
-        )
-        .nth(1)
-        .unwrap();
+    let changes = include_str!("../../../CHANGELOG.md").split("\n## ").nth(1).unwrap();
     let released = release.read("surface.txt");
     let removed = released.lines().filter(|line| !offered.contains(*line));
     let missing: Vec<&str> = removed.filter(|line| !surface::is_announced(line, &offered, changes)).collect();

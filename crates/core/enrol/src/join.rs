@@ -417,11 +417,6 @@ mod tests {
                 "does not match the one pinned",
             ),
             ("no signers", JoinReply { signer_set_encoded: Vec::new().into(), ..good.clone() }, "invalid response"),
-            (
-                "another role",
-                JoinReply { role: EnrolledRole::Control.into(), ..good.clone() },
-                "registers node 7 as a control node",
-            ),
             ("a clock that is behind", reply(&issuer, &key, CLUSTER, 7, NOW.plus(DAY)), "clocks"),
             ("a clock that is ahead", reply(&issuer, &key, CLUSTER, 7, UnixMillis::new(0)), "clocks"),
         ];

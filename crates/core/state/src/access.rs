@@ -404,7 +404,7 @@ const TABLE: [RightRule; 25] = [
     row(Right::Housekeep, "run housekeeping", NONE, EDIT, true),
     row(Right::ManageJoinTokens, "manage join tokens", SUPER, EDIT, false),
     row(Right::EnrolNodes, "enrol nodes", NONE, EDIT, true),
-    row(Right::SaveBackups, "save backups", SAVE, EDIT, false),
+    row(Right::SaveBackups, "save snapshots", SAVE, EDIT, false),
     row(Right::ManageMembership, "manage the cluster's members", SUPER, EDIT, false),
     row(Right::ManageAuthority, "replace the certificate authority", SUPER, EDIT, true),
     row(Right::ReadTokens, "list tokens and members", REVIEW, READ, false),

@@ -94,7 +94,7 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: Unsupported, name: "unsupported", number: Wire::Unsupported,
             code: Code::Unimplemented, http: 501, retryable: false, exit: 1,
-            advice: "Connect to the other type of node: control nodes accept writes, and edges serve lookups.",
+            advice: "Control nodes accept writes, and edges serve lookups. If the node is of the right type, upgrade the older side.",
         },
         KindFacts {
             kind: Unauthenticated, name: "unauthenticated", number: Wire::Unauthenticated,

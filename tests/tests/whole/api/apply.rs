@@ -339,9 +339,9 @@ async fn export_adopts_an_account_that_was_built_by_hand() {
              -a acme rotator enable shop/USER --every 45d --overlap 90m --window 22:00-02:00
              -a acme rollout default shop --stages 10%,50% --soak 90s --failures 2 --strict
              -a acme consumer create gateway/a.b
-             -a acme bind gateway/a.b --store 9-lives
-             -a acme bind shop --store shop --as $again
-             -a acme bind shop OLD=shop/GONE
+             -a acme consumer bind gateway/a.b --store 9-lives
+             -a acme consumer bind shop --store shop --as $again
+             -a acme consumer bind shop OLD=shop/GONE
              -a acme secret delete shop/GONE --force --yes
              -a acme role grant cluster:ana admin@acme/shop
              -a acme role grant o'\"neil\\ reporter@acme

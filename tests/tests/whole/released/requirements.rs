@@ -38,7 +38,9 @@ fn list_unmarked(current: &FileDescriptorSet) -> Vec<String> {
     let mut unmarked = Vec::new();
     for (path, method) in list_methods(current) {
         let mut call = Comparison { current, previous: &previous, path: &path, unmarked: &mut unmarked };
-        match list_methods(&previous).find(|(old_path, _)| *old_path == path) {
+        // The client calls this service by its former name.
+        let sent = path.replace(".Backups/", ".Snapshots/");
+        match list_methods(&previous).find(|(old_path, _)| *old_path == sent) {
             Some((_, old)) => call.compare_types(method.input_type(), old.input_type(), &[], &path),
             None => call.require_mark(&[], &path),
         }

@@ -3,7 +3,7 @@
 
 mod domains;
 mod kek_rotation;
-mod node;
+mod node_keys;
 mod root;
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use wire::v1;
 pub(crate) use self::{
     domains::{CREATE_DOMAIN, LIST_DOMAINS},
     kek_rotation::{CHANGE_SETTINGS, RESEAL, ROTATE_KEK},
-    node::ROTATE_NODE_KEYS,
+    node_keys::ROTATE_NODE_KEYS,
     root::ROTATE_ROOT,
 };
 use crate::{

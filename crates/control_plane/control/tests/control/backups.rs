@@ -165,7 +165,7 @@ async fn backup_requires_cluster_super_administrator() {
     let node = fixture.start().await;
     for token in [admin, own_account] {
         let rejection = node.client(&token).save_backup().await.map(drop);
-        assert!(rejected(rejection, ErrorKind::Denied).contains("may not save backups"));
+        assert!(rejected(rejection, ErrorKind::Denied).contains("may not save snapshots"));
     }
     save(&node.client(&cluster)).await;
     node.stop().await;

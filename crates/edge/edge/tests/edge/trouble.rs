@@ -214,7 +214,7 @@ async fn edge_erases_keys_only_on_signed_revocation() {
     cluster.stop().await;
     cluster.rejecting.store(true, Ordering::Release);
     cluster.serve().await;
-    wait_for_status(&edge, |status| status.problems.iter().any(|problem| problem.contains("REFUSED_KIND_REVOKED")))
+    wait_for_status(&edge, |status| status.problems.iter().any(|problem| problem.contains("this node was revoked")))
         .await;
     read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
     assert_eq!(std::fs::read_dir(cluster.data().join("keks")).unwrap().count(), 1, "one unsigned word erases nothing");

@@ -63,7 +63,7 @@ async fn plan_notes_access_that_no_file_manages() {
         .operate(
             "token create script --grant deployer@acme/shop
              -a acme secret create shop/OLD
-             -a acme bind shop OLD=shop/OLD
+             -a acme consumer bind shop OLD=shop/OLD
              -a acme secret delete shop/OLD --force --yes",
         )
         .await;

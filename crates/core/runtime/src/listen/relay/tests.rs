@@ -33,7 +33,7 @@ async fn tunnel_reaches_control_node_despite_relay_loop() {
     let (first, at_first) = bind().await;
     let (second, at_second) = bind().await;
 
-    let mut calls = accept_tls(at_control, tls(1), limits.clone(), &tasks);
+    let mut calls = accept_tls(at_control, tls(1).with_node_calls(), limits.clone(), &tasks);
     let tunnels = |upstreams: Vec<HostPort>| Tunnels {
         max: 1,
         nodes_only: false,
