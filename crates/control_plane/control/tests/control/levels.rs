@@ -108,7 +108,10 @@ async fn older_cluster_raises_itself_once_its_outdated_voter_is_removed() {
     }
 
     cluster.install_level(FEATURE_LEVEL_MAX);
-    let _upgraded = [cluster.start(1).await, cluster.start(2).await];
+    let upgraded = [cluster.start(1).await, cluster.start(2).await];
+    for node in &upgraded {
+        node.ready().await;
+    }
     let client = cluster.client(&[1, 2]);
     until("only the stopped voter to be too old", async || {
         (list_too_old(&client).await == ["control-3"]).then_some(())
