@@ -30,7 +30,7 @@ const INTRODUCTION: &str = "\
 
 This page is generated from `proto/cinnabar/v1/`. Edges serve `Lookup`, and control nodes serve the other services.
 The guides show how to [write](../guides/write-from-a-program.md) and [read](../guides/read-from-a-program.md).
-Times are in milliseconds since 1970. Superseded calls keep working.
+Times are in milliseconds since 1970.
 
 ## The ten main calls
 ";

@@ -195,6 +195,12 @@ fn deserialize_collecting_errors<C: Checks>(path: &Path, text: &str) -> Result<C
             Err(error) => error,
         };
 
+        // Kept for the upgrade from 0.4.0. The parser does not say where the second section is.
+        if error.message() == "duplicate field `backups`" {
+            let message = "[snapshots] is the former name of [backups]: keep only one of the two sections".to_owned();
+            let line = text.lines().position(|line| line.contains("[snapshots]")).unwrap_or(0) + 1;
+            return Err(ConfigError::Parse { path: path.to_owned(), line, column: 1, message });
+        }
         if !is_caused_by_blanking(&error, &blanked_keys) {
             let (line, column) = locate_offset(&rest, error.span().map_or(0, |span| span.start));
             if error.span().is_some() {

@@ -79,7 +79,8 @@ redacted_debug! { internal::JoinRequest {
     address, software, role, replace, pod_token as Length
 } }
 redacted_debug! { internal::HandOverRequest {
-    cluster, from, to, operation, message as Length, token as Length, peer, request, within_ms, first_try
+    cluster, from, to, operation, message as Length, token as Length, peer, request, within_ms, first_try,
+    request_content as Length
 } }
 
 #[cfg(test)]
@@ -122,7 +123,12 @@ mod tests {
         let outcome = v1::Outcome { outcome: Some(v1::outcome::Outcome::Found(found)) };
         assert!(!leaks_canary(&v1::StreamReply { tag: 1, outcome: Some(outcome), identity: None }));
         assert!(!leaks_canary(&internal::JoinRequest { token: value(), ..Default::default() }));
-        assert!(!leaks_canary(&internal::HandOverRequest { message: value(), token: value(), ..Default::default() }));
+        assert!(!leaks_canary(&internal::HandOverRequest {
+            message: value(),
+            token: value(),
+            request_content: value(),
+            ..Default::default()
+        }));
     }
 
     #[test]

@@ -10,7 +10,8 @@ use std::sync::{
 
 use state::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
 use tests::{
-    process::{Fleet, FleetOptions, Operator, Readers, Role, Writers, binary, until},
+    clients::Rest,
+    process::{Fleet, FleetOptions, Operator, Readers, Role, Tier, Writers, binary, until},
     support::fleet::{
         client_without_retries, log, other_controls, text, until_diagnosed, until_healthy, verify_workload,
     },
@@ -103,7 +104,11 @@ async fn heavy_voter_repair_works_across_mixed_releases() {
 async fn restart(fleet: &mut Fleet, name: &str, level: u32) {
     let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
     let readers = Readers::start(others);
+    restart_without_readers(fleet, name, level).await;
+    assert!(readers.finish().await > 0);
+}
 
+async fn restart_without_readers(fleet: &mut Fleet, name: &str, level: u32) {
     let was_leader = fleet.leader().await == name;
     fleet.stop(name).await;
     if was_leader {
@@ -116,7 +121,6 @@ async fn restart(fleet: &mut Fleet, name: &str, level: u32) {
         other => Err(format!("{other:?}")),
     })
     .await;
-    assert!(readers.finish().await > 0);
 }
 
 /// Lists the followers, then the leader, then the edges.
@@ -226,7 +230,8 @@ async fn heavy_stopped_edge_does_not_block_the_raise_and_is_named_by_doctor() {
     fleet.cli.ok(&["secret", "edit", "default/DB", "--comment", "arrived", "--wait"]).await;
 
     fleet.stop("edge-1").await;
-    fleet.cli.ok(&["cluster", "level", "raise", "--yes"]).await;
+    let raised = fleet.cli.ok(&["cluster", "level", "raise", "--yes"]).await;
+    assert!(raised.stderr.contains("no changes until you upgrade them: edge-1"), "{raised:?}");
 
     fleet.use_release(&release);
     fleet.launch("edge-1");
@@ -236,4 +241,79 @@ async fn heavy_stopped_edge_does_not_block_the_raise_and_is_named_by_doctor() {
     fleet.stop("edge-1").await;
     fleet.start_node("edge-1").await;
     until_healthy(&fleet).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_edge_of_a_stopped_relay_blocks_the_raise() {
+    let mut fleet =
+        Fleet::start_with(1, 0, FleetOptions { release: Some(find_release()), ..FleetOptions::default() }).await;
+    fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
+    fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
+    fleet.use_current_build();
+    for name in ["control-1", "relay-1"] {
+        fleet.stop(name).await;
+        fleet.start_node(name).await;
+    }
+    fleet.operator().create_bound("DB", b"one").await;
+    fleet.cli.ok(&["secret", "edit", "default/DB", "--comment", "arrived", "--wait"]).await;
+
+    fleet.stop("relay-1").await;
+    let rejected = fleet.cli.try_run(&["cluster", "level", "raise", "--yes"]).await;
+    assert!(rejected.code != 0 && rejected.stderr.contains("edge edge-1 supports"), "{rejected:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_retry_at_the_other_release_gets_the_first_response() {
+    let mut fleet =
+        Fleet::start_with(3, 0, FleetOptions { release: Some(find_release()), ..FleetOptions::default() }).await;
+    fleet.use_current_build();
+    restart_without_readers(&mut fleet, "control-2", NEWEST).await;
+
+    let put = |value: &str, must_not_exist| v1::WriteSecretsRequest {
+        put: vec![v1::SecretPut { name: "A".into(), value: value.into(), must_not_exist, ..Default::default() }],
+        ..Default::default()
+    };
+    let delete = vec![v1::SecretDeletion { name: "A".into(), ..Default::default() }];
+    let writes = [put("one", true), put("two", false), v1::WriteSecretsRequest { delete, ..Default::default() }];
+
+    let orders = [["control-2", "control-1"], ["control-1", "control-2"]];
+    let attempts = orders.iter().flat_map(|order| writes.iter().map(move |write| (order, write)));
+    for (number, (order, write)) in attempts.enumerate() {
+        let mut receipts = Vec::new();
+        for node in order {
+            let operator = fleet.operator_at(&[node]);
+            let v1::SecretRef { account, store, .. } = operator.secret("A");
+            let store = Some(v1::StoreRef { account, store });
+            let request = v1::WriteSecretsRequest { store, request_id: format!("{number:032}"), ..write.clone() };
+            receipts.push(operator.client.write_secrets(request).await.unwrap().receipt);
+        }
+        assert_eq!(receipts[0], receipts[1], "write {number}");
+    }
+
+    let (ca, token) = fleet.credentials();
+    let account = fleet.operator().secret("A").account;
+    let secrets = format!("/client/v4/accounts/{account}/secrets_store/stores/default/secrets");
+    let requests = [
+        ("POST", "", r#"[{"name": "A", "value": "one", "scopes": ["workers"], "comment": "first"}]"#),
+        ("PATCH", "/A", r#"{"value": "two", "expect_version": 1, "comment": "second", "scopes": [], "now": true}"#),
+        (
+            "PATCH",
+            "/A",
+            r#"{"comment": "third", "scopes": null, "rotate_every_ms": 86400000, "expires": "2099-01-01"}"#,
+        ),
+        ("DELETE", "/A?force=true", ""),
+    ];
+    let attempts = orders.iter().flat_map(|order| requests.iter().map(move |request| (order, request)));
+    for (number, (order, (method, path, body))) in attempts.enumerate() {
+        let key = format!("key-{number}");
+        let mut versions = Vec::new();
+        for node in order {
+            let mut rest = Rest::new(fleet.address(node), &ca, &token);
+            let headers = [("idempotency-key", key.as_str())];
+            let response = rest.send(method, &format!("{secrets}{path}"), &headers, body.as_bytes()).await.unwrap();
+            assert_eq!(response.status, 200, "{method} {body} at {node}: {}", response.text());
+            versions.push(response.result()["version"].clone());
+        }
+        assert_eq!(versions[0], versions[1], "{method} {body}");
+    }
 }

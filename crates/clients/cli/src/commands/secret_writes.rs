@@ -72,11 +72,30 @@ pub(super) async fn delete(
     Ok(write_to_existing(session, client, secret, request).await?.receipt)
 }
 
-/// Sends a request whose only entry is for `secret`. The etag keeps a put from creating the secret again, and keeps
-/// the write away from another secret that has taken the name. Any other concurrent change is no reason to fail.
-///
-/// The field `secret` of a put or deletion would save the read, but a node of release 0.4 does not have it.
+/// Sends a request whose only entry is for `secret`. The id keeps a put from creating the secret again, and keeps the
+/// write away from another secret that has taken the name.
 async fn write_to_existing(
+    session: &Session,
+    client: &Client,
+    secret: v1::Secret,
+    request: v1::WriteSecretsRequest,
+) -> Result<v1::WriteSecretsReply, ClientError> {
+    let mut by_id = request.clone();
+    let puts = by_id.put.iter_mut().map(|put| &mut put.secret);
+    for address in puts.chain(by_id.delete.iter_mut().map(|deletion| &mut deletion.secret)) {
+        address.clone_from(&secret.id);
+    }
+
+    match client.write_secrets(by_id).await {
+        Err(error) if error.error.reason == wire::reason::NODE_TOO_OLD => {
+            write_by_etag(session, client, secret, request).await
+        }
+        result => result,
+    }
+}
+
+/// Kept for the upgrade from 0.4.0, whose nodes take no id. A concurrent change is no reason to fail.
+async fn write_by_etag(
     session: &Session,
     client: &Client,
     mut secret: v1::Secret,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use wire::{
     internal::{HandOverReply, HandOverRequest, hand_over_reply::Outcome},
-    requirement::accept_call,
+    requirement::{accept_call, reject_unknown_call},
 };
 use zeroize::Zeroizing;
 
@@ -38,20 +38,30 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
     let origin =
         state::Origin { peer: format!("{} via node:{}", request.peer, request.from), request: request.request };
     let call = Call::handed_over(core, token, origin, Duration::from_millis(u64::from(request.within_ms)));
-    let call = Call { first_try: request.first_try, ..call };
+    let request_content = Some(Zeroizing::new(request.request_content)).filter(|content| !content.is_empty());
+    let call = Call { first_try: request.first_try, request_content, ..call };
     let trace = call.trace.clone();
 
     // The encoded message is wiped once it is decoded. The operation that seals the value wipes the decoded one.
     let message = Bytes::from_owner(Zeroizing::new(request.message));
-    let operation =
-        accept_call(&request.operation).ok().and_then(find_operation).filter(|operation| operation.accepts_hand_over());
-    let running = operation.and_then(|operation| operation.run_encoded(core, call, message).ok());
-
-    let outcome = match running.ok_or_else(unknown_hand_over)?.await {
-        Ok(EncodedReply::Unary(reply)) => Outcome::Reply(reply),
-        Ok(EncodedReply::Stream(_)) => return Err(unknown_hand_over()),
+    let outcome = match run_operation(core, call, &request.operation, message).await {
+        Ok(reply) => Outcome::Reply(reply),
         Err(error) => Outcome::Error(error.into_public().detail().encode_to_vec().into()),
     };
     let warnings = std::mem::take(&mut trace.lock().warnings);
     Ok(HandOverReply { outcome: Some(outcome), warnings })
+}
+
+/// Its errors go inside the reply, because the sender takes any other failure for a lost response.
+async fn run_operation(core: &Arc<Core>, call: Call, name: &str, message: Bytes) -> Result<Bytes, ApiError> {
+    let operation = find_operation(accept_call(name)?).ok_or_else(reject_unknown_call)?;
+    if !operation.accepts_hand_over() {
+        return Err(unknown_hand_over());
+    }
+
+    let running = operation.run_encoded(core, call, message).map_err(|_| unknown_hand_over())?;
+    match running.await? {
+        EncodedReply::Unary(reply) => Ok(reply),
+        EncodedReply::Stream(_) => Err(unknown_hand_over()),
+    }
 }

@@ -41,7 +41,8 @@ use crate::{
 
 /// The maximum number of bytes that forwarding adds to a request.
 const ENVELOPE_BYTES_MAX: usize = 4096;
-pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
+/// A REST request has its values twice.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
 /// How long this node waits to apply a forwarded write before it responds, so that the caller can read the write here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -207,6 +208,7 @@ async fn try_each_node(
             to: node.get(),
             operation: requirement.map_or_else(|| operation.to_owned(), Requirement::name_operation),
             message: content.to_vec(),
+            request_content: call.request_content.as_deref().cloned().unwrap_or_default(),
             token: token.to_vec(),
             peer: call.origin.peer.clone(),
             request: call.origin.request.clone(),

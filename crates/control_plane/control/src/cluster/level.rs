@@ -12,7 +12,7 @@ use std::fmt;
 
 use feed::AckRow;
 use state::{
-    CommandBody, CommandKind, FEATURE_LEVEL_MIN, Modifier, Principal, Reason, RecordError, Right, State,
+    CommandBody, FEATURE_LEVEL_MIN, Modifier, Principal, Reason, RecordError, Right, RolloutAction, State,
     properties::AuditType,
 };
 use types::{FeatureLevel, join_first};
@@ -60,6 +60,18 @@ pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<OutdatedNo
     Ok(blockers)
 }
 
+/// Whether a member still runs the last release.
+pub(crate) fn has_voter_of_last_release(core: &Core) -> Result<bool, RecordError> {
+    let state = core.consensus.local_state();
+    if state.feature_level()? > FEATURE_LEVEL_MIN {
+        return Ok(false);
+    }
+
+    let members = core.consensus.membership();
+    let nodes = state.control_nodes()?;
+    Ok(nodes.iter().any(|(node, record)| members.is_member(*node) && record.feature_level <= FEATURE_LEVEL_MIN))
+}
+
 /// Rejects a command that the cluster's feature level does not allow.
 pub(crate) fn check_command(
     core: &Core,
@@ -73,7 +85,7 @@ pub(crate) fn check_command(
 
     if level < FEATURE_LEVEL_MIN {
         let is_operator = matches!(principal, Principal::Operator { .. });
-        if level < needed || (is_operator && !runs_below_minimum(body.kind())) {
+        if level < needed || (is_operator && !runs_below_minimum(body)) {
             return Err(explain_minimum(level, &list_blockers(core, state)?));
         }
     } else if level < needed {
@@ -82,8 +94,13 @@ pub(crate) fn check_command(
     Ok(())
 }
 
-/// Whether an operator's command signs in, withdraws access or maintains the cluster.
-fn runs_below_minimum(kind: CommandKind) -> bool {
+/// Whether an operator's command signs in, withdraws access, stops a rollout or maintains the cluster.
+fn runs_below_minimum(body: &CommandBody) -> bool {
+    if let CommandBody::SteerRollout { action, .. } = body {
+        return matches!(action, RolloutAction::Pause | RolloutAction::Abort);
+    }
+
+    let kind = body.kind();
     match kind.right() {
         Right::ManageAccounts
         | Right::ManageStores

@@ -6,8 +6,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use feed::AckRow;
 use state::{CommandBody, CommandKind, ReplyBody, Right, State, record::NodeRole};
-use types::{FeatureLevel, NodeId};
+use types::{FeatureLevel, NodeId, join_first};
 use wire::{ErrorKind, v1};
 
 use super::nodes::show_role;
@@ -25,15 +26,16 @@ use crate::{
 /// An edge without a stream counts as running for this long, because it may be switching to another control node.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
-/// Whether an edge is running, or has not had the time to show that it is.
-fn may_be_running(row: &feed::AckRow) -> bool {
-    row.connected || (row.active && row.unseen_for.is_none_or(|time| time < RECONNECT_TIME))
+/// Whether an edge is running, or has had no way to show that it is.
+fn may_be_running(row: &AckRow, rows: &BTreeMap<NodeId, AckRow>) -> bool {
+    let is_relay_down = row.relay.is_some_and(|relay| rows.get(&relay).is_none_or(|relay| !relay.connected));
+    let may_reconnect = is_relay_down || row.unseen_for.is_none_or(|time| time < RECONNECT_TIME);
+    row.connected || (row.active && may_reconnect)
 }
 
 /// Lists the highest feature level that each node supports. Revoked nodes are left out.
 fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, ApiError> {
-    let rows: BTreeMap<NodeId, feed::AckRow> =
-        core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
+    let rows: BTreeMap<NodeId, AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
     let members = core.consensus.membership();
 
     let mut levels = Vec::new();
@@ -51,7 +53,11 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
             role: show_role(record.role).into(),
             feature_level: level::find_reported(row.copied(), record.feature_level).get(),
             version: core.find_condition(node, record.role).unwrap_or_default().version,
-            counts: if is_control { members.is_member(node) } else { row.is_some_and(may_be_running) },
+            counts: if is_control {
+                members.is_member(node)
+            } else {
+                row.is_some_and(|row| may_be_running(row, &rows))
+            },
         });
     }
     Ok(levels)
@@ -86,9 +92,10 @@ fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) 
     blockers
 }
 
-/// The default target of a raise. If this node supports no higher level, it is one that the node rejects.
-fn choose_target(core: &Core, in_force: FeatureLevel) -> FeatureLevel {
-    core.level_max.max(in_force.next().unwrap_or(in_force))
+/// The default target of a raise: the highest level that any member supports.
+fn choose_target(core: &Core, nodes: &[v1::NodeFeatureLevel]) -> FeatureLevel {
+    let members = nodes.iter().filter(|node| node.counts && node.role() == v1::NodeRole::Control);
+    members.map(|node| FeatureLevel::new(node.feature_level)).fold(core.level_max, FeatureLevel::max)
 }
 
 pub(crate) static SHOW: Operation<v1::ShowLevelRequest, v1::ShowLevelReply> =
@@ -98,7 +105,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1
     let (_, state) = &core.require_everywhere(&call).await?;
     let in_force = state.feature_level()?;
     let nodes = list_node_levels(&core, state)?;
-    let blockers = list_blockers(&core, &nodes, choose_target(&core, in_force));
+    let blockers = list_blockers(&core, &nodes, choose_target(&core, &nodes));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }
 
@@ -109,12 +116,23 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     // Authorize the caller first, because the error about outdated nodes reveals node names.
     let (_, state) = core.require_everywhere(&call).await?;
     let in_force = state.feature_level()?;
+    let highest = choose_target(&core, &list_node_levels(&core, &state)?);
+    let position = state.position();
     drop(state);
 
-    // `apply` rejects a level that is not higher. The retry of a raise gets its first response.
-    let to = message.to.map_or(choose_target(&core, in_force), FeatureLevel::new);
-    if to > in_force && core.first_response(&call).await?.is_none() {
-        require_support(&core, to).await?;
+    // The retry of a raise gets its first response.
+    let to = message.to.map_or(highest, FeatureLevel::new);
+    if core.first_response(&call).await?.is_none() {
+        if to == in_force {
+            return Ok(v1::RaiseLevelReply { in_force: in_force.get(), receipt: Some(position.into()) });
+        }
+        if to < in_force {
+            let message = format!("the cluster is at feature level {in_force}, and a level cannot be lowered");
+            return Err(ApiError::new(ErrorKind::Precondition, message));
+        }
+
+        let left_behind = require_support(&core, to).await?;
+        call.lock_trace().warnings.extend(warn_about_stopped_nodes(&left_behind, to));
         level::prepare_raise(&core, to).await?;
     }
 
@@ -125,8 +143,16 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })
 }
 
-/// Fails unless every member and every running edge supports `to`.
-async fn require_support(core: &Core, to: FeatureLevel) -> Result<(), ApiError> {
+fn warn_about_stopped_nodes(names: &[String], to: FeatureLevel) -> Option<String> {
+    if names.is_empty() {
+        return None;
+    }
+    let names = join_first(names, NAMED_MAX);
+    Some(format!("these nodes are offline and lack level {to}, so they get no changes until you upgrade them: {names}"))
+}
+
+/// Fails unless every member and every running edge supports `to`. Returns the other edges and relays that lack it.
+async fn require_support(core: &Core, to: FeatureLevel) -> Result<Vec<String>, ApiError> {
     // Wait to see whether an outdated edge that has just lost its stream has stopped.
     let rows = core.publisher.acks().rows();
     let undecided = rows.iter().filter(|row| row.level < to && !row.connected).filter_map(|row| row.unseen_for);
@@ -139,5 +165,8 @@ async fn require_support(core: &Core, to: FeatureLevel) -> Result<(), ApiError> 
     if !blockers.is_empty() {
         return Err(ApiError::new(ErrorKind::Level, blockers.join("; ")));
     }
-    Ok(())
+
+    let outdated =
+        nodes.into_iter().filter(|node| node.role() != v1::NodeRole::Control && node.feature_level < to.get());
+    Ok(outdated.map(|node| node.node_name).collect())
 }

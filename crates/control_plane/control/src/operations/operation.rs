@@ -258,7 +258,10 @@ fn prepare_change<M: Change + Payload, R: Payload>(
     let id_in_message = parse::request_id(&std::mem::take(message.request_id()))?;
     let id = call.request_id.take().or(id_in_message);
     let key_use = (operation.key_use)(&message);
-    call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
+    call.sent = id.map(|id| match call.request_content.clone() {
+        Some(content) => IdempotentRequest { id, content, holds_value: key_use.holds_value },
+        None => encode_request(id, name, &mut message, operation.map_field, key_use),
+    });
 
     // Such a write may be forwarded, which would lose the precondition.
     if key_use.needs_keys && call.read_expected_effects()?.is_some() {

@@ -65,6 +65,8 @@ pub(crate) struct Call {
     pub(crate) origin: Origin,
     /// A request id that is not part of the message, such as one from REST's `Idempotency-Key` header.
     pub(crate) request_id: Option<RequestId>,
+    /// Takes the place of the message as [`IdempotentRequest::content`].
+    pub(crate) request_content: Option<Zeroizing<Vec<u8>>>,
     /// The id and content of the request. Set when a write that has a request id is dispatched.
     pub(crate) sent: Option<IdempotentRequest>,
     /// When the caller stops waiting, on the monotonic clock. `None` if it set no timeout.
@@ -124,6 +126,7 @@ impl Call {
             need: None,
             origin,
             request_id: None,
+            request_content: None,
             sent: None,
             deadline: None,
             handed_over: false,

@@ -40,7 +40,7 @@ async fn raising_feature_level_requires_upgraded_nodes() {
     let client = node.operator();
     assert_eq!(levels(&client).await.in_force, OLDER, "the first node supports no higher level");
 
-    let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
+    let message = rejected(client.raise_level(raise(Some(NEWEST))).await, ErrorKind::Level);
     assert!(
         message.contains(&format!("this control node supports feature levels up to {OLDER}, not {NEWEST}")),
         "{message}"
@@ -58,12 +58,13 @@ async fn raising_feature_level_requires_upgraded_nodes() {
     }
     assert_eq!((shown.in_force, shown.nodes.len(), shown.blockers), (OLDER, 1, vec![]));
 
-    rejected(client.raise_level(raise(Some(OLDER))).await, ErrorKind::Precondition);
+    rejected(client.raise_level(raise(Some(OLDER - 1))).await, ErrorKind::Precondition);
     let request = v1::RaiseLevelRequest { to: Some(NEWEST), request_id: "0".repeat(32) };
     assert_eq!(client.raise_level(request.clone()).await.unwrap().in_force, NEWEST);
     assert_eq!(client.raise_level(request).await.unwrap().in_force, NEWEST, "a retry");
 
-    let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
+    assert_eq!(client.raise_level(raise(None)).await.unwrap().in_force, NEWEST, "nothing is left to do");
+    let message = rejected(client.raise_level(raise(Some(NEWEST + 1))).await, ErrorKind::Level);
     assert!(message.contains(&format!("up to {NEWEST}, not {}", NEWEST + 1)), "{message}");
     node.stop().await;
 

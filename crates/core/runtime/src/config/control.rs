@@ -379,7 +379,8 @@ impl ControlConfig {
             });
             !keys.is_empty()
         });
-        shared.to_string()
+        // Kept for the upgrade from 0.4.0, whose `join` would drop `[backups]`.
+        shared.to_string().replace("[backups]", "[snapshots]")
     }
 
     /// The names that this node requests for its certificate.

@@ -344,3 +344,15 @@ fn new_control_node_inherits_only_a_cluster_wide_dashboard_url() {
         assert_eq!(parsed::<ControlConfig>(&text).unwrap().render_shared_settings().contains(url), is_shared, "{url}");
     }
 }
+
+#[test]
+fn backups_section_is_shared_under_its_former_name_and_cannot_have_both() {
+    let config = parsed::<ControlConfig>("[snapshots]\nkeep = 5\n").unwrap();
+    assert_eq!(config.render_shared_settings().trim(), "[snapshots]\nkeep = 5");
+
+    let error = parsed::<ControlConfig>("[backups]\nkeep = 5\n[snapshots]\nkeep = 6\n").unwrap_err();
+    assert!(
+        error.ends_with("3:1: [snapshots] is the former name of [backups]: keep only one of the two sections"),
+        "{error}"
+    );
+}

@@ -68,7 +68,7 @@ async fn start_gateway(cluster: &AppCluster, listen: SocketAddr, health: SocketA
 
     let text = format!(
         "account = '{}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = {:?}\ntoken_file = {token_file:?}\n\
-         [[upstream]]\nname = 'openai'\nurl = 'http://{}'\ncallers = ['worker/shop']\n",
+         [[upstream]]\nname = 'openai'\nurl = 'http://{}'\ncallers = ['worker/shop']\nallow_extra = ['GET /livez']\n",
         read_account_id(cluster).await,
         cluster.fleet.socket(EDGE),
         cluster.fleet.health_address(EDGE),

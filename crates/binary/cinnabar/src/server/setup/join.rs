@@ -110,7 +110,7 @@ impl<'a> Join<'a> {
         let advertise =
             advertise.ok_or_else(|| Failure::usage("cannot find this machine's address: pass it with --advertise"))?;
 
-        // Kept for the upgrade from 0.4.0, whose nodes send `[snapshots]`.
+        // Kept for the upgrade from 0.4.0: nodes send the name that its `join` knows.
         let shared = terms.as_ref().map_or("", |terms| &terms.settings).replace("[snapshots]", "[backups]");
         let shared = shared.parse().map_err(failed)?;
         let mut draft = settings::draft_control(machine, self.choose_name(terms.as_ref())?, &advertise, shared)?;

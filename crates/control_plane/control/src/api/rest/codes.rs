@@ -140,6 +140,8 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     let empty = error.reason == reason::FIELD_EMPTY;
 
     match (error.kind, field) {
+        // This node is locked, and the nodes that could run the request are still being upgraded.
+        _ if error.reason == reason::NODE_TOO_OLD => RestCode::new(503, 1105, "service_unavailable"),
         _ if is_worker_call
             && let Some((_, status, code)) = WORKER_CODES.into_iter().find(|(reason, ..)| *reason == error.reason) =>
         {

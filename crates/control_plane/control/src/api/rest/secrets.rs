@@ -1,5 +1,6 @@
 //! Routes for secrets. They accept values, but never return one.
 
+mod fingerprint;
 pub(super) mod write;
 
 use axum::http::StatusCode;
@@ -178,7 +179,7 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
     let store = request.param("store_id");
     request.recognise_retry(write::CREATE, &[&account, &store], &names, Effect::Created(Some(request.store()))).await?;
 
-    let (created, receipt) = write::create(&request, new_secrets(wanted)?).await?;
+    let (created, receipt) = write::create(&mut request, new_secrets(wanted)?).await?;
 
     let mut created = created.into_iter().map(Secret::from);
     let created = match is_list {
@@ -219,15 +220,15 @@ pub(super) fn new_secrets(secrets: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>,
 )]
 pub(super) async fn delete_many(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
     let body::Ids { ids } = body::ids(&request.body)?;
-    let receipt = delete_secrets(&mut request, ids, String::new()).await?;
+    let receipt = delete_secrets(&mut request, ids, Vec::new()).await?;
     Ok(RestResponse::new(Nothing).with_status(StatusCode::ACCEPTED).with_receipt(receipt))
 }
 
-/// Deletes secrets, and returns the receipt. Only a single secret can have an `etag`.
+/// Deletes secrets, and returns the receipt. Only a single secret can have an etag.
 async fn delete_secrets(
     request: &mut RestRequest,
     secrets: Vec<String>,
-    etag: String,
+    etags: Vec<String>,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let store = request.store();
     let force = request.query.flag("force")?;
@@ -240,7 +241,7 @@ async fn delete_secrets(
         )
         .await?;
 
-    write::delete(request, secrets, &etag, force).await
+    write::delete(request, secrets, etags, force).await
 }
 
 /// Returns a secret, without its value.
@@ -262,7 +263,7 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, F
 pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } =
         body::json(&request.body)?;
-    let etag = request.take_etag(operations::secrets::CHANGE.name()).await?;
+    let etag = request.take_etag(write::EDIT).await?;
     reject_moves(&request, name, store_id).await?;
 
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
@@ -290,21 +291,19 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
                     .await?;
             }
 
-            let put = v1::SecretPut {
-                secret: request.secret().secret,
-                value: value.into_bytes(),
-                expect_version,
-                scopes,
-                comment,
-                etag,
-                ..Default::default()
-            };
-            write::set_value(&request, put, (now == Some(true)).then(v1::RolloutPlan::default)).await?
+            let plan = (now == Some(true)).then(v1::RolloutPlan::default);
+            let value = value.into_bytes();
+            let wanted = fingerprint::SetValue { secret, value, expect_version, comment, scopes, plan, etag };
+            write::set_value(&mut request, wanted).await?
         }
         None if expect_version.is_some() => {
             return Err(FieldError::new("expect_version", "can only be sent with a new value").into());
         }
         None => {
+            let wanted = fingerprint::Edit { secret, scopes, comment, expires_ms, rotate_every_ms, etag };
+            request.identify_by(write::EDIT, &wanted);
+            let fingerprint::Edit { secret, scopes, comment, etag, .. } = wanted;
+
             let edits = [
                 scopes.map(Edit::Scopes),
                 comment.map(Edit::Comment),
@@ -366,7 +365,8 @@ pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
 pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
     let secrets = vec![request.param("secret_id")];
     let etag = request.take_etag(write::DELETE).await?;
-    Ok(RestResponse::new(Nothing).with_receipt(delete_secrets(&mut request, secrets, etag).await?))
+    let etags = if etag.is_empty() { Vec::new() } else { vec![etag] };
+    Ok(RestResponse::new(Nothing).with_receipt(delete_secrets(&mut request, secrets, etags).await?))
 }
 
 /// Copies a secret, with its value, under a new name in the same store.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use state::{CommandKind, List, Principal, Reason, State};
 use types::SecretName;
-use wire::v1;
+use wire::{requirement::Requirement, v1};
 
 pub(super) use self::response::{name_by_id, warn_about_unstaged};
 use self::{
@@ -28,6 +28,7 @@ use super::{
     plans::{self, Draft, Rehearsed},
 };
 use crate::{
+    cluster::level,
     core::Core,
     error::{ApiError, broken, from_rejection, wrong_reply},
     operations::{
@@ -48,7 +49,8 @@ async fn write(
     message: v1::WriteSecretsRequest,
 ) -> Result<v1::WriteSecretsReply, ApiError> {
     let for_leader = message.put.iter().any(|put| put.field.is_some()).then(|| message.clone());
-    let request = Request::parse(message)?;
+    let may_narrow = !may_be_retried_on_last_release(&core, &call)?;
+    let request = Request::parse(message, may_narrow)?;
 
     let result = match for_leader {
         Some(message) => Box::pin(field::commit_in_turn(&core, &call, &request, message)).await,
@@ -59,6 +61,13 @@ async fn write(
         Err(error) => Err(request.name_failing_items(request.translate_error(&core, &call, error))),
         reply => reply,
     }
+}
+
+/// Kept for the upgrade from 0.4.0, whose nodes can answer a retry only from the stored reply of `WriteSecrets`.
+fn may_be_retried_on_last_release(core: &Core, call: &Call) -> Result<bool, ApiError> {
+    let content = call.sent.as_ref().and_then(|sent| sent.content.strip_prefix(WRITE.name().as_bytes()));
+    let Some([0, message @ ..]) = content else { return Ok(false) };
+    Ok(level::has_voter_of_last_release(core)? && Requirement::find(WRITE.name(), message).is_none())
 }
 
 impl Request {

@@ -62,10 +62,16 @@ async fn removed_control_node_is_dropped_from_signer_set() {
         peer: "127.0.0.1:1".into(),
         request: "again".into(),
         within_ms: 10_000,
-        first_try: false,
+        ..Default::default()
     };
-    let outcome = PeersClient::new(cluster.channel(3, 1)).hand_over(retry).await.unwrap().into_inner().outcome;
+    let mut peer = PeersClient::new(cluster.channel(3, 1));
+    let outcome = peer.hand_over(retry.clone()).await.unwrap().into_inner().outcome;
     assert!(matches!(outcome, Some(internal::hand_over_reply::Outcome::Reply(_))), "{outcome:?}");
+
+    // A failed call would look like a lost response.
+    let unknown = internal::HandOverRequest { operation: "cluster.unknown".into(), ..retry };
+    let outcome = peer.hand_over(unknown).await.unwrap().into_inner().outcome;
+    assert!(matches!(outcome, Some(internal::hand_over_reply::Outcome::Error(_))), "{outcome:?}");
     cluster.add_voter(&operator, 3).await;
 
     // A caller requests the removal again, and disconnects as soon as the change has begun.

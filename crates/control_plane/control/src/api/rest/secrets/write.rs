@@ -5,6 +5,7 @@ use state::Reason;
 use types::SecretName;
 use wire::{ErrorKind, PublicError, v1};
 
+use super::fingerprint;
 use crate::{
     api::rest::{request::RestRequest, response::Failure},
     error::from_rejection,
@@ -13,16 +14,20 @@ use crate::{
 
 pub(crate) const CREATE: &str = "secrets.create";
 pub(crate) const SET_VALUE: &str = "secrets.set_value";
+pub(crate) const EDIT: &str = "secrets.edit";
 pub(crate) const DELETE: &str = "secrets.delete";
 
 pub(super) async fn create(
-    request: &RestRequest,
+    request: &mut RestRequest,
     secrets: Vec<v1::NewSecret>,
 ) -> Result<(Vec<v1::Secret>, Option<v1::Receipt>), Failure> {
     check_count("secrets", secrets.len(), "is empty: specify at least one secret")?;
     let first_name = secrets.first().map(|secret| secret.name.clone()).unwrap_or_default();
 
-    let put = secrets.into_iter().map(|secret| v1::SecretPut {
+    let wanted = fingerprint::Create { store: Some(request.store()), secrets };
+    request.identify_by(CREATE, &wanted);
+
+    let put = wanted.secrets.into_iter().map(|secret| v1::SecretPut {
         name: secret.name,
         value: secret.value,
         must_not_exist: true,
@@ -30,7 +35,7 @@ pub(super) async fn create(
         comment: Some(secret.comment),
         ..Default::default()
     });
-    let message = v1::WriteSecretsRequest { store: Some(request.store()), put: put.collect(), ..Default::default() };
+    let message = v1::WriteSecretsRequest { store: wanted.store, put: put.collect(), ..Default::default() };
     let report = |error| Failure::for_operation(CREATE, explain_failed_creation(error, first_name));
     let reply = request.run_and_report(&WRITE, message, report).await?;
 
@@ -71,10 +76,14 @@ fn explain_failed_creation(error: PublicError, first_name: String) -> PublicErro
 }
 
 pub(super) async fn set_value(
-    request: &RestRequest,
-    put: v1::SecretPut,
-    plan: Option<v1::RolloutPlan>,
+    request: &mut RestRequest,
+    wanted: fingerprint::SetValue,
 ) -> Result<(Option<v1::Secret>, Option<v1::Receipt>), Failure> {
+    request.identify_by(SET_VALUE, &wanted);
+
+    let fingerprint::SetValue { value, expect_version, comment, scopes, plan, etag, .. } = wanted;
+    let secret = request.secret().secret;
+    let put = v1::SecretPut { secret, value, expect_version, scopes, comment, etag, ..Default::default() };
     let message = v1::WriteSecretsRequest { store: Some(request.store()), put: vec![put], plan, ..Default::default() };
     let rename = |field: &str| field.strip_prefix("put[0].").map(str::to_owned);
     let report = |error| Failure::for_operation(SET_VALUE, rename_field(error, rename));
@@ -84,15 +93,19 @@ pub(super) async fn set_value(
 }
 
 pub(super) async fn delete(
-    request: &RestRequest,
+    request: &mut RestRequest,
     secrets: Vec<String>,
-    etag: &str,
+    etags: Vec<String>,
     force: bool,
 ) -> Result<Option<v1::Receipt>, Failure> {
     check_count("secrets", secrets.len(), "is empty: specify the secrets to delete")?;
 
-    let to_deletion = |secret| v1::SecretDeletion { secret, etag: etag.to_owned(), ..Default::default() };
-    let delete = secrets.into_iter().map(to_deletion).collect();
+    let wanted = fingerprint::Delete { store: Some(request.store()), secrets, force, etags };
+    request.identify_by(DELETE, &wanted);
+
+    let etag = wanted.etags.concat();
+    let to_deletion = |secret| v1::SecretDeletion { secret, etag: etag.clone(), ..Default::default() };
+    let delete = wanted.secrets.into_iter().map(to_deletion).collect();
     let message = v1::WriteSecretsRequest { store: Some(request.store()), delete, force, ..Default::default() };
     let rename = |field: &str| Some(format!("secrets[{}", field.strip_prefix("delete[")?.split_once('.')?.0));
     let report = |error| Failure::for_operation(DELETE, rename_field(error, rename));

@@ -89,7 +89,7 @@ impl Request {
     /// Replaces `WriteSecrets` with the command for a single job, if that has the same effect.
     fn narrow(&self, body: CommandBody) -> CommandBody {
         let write = match body {
-            CommandBody::WriteSecrets(write) if !self.has_base() => write,
+            CommandBody::WriteSecrets(write) if self.may_narrow && !self.has_base() => write,
             body => return body,
         };
         let StoreWrite { account, store, force, .. } = write;

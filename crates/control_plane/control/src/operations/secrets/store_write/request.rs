@@ -211,10 +211,12 @@ pub(super) struct Request {
     pub(super) protects_shared: bool,
     pub(super) base: String,
     pub(super) lost_access_tag: Option<u64>,
+    /// Whether a command for a single job may take the place of `WriteSecrets`.
+    pub(super) may_narrow: bool,
 }
 
 impl Request {
-    pub(super) fn parse(message: v1::WriteSecretsRequest) -> Result<Self, ApiError> {
+    pub(super) fn parse(message: v1::WriteSecretsRequest, may_narrow: bool) -> Result<Self, ApiError> {
         let store = parse_required("store", message.store)?;
         check_count("put", message.put.len() + message.delete.len(), "is empty, and so is `delete`")?;
         let lone_field = message.put.iter().find_map(find_lone_field);
@@ -233,6 +235,7 @@ impl Request {
             protects_shared: message.protect_shared,
             base: message.base,
             lost_access_tag: message.lost_access_tag,
+            may_narrow,
         };
         request.check_names_differ()?;
         request.check_fits_one_command(lone_field)?;
@@ -285,10 +288,11 @@ impl Request {
         self.puts.iter().any(|put| put.reminder != Reminder::default())
     }
 
-    /// Whether the request asks for nothing but new secrets.
+    /// Whether the request gets the command that does nothing but create secrets.
     pub(super) fn only_creates(&self) -> bool {
         let has_options = self.has_base() || self.protects_shared || self.plan.is_some();
-        !has_options && self.deletions.is_empty() && self.puts.iter().all(|put| put.condition == Condition::Absent)
+        let are_all_new = self.puts.iter().all(|put| put.condition == Condition::Absent);
+        self.may_narrow && !has_options && self.deletions.is_empty() && are_all_new
     }
 
     /// A candidate is the only entry of its request.

@@ -9,7 +9,7 @@ use types::{
 };
 use wire::v1::{self, ChangeAction};
 
-use super::request::{Addressed, Condition, Put, Request, reject_repeated_name};
+use super::request::{Address, Addressed, Condition, Put, Request, reject_repeated_name};
 use crate::{
     core::Core,
     error::{ApiError, from_rejection},
@@ -71,8 +71,9 @@ struct Resolver<'a, 'b> {
 impl Request {
     pub(super) fn resolve(&self, core: &Core, state: &State, caller: &Caller) -> Result<Resolved<'_>, ApiError> {
         let store = find_writable_store(state, caller, &self.store)?;
-        // `apply` rejects a name that is taken, so that the audit log has the attempt.
-        if !self.only_creates() {
+        // Where no name can be misspelt, `apply` checks the conditions, so that the audit log has the attempt.
+        let all_exist = self.entries().all(|(address, _)| matches!(address, Address::Existing(_)));
+        if !self.only_creates() && !all_exist {
             self.check_conditions(state, &store)?;
         }
 
