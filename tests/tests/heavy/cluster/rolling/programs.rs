@@ -67,7 +67,7 @@ async fn start_gateway(cluster: &AppCluster, listen: SocketAddr, health: SocketA
     runtime::write_secret_file(&token_file, created["token"].as_str().unwrap().as_bytes()).unwrap();
 
     let text = format!(
-        "account = '{}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = {:?}\ntoken_file = {token_file:?}\n\
+        "account = '{}'\nstore = 'keys'\nlisten = '{listen}'\nhealth = '{health}'\nedge = {:?}\ntoken_file = {token_file:?}\n\
          [[upstream]]\nname = 'openai'\nurl = 'http://{}'\ncallers = ['worker/shop']\nallow_extra = ['GET /livez']\n",
         read_account_id(cluster).await,
         cluster.fleet.socket(EDGE),
