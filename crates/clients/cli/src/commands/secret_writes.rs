@@ -1,9 +1,10 @@
 //! The steps of `Secrets.Write` that several commands share.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::collections::BTreeMap;
 
 use cli_core::{Failure, Session};
 use client::{Client, ClientError};
+use tokio::time::Instant;
 use wire::{ErrorKind, PublicError, v1};
 
 use super::fetch;
