@@ -333,6 +333,11 @@ impl Client {
                 continue;
             }
 
+            // A node that is down must not hide that all others are too old.
+            if unsent {
+                old_servers.insert(server % self.shared.servers);
+            }
+
             // Switch servers for the next attempt or call.
             if error.kind.retryable() && !self.should_retry_same_edge(&error, attempts, unsent) {
                 self.fail_over_from(server);

@@ -3,7 +3,7 @@
 //! Anybody who could write to the directory may have added files. So names and dates decide nothing:
 //!
 //! 1. A backup counts only if its origin is proven. The one with the highest position is the *newest*.
-//! 2. If any other cannot be its [ancestor](ancestry), the operator must choose a history.
+//! 2. If any other cannot be its ancestor (`ancestry.rs`), the operator must choose a history.
 //! 3. Withdrawals of access accumulate over all histories, except those of revoked signers.
 //!
 //! A backup holds the hash of its last audit entry, which shows whether an older backup is its ancestor

@@ -198,7 +198,7 @@ fn deserialize_collecting_errors<C: Checks>(path: &Path, text: &str) -> Result<C
         // Kept for the upgrade from 0.4.0. The parser does not say where the second section is.
         if error.message() == "duplicate field `backups`" {
             let message = "[snapshots] is the former name of [backups]: keep only one of the two sections".to_owned();
-            let line = text.lines().position(|line| line.contains("[snapshots]")).unwrap_or(0) + 1;
+            let line = text.lines().position(|line| line.trim().starts_with("[snapshots]")).unwrap_or(0) + 1;
             return Err(ConfigError::Parse { path: path.to_owned(), line, column: 1, message });
         }
         if !is_caused_by_blanking(&error, &blanked_keys) {

@@ -317,3 +317,21 @@ async fn heavy_retry_at_the_other_release_gets_the_first_response() {
         assert_eq!(versions[0], versions[1], "{method} {body}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_current_cli_writes_to_the_last_release_while_a_voter_is_down() {
+    let mut fleet =
+        Fleet::start_with(3, 0, FleetOptions { release: Some(find_release()), ..FleetOptions::default() }).await;
+    fleet.operator().create_bound("DB", b"first").await;
+    fleet.stop("control-3").await;
+
+    let cli = fleet.cli_of(&binary());
+    let set = async |value: &[u8]| cli.pipe(value, &["secret", "set", "default/DB"]).await;
+    for run in <[_; 4]>::from(tokio::join!(set(b"a"), set(b"b"), set(b"c"), set(b"d"))) {
+        assert_eq!(run.code, 0, "{run:?}");
+    }
+
+    let conditional = cli.pipe(b"e", &["secret", "set", "default/DB", "--cas", "5"]).await;
+    assert!(conditional.stderr.contains("nothing was changed"), "{conditional:?}");
+    assert_eq!(cli.ok(&["secret", "show", "default/DB", "--format", "json"]).await.json()["version"], 5);
+}

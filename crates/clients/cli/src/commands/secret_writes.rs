@@ -73,54 +73,49 @@ pub(super) async fn delete(
     Ok(write_to_existing(session, client, secret, request).await?.receipt)
 }
 
-/// Sends a request whose only entry is for `secret`. The id keeps a put from creating the secret again, and keeps the
-/// write away from another secret that has taken the name.
+/// Sends a request whose only entry is for `secret`. It never creates the secret again, and never reaches another
+/// secret that has taken the name. Any other concurrent change is no reason to fail.
+///
+/// Kept for the upgrade from 0.4.0: its nodes take an etag, but no id. So the id is used only after a conflict.
 async fn write_to_existing(
     session: &Session,
     client: &Client,
-    secret: v1::Secret,
+    mut secret: v1::Secret,
     request: v1::WriteSecretsRequest,
 ) -> Result<v1::WriteSecretsReply, ClientError> {
-    let mut by_id = request.clone();
-    let puts = by_id.put.iter_mut().map(|put| &mut put.secret);
-    for address in puts.chain(by_id.delete.iter_mut().map(|deletion| &mut deletion.secret)) {
-        address.clone_from(&secret.id);
-    }
-
-    match client.write_secrets(by_id).await {
-        Err(error) if error.error.reason == wire::reason::NODE_TOO_OLD => {
-            write_by_etag(session, client, secret, request).await
-        }
-        result => result,
-    }
-}
-
-/// Kept for the upgrade from 0.4.0, whose nodes take no id. A concurrent change is no reason to fail.
-async fn write_by_etag(
-    session: &Session,
-    client: &Client,
-    mut secret: v1::Secret,
-    mut request: v1::WriteSecretsRequest,
-) -> Result<v1::WriteSecretsReply, ClientError> {
     let v1::StoreRef { account, store } = request.store.clone().unwrap_or_default();
-    let by_id = v1::SecretRef { account, store, secret: secret.id.clone() };
+    let reference = v1::SecretRef { account, store, secret: secret.id.clone() };
     let started = Instant::now();
 
     loop {
-        let puts = request.put.iter_mut().map(|put| (&mut put.name, &mut put.etag));
-        let deletions = request.delete.iter_mut().map(|deletion| (&mut deletion.name, &mut deletion.etag));
-        for (name, etag) in puts.chain(deletions) {
-            name.clone_from(&secret.name);
-            etag.clone_from(&secret.etag);
-        }
-
-        match client.write_secrets(request.clone()).await {
-            Err(error) if error.error.reason == CONDITION_FAILED && started.elapsed() < session.global.timeout => {
-                secret = fetch::secret(client, by_id.clone()).await?;
-            }
+        match client.write_secrets(address_by_etag(request.clone(), &secret)).await {
+            Err(error) if error.error.reason == CONDITION_FAILED && started.elapsed() < session.global.timeout => {}
             result => return result,
         }
+        match client.write_secrets(address_by_id(request.clone(), &secret)).await {
+            Err(error) if error.error.reason == wire::reason::NODE_TOO_OLD => {}
+            result => return result,
+        }
+        secret = fetch::secret(client, reference.clone()).await?;
     }
+}
+
+fn address_by_etag(mut request: v1::WriteSecretsRequest, secret: &v1::Secret) -> v1::WriteSecretsRequest {
+    let puts = request.put.iter_mut().map(|put| (&mut put.name, &mut put.etag));
+    let deletions = request.delete.iter_mut().map(|deletion| (&mut deletion.name, &mut deletion.etag));
+    for (name, etag) in puts.chain(deletions) {
+        name.clone_from(&secret.name);
+        etag.clone_from(&secret.etag);
+    }
+    request
+}
+
+fn address_by_id(mut request: v1::WriteSecretsRequest, secret: &v1::Secret) -> v1::WriteSecretsRequest {
+    let puts = request.put.iter_mut().map(|put| &mut put.secret);
+    for address in puts.chain(request.delete.iter_mut().map(|deletion| &mut deletion.secret)) {
+        address.clone_from(&secret.id);
+    }
+    request
 }
 
 async fn describe_reply(

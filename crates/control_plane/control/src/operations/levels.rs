@@ -105,7 +105,9 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1
     let (_, state) = &core.require_everywhere(&call).await?;
     let in_force = state.feature_level()?;
     let nodes = list_node_levels(&core, state)?;
-    let blockers = list_blockers(&core, &nodes, choose_target(&core, &nodes));
+    // At the highest level, the blockers say why there is no next one.
+    let to = choose_target(&core, &nodes).max(in_force.next().unwrap_or(in_force));
+    let blockers = list_blockers(&core, &nodes, to);
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }
 

@@ -109,7 +109,7 @@ impl<M: Send, R: Send> Operation<M, R> {
     }
 
     /// Declares an idempotent write operation, which needs no request id. It can be cancelled like a read, so its
-    /// function must use [`run_detached`] for any work that must not stop halfway.
+    /// function must use `run_detached` for any work that must not stop halfway.
     pub(crate) const fn repeatable_change(
         name: &'static str,
         need: Need,

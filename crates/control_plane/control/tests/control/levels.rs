@@ -64,6 +64,7 @@ async fn raising_feature_level_requires_upgraded_nodes() {
     assert_eq!(client.raise_level(request).await.unwrap().in_force, NEWEST, "a retry");
 
     assert_eq!(client.raise_level(raise(None)).await.unwrap().in_force, NEWEST, "nothing is left to do");
+    assert_ne!(levels(&client).await.blockers, [""; 0]);
     let message = rejected(client.raise_level(raise(Some(NEWEST + 1))).await, ErrorKind::Level);
     assert!(message.contains(&format!("up to {NEWEST}, not {}", NEWEST + 1)), "{message}");
     node.stop().await;

@@ -43,7 +43,7 @@ pub(crate) fn measure_record(key: &Key, bytes: &[u8]) -> u64 {
 }
 
 impl State {
-    /// The size of an account's secrets, consumers and workers, and its quota. Only valid with [`Feature::ByteLimits`].
+    /// The size of an account's secrets, consumers and workers, and its quota. Only valid from feature level 10.
     pub fn account_use(&self, account: AccountId) -> Result<StorageUse, RecordError> {
         let bytes = self.read_control(key::AccountBytes { account })?.unwrap_or(0);
         let max = match self.storage_limits(account)?.bytes {
@@ -53,7 +53,7 @@ impl State {
         Ok(StorageUse { bytes, max })
     }
 
-    /// The size of the records that every node holds, and the limit that applies with [`Feature::ByteLimits`].
+    /// The size of the records that every node holds, and the limit that applies from feature level 10.
     pub fn cluster_use(&self) -> Result<StorageUse, RecordError> {
         let bytes = self.propagated.bytes() + self.propagated.len() as u64 * RECORD_OVERHEAD_BYTES;
         let max = self.read_control(key::ClusterBytesMax)?.unwrap_or(CLUSTER_BYTES_DEFAULT);

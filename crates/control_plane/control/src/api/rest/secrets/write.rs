@@ -9,7 +9,7 @@ use super::fingerprint;
 use crate::{
     api::rest::{request::RestRequest, response::Failure},
     error::from_rejection,
-    operations::secrets::{SHOW, WRITE, check_count},
+    operations::secrets::{WRITE, check_count},
 };
 
 pub(crate) const CREATE: &str = "secrets.create";
@@ -33,24 +33,15 @@ pub(super) async fn create(
         must_not_exist: true,
         scopes: Some(v1::ScopeList { scopes: secret.scopes }),
         comment: Some(secret.comment),
+        // This keeps a locked node from forwarding the write to 0.4.0, which would not recognise its retries.
+        reminder: Some(v1::Reminder::default()),
         ..Default::default()
     });
     let message = v1::WriteSecretsRequest { store: wanted.store, put: put.collect(), ..Default::default() };
     let report = |error| Failure::for_operation(CREATE, explain_failed_creation(error, first_name));
     let reply = request.run_and_report(&WRITE, message, report).await?;
 
-    let mut created = Vec::with_capacity(reply.secrets.len());
-    for written in reply.secrets {
-        created.push(match written.secret {
-            Some(secret) => secret,
-            // A locked node has forwarded the write to a node of 0.4.0.
-            None => {
-                let secret = Some(v1::SecretRef { secret: written.id, ..request.secret() });
-                request.run(&SHOW, v1::ShowSecretRequest { secret }).await?
-            }
-        });
-    }
-    Ok((created, reply.receipt))
+    Ok((reply.secrets.into_iter().filter_map(|written| written.secret).collect(), reply.receipt))
 }
 
 /// Sets the error's subject to what Cloudflare's message contains: the name that is taken, or the quota.
