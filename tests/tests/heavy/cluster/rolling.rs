@@ -235,6 +235,7 @@ async fn heavy_stopped_edge_does_not_block_the_raise_and_is_named_by_doctor() {
 
     fleet.use_release(&release);
     fleet.launch("edge-1");
+    fleet.until_health("edge-1", "/livez", 200).await;
     fleet.use_current_build();
     until_diagnosed(&fleet, &[("node_too_old", "edge-1")]).await;
 
