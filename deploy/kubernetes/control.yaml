@@ -37,7 +37,7 @@ metadata:
   name: cinnabar-control
   namespace: "cinnabar"
 data:
-  checksum: "19e78b18b7d1c1812d8d6aeb57e343de877a80532d22a58ad7e7cfff8c25f23b"
+  checksum: "30336ee6e3f849886df999466fd55b608c173a7ccee85ac96494250f1637d2e2"
   control.toml: |
     [node]
     name = "@POD@"
@@ -127,7 +127,7 @@ spec:
       labels:
         app: cinnabar-control
       annotations:
-        checksum/config: 19e78b18b7d1c1812d8d6aeb57e343de877a80532d22a58ad7e7cfff8c25f23b
+        checksum/config: 30336ee6e3f849886df999466fd55b608c173a7ccee85ac96494250f1637d2e2
     spec:
       affinity:
         podAntiAffinity:
@@ -194,7 +194,7 @@ spec:
             - |
               trap exit TERM
               # A pod that an upgrade has not reached keeps its configuration, because the new one may be wrong.
-              if grep -q 19e78b18b7d1c1812d8d6aeb57e343de877a80532d22a58ad7e7cfff8c25f23b /config/checksum || [ ! -s /var/lib/cinnabar/control.toml ]; then
+              if grep -q 30336ee6e3f849886df999466fd55b608c173a7ccee85ac96494250f1637d2e2 /config/checksum || [ ! -s /var/lib/cinnabar/control.toml ]; then
                 sed "s/@POD@/$HOSTNAME/" /config/control.toml /config/key-source.toml /config/audiences.toml >/var/lib/cinnabar/control.toml
               fi
               # With fsGroup, the kubelet makes a restored or moved volume group-accessible. The node rejects such key files.
