@@ -114,7 +114,10 @@ impl Cluster {
 
         let mut fixtures = vec![Fixture::new()];
         for node in 2..=nodes {
-            fixtures.push(fixtures[0].joined_peer(NodeId::new(node), &addresses[0].to_string()));
+            // Any earlier node may be the leader when this one is added.
+            let earlier = fixtures.iter().zip(&addresses);
+            let peers = earlier.map(|(fixture, address)| fixture.describe_as_peer(address.to_string())).collect();
+            fixtures.push(fixtures[0].joined_peer(NodeId::new(node), &enrol::Peers(peers)));
         }
         let member = |(fixture, address)| Member {
             fixture,

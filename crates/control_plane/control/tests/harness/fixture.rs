@@ -61,8 +61,8 @@ impl Fixture {
         fixture
     }
 
-    /// Creates the files of another node of this cluster, as after joining through this node at `address`.
-    pub(crate) fn joined_peer(&self, node: NodeId, address: &str) -> Self {
+    /// Creates the files of another node of this cluster, as after a join that listed `peers`.
+    pub(crate) fn joined_peer(&self, node: NodeId, peers: &Peers) -> Self {
         let node_dir = self.dir.path().join(format!("node-{node}"));
         let fixture = Self { dir: self.dir.clone(), node_dir, pki: self.pki.clone(), node };
 
@@ -71,10 +71,12 @@ impl Fixture {
             .unwrap();
         fixture.generate_keys();
 
-        let first =
-            Peer { node: self.node, address: address.to_owned(), public_key: self.certificate(self.node).public_key };
-        Peers(vec![first]).write(&fixture.data().join("identity/peers")).unwrap();
+        peers.write(&fixture.data().join("identity/peers")).unwrap();
         fixture
+    }
+
+    pub(crate) fn describe_as_peer(&self, address: String) -> Peer {
+        Peer { node: self.node, address, public_key: self.certificate(self.node).public_key }
     }
 
     fn generate_keys(&self) {

@@ -46,6 +46,8 @@ async fn audit_export_fetches_missing_entries_from_peers() {
     })
     .await;
 
+    // The new node must accept whichever voter leads.
+    others.cluster_transfer(v1::ClusterTransferRequest { node: "2".into() }).await.unwrap();
     nodes.push(cluster.start(4).await);
     cluster.add_voter(&others, 4).await;
     nodes[3].ready().await;
