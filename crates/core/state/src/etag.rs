@@ -3,7 +3,7 @@
 //! It is a hash of the secret's id, the [`ChangeStamp`] of its last change, and the statement that began the cluster's
 //! generation. So it says nothing about the value, and does not repeat after a rollback, a re-creation or a restore.
 
-use std::fmt;
+use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 use types::SecretId;
@@ -18,12 +18,13 @@ impl Etag {
     pub fn from_text(text: &str) -> Self {
         Self(u128::from_str_radix(text.trim_matches('"'), 16).unwrap_or_default().to_be_bytes())
     }
-}
 
-/// The form of RFC 9110, which includes the quotes.
-impl fmt::Display for Etag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{:032x}\"", u128::from_be_bytes(self.0))
+    /// Returns the form of RFC 9110, which includes the quotes.
+    pub fn to_text(self) -> String {
+        // `format!` would grow the string twice.
+        let mut text = String::with_capacity(2 * self.0.len() + 2);
+        let _ = write!(text, "\"{:032x}\"", u128::from_be_bytes(self.0));
+        text
     }
 }
 

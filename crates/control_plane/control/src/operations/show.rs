@@ -124,7 +124,7 @@ fn name_rollout_state(state: &State, id: SecretId, record: &SecretRecord) -> Res
 /// change that it has not seen, and so would none at all.
 fn with_stale_etag(state: &State, id: SecretId, written: Position, shown: v1::Secret) -> v1::Secret {
     let stamp = ChangeStamp { revision: written.revision, time: UnixMillis::default() };
-    v1::Secret { etag: state.compute_etag(id, stamp).to_string(), ..shown }
+    v1::Secret { etag: state.compute_etag(id, stamp).to_text(), ..shown }
 }
 
 /// Fills in the fields that present and deleted secrets share.
@@ -149,7 +149,7 @@ fn common_fields(
         current_version: record.current.get(),
         previous_version: record.previous.map_or(0, Version::get),
         candidate_version: record.candidate.map_or(0, Version::get),
-        etag: state.compute_etag(id, record.stamp()).to_string(),
+        etag: state.compute_etag(id, record.stamp()).to_text(),
         plain: state.is_plain(id),
         json_object: state.is_json_object(record.store, id),
         plan_exempt: state.is_plan_exempt(id),

@@ -90,7 +90,7 @@ pub(crate) async fn commit_confirmed<T: Send, P: Into<PlannedCommand>>(
         // Steps 1 and 2: replay the first response, or find the target.
         let found = find_target(core, call, retry_of, freshness, &find, needs_newest).await?;
         let Some(FoundTarget { target, principal, state }) = found else {
-            match replay_if_retried(core, call, &find).await? {
+            match Box::pin(replay_if_retried(core, call, &find)).await? {
                 Some(written) => return Ok(written),
                 // The recorded response has just expired, so handle the request as a new one.
                 None => continue,
@@ -155,7 +155,7 @@ async fn find_target<T: Send>(
         }
     }
 
-    core.read(call, find_unless_recorded).await
+    Box::pin(core.read(call, find_unless_recorded)).await
 }
 
 /// Returns the recorded response to a retried request, with the target that the request names now. Returns `None` if no
@@ -341,7 +341,7 @@ impl Core {
                 change.report(self, call, self.consensus.local_state()).await;
             }
             if let Some(deletion) = deletion {
-                deletion.report(self, call).await;
+                Box::pin(deletion.report(self, call)).await;
             }
             let after = self.consensus.local_state();
             if let Some(linked) = linked {
@@ -365,7 +365,7 @@ impl Core {
         }
 
         // The feature level may have just been raised, so check the newest state before rejecting.
-        let state = self.newest_state().await?;
+        let state = Box::pin(self.newest_state()).await?;
         level::check_command(self, &state, principal, body, modifiers)?;
         Ok(state)
     }

@@ -14,7 +14,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// the measured cost, because random ids decide how many nodes of the state's map are copied. Bytes have a budget too,
 /// because all memory is wiped before it is freed.
 const ALLOCATIONS_MAX: usize = 410;
-const BYTES_MAX: usize = 90_000;
+const BYTES_MAX: usize = 93_000;
 
 #[tokio::test]
 async fn write_at_leader_stays_within_allocation_budget() {

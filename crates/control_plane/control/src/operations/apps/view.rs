@@ -81,7 +81,7 @@ impl SourceView<'_> {
             shown.written_ms = record.version(version).map_or(0, |entry| entry.created.get());
             shown.author =
                 self.state.authors(*id)?.find_run(version).map(|(_, name)| name.to_string()).unwrap_or_default();
-            shown.etag = self.state.compute_etag(*id, record.stamp()).to_string();
+            shown.etag = self.state.compute_etag(*id, record.stamp()).to_text();
         }
         Ok(shown)
     }

@@ -34,7 +34,7 @@ pub(crate) struct Base {
 impl Base {
     /// Adds what `name` refers to, which may be nothing.
     pub(crate) fn add(&mut self, state: &State, name: &str, found: Option<(SecretId, &SecretRecord)>) {
-        let etag = found.map(|(id, record)| state.compute_etag(id, record.stamp()).to_string()).unwrap_or_default();
+        let etag = found.map(|(id, record)| state.compute_etag(id, record.stamp()).to_text()).unwrap_or_default();
         self.hash.update(format!("{name}={etag};"));
         self.seen.extend(found.map(|(id, record)| (record.store, id, record.stamp())));
     }

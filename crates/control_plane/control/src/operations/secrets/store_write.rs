@@ -54,7 +54,7 @@ async fn write(
 
     let result = match for_leader {
         Some(message) => Box::pin(field::commit_in_turn(&core, &call, &request, message)).await,
-        None if request.is_dry_run => request.rehearse(&core, &call).await,
+        None if request.is_dry_run => Box::pin(request.rehearse(&core, &call)).await,
         None => request.commit(&core, &call, None).await,
     };
     match result {
@@ -127,7 +127,7 @@ impl Request {
             && let Ok(counter) = self.prepare_counter(core, call)
         {
             call.lock_trace().change_permit = None;
-            response.live = Some(counter.wait(core, call, reply.position, self.wait_ms).await);
+            response.live = Some(Box::pin(counter.wait(core, call, reply.position, self.wait_ms)).await);
         }
         Ok(response)
     }
@@ -156,7 +156,7 @@ impl Request {
         for shown in &mut secrets {
             let name = shown.name.parse().map_err(|_| wrong_reply())?;
             (shown.id, shown.etag) = match state.secret_by_name(store, &name)? {
-                Some((id, record)) => (id.to_string(), state.compute_etag(id, record.stamp()).to_string()),
+                Some((id, record)) => (id.to_string(), state.compute_etag(id, record.stamp()).to_text()),
                 None => Default::default(),
             };
         }

@@ -129,9 +129,9 @@ impl Request {
         let mut modifiers = Vec::new();
         let deletions = self.deletions.iter().map(|deletion| deletion.condition.etag());
         let updates = resolved.updates.iter().map(|update| update.put.condition.etag());
-        let etags: Vec<_> = deletions.chain(updates).collect();
-        if etags.iter().any(Option::is_some) {
-            modifiers.push(Modifier::ExpectEtags(etags));
+        let etags = deletions.chain(updates);
+        if etags.clone().any(|etag| etag.is_some()) {
+            modifiers.push(Modifier::ExpectEtags(etags.collect()));
         }
 
         // An updated secret may have another spelling than its put.

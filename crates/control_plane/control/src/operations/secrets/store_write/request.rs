@@ -221,11 +221,14 @@ impl Request {
         check_count("put", message.put.len() + message.delete.len(), "is empty, and so is `delete`")?;
         let lone_field = message.put.iter().find_map(find_lone_field);
 
-        let puts = message.put.into_iter().enumerate().map(|(index, put)| Put::parse(index, put));
+        let mut puts = Vec::with_capacity(message.put.len());
+        for (index, put) in message.put.into_iter().enumerate() {
+            puts.push(Put::parse(index, put)?);
+        }
         let deletions = message.delete.into_iter().enumerate().map(|(index, item)| Deletion::parse(index, item));
         let request = Self {
             store,
-            puts: puts.collect::<Result<_, _>>()?,
+            puts,
             deletions: deletions.collect::<Result<_, _>>()?,
             plan: message.plan.map(parse_plan).transpose()?,
             force: message.force || message.lost_access_tag.is_some(),
@@ -249,6 +252,9 @@ impl Request {
     }
 
     fn check_names_differ(&self) -> Result<(), ApiError> {
+        if self.puts.len() + self.deletions.len() == 1 {
+            return Ok(());
+        }
         let mut seen = BTreeSet::new();
         match self.entries().filter_map(|(address, _)| address.name()).find(|name| !seen.insert(*name)) {
             Some(name) => Err(reject_repeated_name(name)),

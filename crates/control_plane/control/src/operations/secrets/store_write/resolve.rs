@@ -82,7 +82,7 @@ impl Request {
         let app = if needs_app { state.find_app_of_store(store.id)? } else { None };
         let resolved = Resolved {
             store,
-            updates: Vec::new(),
+            updates: Vec::with_capacity(self.puts.len()),
             skipped: Vec::new(),
             creations: Vec::new(),
             deletions: Vec::new(),

@@ -155,7 +155,7 @@ fn show_written(state: &State, name: String, secret: WrittenSecret) -> v1::Writt
         name,
         id: secret.id.to_string(),
         version: secret.version.get(),
-        etag: state.compute_etag(secret.id, secret.stamp).to_string(),
+        etag: state.compute_etag(secret.id, secret.stamp).to_text(),
         created: secret.is_created,
         staged: secret.is_staged,
         secret: None,
