@@ -10,7 +10,8 @@
 //!    began.
 //! 3. A change counts as done only once its entry is committed. An entry that only the leader has may be lost with that
 //!    leader.
-//! 4. A removal that would leave no reachable quorum is rejected, unless it is forced. The last voter is never removed.
+//! 4. A removal is proposed only after a quorum of the remaining voters has responded since the request arrived, unless
+//!    it is forced. The last voter is never removed.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -43,6 +44,14 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks, for example whether a learner has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What shows that a member is reachable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contact {
+    Recent,
+    /// It must answer a message that is sent after the question arose. A voter that died a second ago is still recent.
+    FromNowOn,
+}
 
 /// The response to a membership change or leadership transfer that did not complete.
 type Unfinished = LeaderResponse<u64>;
@@ -335,7 +344,7 @@ impl<R: Runtime> Voter<R> {
         let is_quorum = |reachable: &BTreeSet<NodeId>| {
             remaining.iter().filter(|voter| reachable.contains(voter)).count() > remaining.len() / 2
         };
-        let reachable = self.find_reachable(deadline, is_quorum).await?;
+        let reachable = self.find_reachable(Contact::FromNowOn, deadline, is_quorum).await?;
         if !is_quorum(&reachable) {
             let unreachable: Vec<String> =
                 remaining.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
@@ -355,29 +364,35 @@ impl<R: Runtime> Voter<R> {
         self.list_peer_faults().remove(&node).filter(|fault| !matches!(fault, DataFault::Mismatch { .. }))
     }
 
-    /// Returns the members that responded recently and have intact data, including this node. A new leader has had no
-    /// responses yet, so it waits for first responses until `is_enough` accepts the set. Returns before the deadline.
+    /// Returns the members that have responded and have intact data, including this node. If further responses can
+    /// matter, it waits for them until `is_enough` accepts the set. Returns before the deadline.
     async fn find_reachable(
         &self,
+        needed: Contact,
         deadline: R::Instant,
         is_enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> Result<BTreeSet<NodeId>, Unfinished> {
         let started = R::Instant::now();
         loop {
+            // A contact dates from when the leader sent the message that the member has answered.
+            let age_max = if needed == Contact::Recent { REACHABLE_TIMEOUT } else { R::Instant::now() - started };
             let rows = self.progress();
             if rows.is_empty() {
                 return Err(LeaderResponse::NotLeader(None));
             }
 
-            let has_uncontacted = rows.iter().any(|row| row.contact.is_none());
-            let responsive =
-                rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_TIMEOUT));
+            let may_still_respond = |row: &Progress| match row.contact {
+                Some(contact) => contact > age_max && contact <= REACHABLE_TIMEOUT,
+                None => true,
+            };
+            let is_open = rows.iter().any(may_still_respond);
+            let responsive = rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= age_max));
             let reachable =
                 responsive.map(|row| row.node).filter(|node| self.find_voting_fault(*node).is_none()).collect();
 
             let now = R::Instant::now();
             if is_enough(&reachable)
-                || !has_uncontacted
+                || !is_open
                 || now - started >= REACHABLE_TIMEOUT
                 || now + RESPONSE_MARGIN >= deadline
             {
@@ -409,8 +424,11 @@ impl<R: Runtime> Voter<R> {
         };
 
         // Choose the reachable candidate with the longest log.
-        let reachable =
-            self.find_reachable(deadline, |reachable| candidates.iter().any(|voter| reachable.contains(voter))).await?;
+        let reachable = self
+            .find_reachable(Contact::Recent, deadline, |reachable| {
+                candidates.iter().any(|voter| reachable.contains(voter))
+            })
+            .await?;
         let rows =
             self.progress().into_iter().filter(|row| candidates.contains(&row.node) && reachable.contains(&row.node));
         let best = rows.max_by_key(|row| (row.matched, std::cmp::Reverse(row.node)));

@@ -409,6 +409,7 @@ impl<'a> Lane<'a> {
     async fn swap(&self, voter: &Voter) {
         if lock(&self.sim.pending_steps).is_empty() {
             self.sim.history.count("voters swapped");
+            self.try_hasty_removal(voter).await;
             self.sim.queue_replacement(voter.node, true);
         }
         self.pause(300).await;
@@ -686,6 +687,24 @@ impl<'a> Lane<'a> {
     async fn wait_briefly(&self, event: impl Future<Output = ()> + Send) {
         let timeout = Duration::from_millis(1 + self.draw(800));
         let _ = SimRuntime::timeout(timeout, event).await;
+    }
+
+    /// Asks to remove one of three voters just after another has crashed. That would cost the quorum.
+    async fn try_hasty_removal(&self, removed: &Voter) {
+        let others: Vec<_> = self.sim.fleet.alive().into_iter().filter(|other| other.node != removed.node).collect();
+        let [asked, crashed] = &others[..] else { return };
+        if !crashed.is_running() || !self.sim.list_unrepaired().is_empty() {
+            return;
+        }
+
+        self.sim.history.count("voter crashes");
+        self.sim.history.count("removals right after a crash");
+        crashed.crash(&self.entropy);
+        asked.change(Change::Remove(removed.node)).await;
+
+        let has_left = asked.status().is_some_and(|status| status.voters.iter().all(|(node, _)| *node != removed.node));
+        assert!(!has_left || crashed.is_running(), "voter {} was removed beside a dead one", removed.node);
+        self.sim.start_voter(crashed).await;
     }
 
     /// Randomly chooses between killing only the process (true, one time in three) and a power loss. After a kill,

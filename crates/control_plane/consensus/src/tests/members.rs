@@ -258,6 +258,26 @@ fn new_leader_checks_reachability_before_removing_members() {
 }
 
 #[test]
+fn removal_does_not_count_a_voter_that_has_just_stopped() {
+    for (seed, dead_for_ms) in [(81, 0), (82, 500), (83, 2500)] {
+        simulate(seed, async move {
+            let cluster = Cluster::start(seed, 0).await;
+            assert!(cluster.write(0).await);
+            cluster.await_convergence().await;
+            let leader = cluster.leader().await;
+            let [dead, alive] = [1, 2].map(|step| cluster.nodes()[(leader + step) % 3]);
+            cluster.net.isolate(dead, &cluster.nodes());
+            SimRuntime::sleep(Duration::from_millis(dead_for_ms)).await;
+
+            let voter = &cluster.voters[leader];
+            let rejected = voter.remove(alive, false).await.unwrap_err();
+            assert!(matches!(rejected, ChangeError::Rejected { .. }), "{rejected}");
+            voter.propose(create_account_once(1)).await.unwrap();
+        });
+    }
+}
+
+#[test]
 fn member_removal_that_would_lose_quorum_requires_force() {
     simulate(72, async {
         let cluster = Cluster::start(72, 0).await;
