@@ -49,7 +49,7 @@ pub use self::{
     standby::{Handoff, Stranded},
     status::{FollowerStatus, SyncState},
     stream_hook::StreamHook,
-    supervisor::{DISK_STALLED_AFTER, FollowerHealth, FollowerHost, Supervisor},
+    supervisor::{DISK_STALLED_AFTER, FollowerHealth, FollowerHost, Started, Supervisor},
 };
 use crate::{Anchor, window::CHAIN_POINT_INTERVAL_REVISIONS};
 

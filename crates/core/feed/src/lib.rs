@@ -67,7 +67,8 @@ pub use error::{FeedError, VerifyError};
 pub use follower::{
     Base, CoreOptions, CoreParts, DISK_STALLED_AFTER, DurablePosition, Follower, FollowerCore, FollowerHealth,
     FollowerHost, FollowerOptions, FollowerParts, FollowerStatus, HandleOutcome, Handoff, HighWaterMark, KeyReceiver,
-    NoKeys, Publish, SnapshotJob, SnapshotProgress, Stranded, StreamHook, Supervisor, SyncState, VerifiedCheckpoint,
+    NoKeys, Publish, SnapshotJob, SnapshotProgress, Started, Stranded, StreamHook, Supervisor, SyncState,
+    VerifiedCheckpoint,
 };
 pub use follower::{FORMS, Form};
 pub use frames::{ByteStream, FrameServer, subscribe_in_frames};

@@ -28,13 +28,12 @@ impl DataLock {
     /// Locks `dir` with the file `lock` in it. The directory must exist.
     pub fn acquire(dir: &Path) -> Result<Self, DataLockError> {
         let failed = |source| DataLockError::Io { dir: dir.to_owned(), source };
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(dir.join("lock"))
-            .map_err(failed)?;
+        let path = dir.join("lock");
+        let file = match OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => File::open(&path).map_err(|_| error),
+            opened => opened,
+        };
+        let file = file.map_err(failed)?;
 
         match file.try_lock() {
             Ok(()) => Ok(Self { _file: file }),

@@ -228,7 +228,7 @@ impl Edge {
         startup.start_tunnel_probe(&reporter);
 
         // Recover the replica from disk, then start the jobs that read it.
-        let follower = supervisor.open().await?;
+        let follower = supervisor.start().await?;
         startup.start_discovery(&jobs);
         let witness = history::Witness {
             reporter: Reporter { tls: tls.catch_up.clone(), ..reporter.clone() },

@@ -221,7 +221,7 @@ impl Edge {
         };
 
         // Recover from the disk inside the new process.
-        let opened = process.call(async move { supervisor.open().await.map(|follower| (supervisor, follower)) }).await;
+        let opened = process.call(async move { supervisor.start().await.map(|follower| (supervisor, follower)) }).await;
         let (supervisor, follower) = match opened.unwrap_or(Err(FeedError::Lost)) {
             Ok(opened) => opened,
             Err(error) => {

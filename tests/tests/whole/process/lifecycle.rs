@@ -3,7 +3,6 @@
 use std::{
     fs,
     path::Path,
-    process::Command,
     sync::{Arc, Mutex},
 };
 
@@ -244,34 +243,42 @@ async fn startup_rejects_incompatible_or_insecure_files() {
 
 #[tokio::test]
 #[ignore = "needs root: it mounts a directory read-only"]
-async fn startup_reports_read_only_data_directory() {
+async fn read_only_disk_stops_a_control_node_but_not_an_edge() {
     let mut cluster = Cluster::start(1).await;
+    let operator = cluster.operator();
+    operator.until_live(operator.create_bound("KEY", b"value").await).await;
     assert_eq!(cluster.take_control().stop().await.code(), Some(0));
-    assert_eq!(cluster.take_edge(1).stop().await.code(), Some(0));
+    // The last change is then only in the log.
+    cluster.take_edge(1).kill();
 
-    for (role, file, data) in [
-        ("control", cluster.control_file(), cluster.control_config().node.data_dir),
-        ("edge", cluster.edge_file(1), cluster.edge_data(1)),
-    ] {
-        let output = start_on_read_only_disk(role, &file, &data);
-        let last = output.lines().last().unwrap_or_default();
-        assert!(last.contains(&data.display().to_string()) && last.contains("Read-only file system"), "{output}");
-        assert!(!output.contains("panicked"), "{output}");
-    }
+    let data = cluster.control_config().node.data_dir;
+    let mut control = start_on_read_only_disk(&cluster, "control", &cluster.control_file(), &data);
+    let status = until("the control node exits", async || control.exited().ok_or_else(|| control.log())).await;
+    let output = control.log();
+    let last = output.lines().last().unwrap_or_default();
+    assert!(last.contains(&data.display().to_string()) && last.contains("Read-only file system"), "{output}");
+    assert_eq!(status.code(), Some(1), "{output}");
 
+    let edge = start_on_read_only_disk(&cluster, "edge", &cluster.edge_file(1), &cluster.edge_data(1));
+    let reader = cluster.reader(1);
+    let read = async || reader.get("KEY").await.map_err(|error| format!("{error}\n{}", edge.log()));
+    assert_eq!(until("the edge serves", read).await.value, b"value");
+
+    // It still enforces revocations.
     cluster.start_control().await;
+    cluster.operator().unbind("KEY").await;
+    until("the edge denies", async || if read().await.is_err() { Ok(()) } else { Err(edge.log()) }).await;
+    assert_eq!(edge.stop().await.code(), Some(0));
     cluster.start_edge(1).await;
 }
 
-/// Starts a server in its own mount namespace, where its data directory is mounted read-only. Returns its stderr.
-fn start_on_read_only_disk(role: &str, file: &Path, data: &Path) -> String {
-    let script =
-        "mount --bind \"$3\" \"$3\" && mount -o remount,bind,ro \"$3\" && exec \"$0\" server \"$1\" --config \"$2\"";
-    let command = ["--mount", "/bin/sh", "-c", script];
-    let run = Command::new("unshare").args(command).arg(binary()).arg(role).args([file, data]).output().unwrap();
-    let output = String::from_utf8_lossy(&run.stderr).into_owned();
-    assert_eq!(run.status.code(), Some(1), "{output}");
-    output
+/// Starts a server in its own mount namespace, where its data directory is mounted read-only.
+fn start_on_read_only_disk(cluster: &Cluster, role: &str, file: &Path, data: &Path) -> Server {
+    let script = "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\" && exec \"$@\"";
+    let enter = ["unshare", "--mount", "/bin/sh", "-c", script, data.to_str().unwrap()].map(str::to_owned);
+    let arguments = ["server", role, "--config", file.to_str().unwrap()];
+    let log = cluster.logs().join(format!("read-only-{role}.log"));
+    Server::start_with_prefix(&enter, &binary(), role, &arguments, &[], &log, None)
 }
 
 fn set_mode(path: &Path, mode: u32) {

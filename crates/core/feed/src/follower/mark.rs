@@ -116,17 +116,13 @@ impl MarkFile {
         file.sync_data()?;
         disk.sync_dir(dir)?;
 
-        let blocks = [read_block(&*file, 0)?, read_block(&*file, 1)?];
-        // The file is all zeros after a crash between its creation and the first high-water mark.
-        let untouched = blocks.iter().all(|block| block.iter().all(|byte| *byte == 0));
-        let newest = blocks.iter().filter_map(|block| decode(block)).max_by_key(|(sequence, _)| *sequence);
-        let (sequence, found) = match newest {
-            Some((sequence, mark)) => (sequence, StoredMark::Mark(mark)),
-            None if untouched => (0, StoredMark::Nothing),
-            None => (0, StoredMark::Corrupt),
-        };
-
+        let (sequence, found) = read_newest(&*file)?;
         Ok((Self { file, sequence }, found))
+    }
+
+    /// Reads the file without writing to the disk.
+    pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<StoredMark> {
+        Ok(read_newest(&*disk.open(&dir.join(NAME), OpenMode::Read)?)?.1)
     }
 
     /// Makes `mark` durable.
@@ -136,6 +132,18 @@ impl MarkFile {
         self.file.write_all_at(&block, (self.sequence % 2) * BLOCK as u64)?;
         self.file.sync_data()
     }
+}
+
+/// Returns the newest mark with its sequence number.
+fn read_newest(file: &dyn DiskFile) -> io::Result<(u64, StoredMark)> {
+    let blocks = [read_block(file, 0)?, read_block(file, 1)?];
+    // The file is all zeros after a crash between its creation and the first high-water mark.
+    let untouched = blocks.iter().all(|block| block.iter().all(|byte| *byte == 0));
+    Ok(match blocks.iter().filter_map(|block| decode(block)).max_by_key(|(sequence, _)| *sequence) {
+        Some((sequence, mark)) => (sequence, StoredMark::Mark(mark)),
+        None if untouched => (0, StoredMark::Nothing),
+        None => (0, StoredMark::Corrupt),
+    })
 }
 
 fn read_block(file: &dyn DiskFile, number: u64) -> io::Result<Vec<u8>> {

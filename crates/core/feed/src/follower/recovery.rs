@@ -4,11 +4,17 @@
 //! records match the signed state root. Then it replays the log, which is verified like batches from the network,
 //! because a disk is trusted no more than a stream.
 //!
-//! Corrupt files are replaced and never repaired in place. The [`HighWaterMark`] shows whether data that readers
+//! Corrupt files are replaced and never repaired in place. Of a corrupt log, only the entries after the loaded state
+//! are needed, so damage before them costs nothing. A read-only log is read in the same way. The [`HighWaterMark`] shows whether data that readers
 //! have seen may be missing. In that case, the edge publishes nothing until the control plane has proved that the state
 //! is complete again.
 
-use std::{error::Error, io, path::Path, sync::Arc};
+use std::{
+    error::Error,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use seams::{
@@ -20,7 +26,7 @@ use storage::{LogError, LogOptions, LogReader, LogWriter, SnapshotDir};
 use types::{Position, UnixMillis};
 
 use super::{
-    CoreOptions, CoreParts, VerifiedCheckpoint,
+    CoreOptions, CoreParts, Handoff, VerifiedCheckpoint,
     core::{Base, ChangeMetrics, FollowerCore, MetadataFiles, TimeFloor, subtract_skew, wait_for_log},
     folding::{Folding, SMALL_TABLE_BYTES},
     mark::{HighWaterMark, MarkFile, STRIDE, StoredMark},
@@ -50,13 +56,23 @@ fn register_counters() {
     metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(0);
 }
 
+struct OpenedFiles {
+    log: LogWriter,
+    reader: LogReader,
+    /// The directory of a log that is corrupt or read-only. `log` is then empty.
+    unopened_log: Option<PathBuf>,
+    snapshots: SnapshotDir,
+    /// `None` on a read-only disk.
+    mark_file: Option<MarkFile>,
+}
+
 impl FollowerCore {
     /// Opens the directory, recovers, and publishes the state that can be verified. Blocks.
     ///
     /// # Errors
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed.
     /// Corruption is not an error: the corrupt part is moved aside, and the control plane resends the lost data.
-    pub fn open(mut options: CoreOptions, parts: CoreParts) -> Result<Self, FeedError> {
+    pub fn open(options: CoreOptions, parts: CoreParts) -> Result<Self, FeedError> {
         register_counters();
 
         // Open the files.
@@ -64,13 +80,40 @@ impl FollowerCore {
         parts.disk.create_dir_all(dir).map_err(FeedError::disk("creating the directory"))?;
         let (mark_file, stored_mark) =
             MarkFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the high-water mark"))?;
-        let (past_file, past) =
-            PastFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
-        options.anchor.recovery = options.anchor.recovery.or(past.recovery);
-
-        let (log, reader, log_intact) = open_log(&options, &parts.disk)?;
+        let (log, reader, corrupt_log) = open_log(&options, &parts.disk)?;
         let snapshots = SnapshotDir::open(parts.disk.clone(), dir.join(SNAPSHOTS_DIR))
             .map_err(FeedError::snapshot("opening the directory"))?;
+
+        let files = OpenedFiles { log, reader, unopened_log: corrupt_log, snapshots, mark_file: Some(mark_file) };
+        Self::load(options, parts, files, &stored_mark)
+    }
+
+    /// Publishes what a read-only directory holds, and lets a standby continue from there. Blocks.
+    pub(super) fn publish_read_only(
+        options: CoreOptions,
+        parts: CoreParts,
+        handoff: Arc<Handoff>,
+    ) -> Result<(), FeedError> {
+        let dir = &options.dir;
+        let stored_mark = MarkFile::read(&*parts.disk, dir).map_err(FeedError::disk("reading the high-water mark"))?;
+        let (log, reader) = LogWriter::detached(log_options(&options), options.drive);
+        let snapshots = SnapshotDir::new(parts.disk.clone(), dir.join(SNAPSHOTS_DIR));
+
+        let files = OpenedFiles { log, reader, unopened_log: Some(dir.join(LOG_DIR)), snapshots, mark_file: None };
+        Self::load(options, parts, files, &stored_mark)?.attach_handoff(handoff);
+        Ok(())
+    }
+
+    fn load(
+        mut options: CoreOptions,
+        parts: CoreParts,
+        OpenedFiles { log, reader, unopened_log, snapshots, mark_file }: OpenedFiles,
+        stored_mark: &StoredMark,
+    ) -> Result<Self, FeedError> {
+        let (past_file, past) = PastFile::open(&parts.disk, &options.dir)
+            .map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
+        options.anchor.recovery = options.anchor.recovery.or(past.recovery);
+
         let trust = Trust::new(options.cluster, options.anchor);
         let state = Propagated::from_layers(ChainHead::default(), Vec::new(), Vec::new());
 
@@ -79,8 +122,8 @@ impl FollowerCore {
             log,
             reader,
             snapshots,
-            files: Some(MetadataFiles { mark: mark_file, past: past_file }),
-            mark: match &stored_mark {
+            files: mark_file.map(|mark| MetadataFiles { mark, past: past_file }),
+            mark: match stored_mark {
                 StoredMark::Mark(mark) => mark.clone(),
                 StoredMark::Nothing | StoredMark::Corrupt => HighWaterMark::default(),
             },
@@ -106,16 +149,19 @@ impl FollowerCore {
         };
 
         // Load a base state, and replay the log on top of it.
-        core.choose_base()?;
+        core.choose_base(unopened_log.as_deref())?;
         core.follow_time_base();
-        let is_complete = core.recover(log_intact, stored_mark == StoredMark::Corrupt);
+        let is_complete = match &unopened_log {
+            Some(dir) => core.recover_from_tail(dir),
+            None => core.recover(*stored_mark == StoredMark::Corrupt),
+        };
         if is_complete.is_err() && core.check_layers().is_err() {
             // Otherwise every start would meet the same damage.
             core.parts.tables.discard();
         }
         let is_complete = is_complete?;
         core.save_past()?;
-        core.decide_hold(&stored_mark, is_complete)?;
+        core.decide_hold(stored_mark, is_complete)?;
 
         // Restore what is known about the replica's age.
         core.wall_floor.time = core.mark.wall.max(core.parts.clock.wall());
@@ -129,14 +175,16 @@ impl FollowerCore {
     }
 
     /// Loads the replica from the table or a snapshot file.
-    fn choose_base(&mut self) -> Result<(), FeedError> {
-        match self.load_table() {
+    fn choose_base(&mut self, unopened_log: Option<&Path>) -> Result<(), FeedError> {
+        let is_unwritable =
+            |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::ReadOnlyFilesystem);
+        match self.load_table(unopened_log) {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(error)
-                if error.downcast_ref().is_some_and(|error: &io::Error| error.kind() == io::ErrorKind::StorageFull) =>
-            {
-                tracing::warn!("the disk is too full to open the table; reading the snapshot and log instead");
+            Err(error) if error.downcast_ref().is_some_and(is_unwritable) => {
+                tracing::warn!(
+                    "the disk is full or read-only, so the table stays closed; reading the snapshot and log"
+                );
             }
             Err(error) => {
                 metrics::counter!("cinnabar_feed_damaged_total", "what" => "table").increment(1);
@@ -153,7 +201,7 @@ impl FollowerCore {
     }
 
     /// Returns false if there is no table, or if the log lacks the change sets that follow it.
-    fn load_table(&mut self) -> Result<bool, Box<dyn Error>> {
+    fn load_table(&mut self, unopened_log: Option<&Path>) -> Result<bool, Box<dyn Error>> {
         let Some(table) = self.parts.tables.open()? else { return Ok(false) };
         if table.stored_bytes() <= SMALL_TABLE_BYTES {
             // No lookup then meets its corruption.
@@ -166,6 +214,12 @@ impl FollowerCore {
         state.assume_root(decode_statement(&signed)?.statement.state_root);
         let held = verify_state(state, &self.held.trust, &signed)?;
         if !self.log_continues(&held) {
+            return Ok(false);
+        }
+        // A newer snapshot file may reach past the damage.
+        let position = held.state.position();
+        if unopened_log.is_some_and(|dir| self.has_snapshot_after(position) && self.read_tail(dir, position).is_none())
+        {
             return Ok(false);
         }
 
@@ -184,9 +238,9 @@ impl FollowerCore {
 
     /// Replays the log on top of the loaded state. Returns true if the result is known to contain everything that was
     /// ever published.
-    fn recover(&mut self, log_intact: bool, mark_lost: bool) -> Result<bool, FeedError> {
+    fn recover(&mut self, mark_lost: bool) -> Result<bool, FeedError> {
         let base = self.held.state.position();
-        let mut is_complete = log_intact;
+        let mut is_complete = true;
         if !self.log_continues(&self.held) {
             tracing::error!(
                 base = %base,
@@ -195,12 +249,7 @@ impl FollowerCore {
             );
             is_complete = false;
         } else if let Err(fault) = self.replay_log() {
-            tracing::error!(
-                error = &fault as &dyn std::error::Error,
-                at = %self.held.state.position(),
-                "part of the local log failed verification; the control plane will resend it"
-            );
-            fault.count_rejection();
+            self.report_unverified_log(&fault);
             is_complete = false;
         }
 
@@ -224,6 +273,38 @@ impl FollowerCore {
         Ok(is_complete && self.reaches_mark(end))
     }
 
+    /// Like [`Self::recover`], for a log that could not be opened.
+    fn recover_from_tail(&mut self, dir: &Path) -> Result<bool, FeedError> {
+        let base = self.held.state.position();
+        let tail = self.read_tail(dir, base).filter(|_| self.log_continues(&self.held));
+        let mut is_complete = tail.is_some();
+        if let Err(fault) = self.replay_entries(tail.unwrap_or_default(), &mut Vec::new()) {
+            self.report_unverified_log(&fault);
+            is_complete = false;
+        }
+
+        // The snapshot file takes the place of the replayed entries.
+        if !self.is_standby() {
+            self.write_snapshot()?;
+            self.restart_log()?;
+        }
+        Ok(is_complete && self.reaches_mark(self.held.state.position().revision.get() + 1))
+    }
+
+    /// Returns all entries after `base`, or `None` if some may be lost.
+    fn read_tail(&self, dir: &Path, base: Position) -> Option<Vec<Bytes>> {
+        Some(storage::read_tail(&*self.parts.disk, dir, base.revision.get() + 1).ok()??.entries)
+    }
+
+    fn report_unverified_log(&self, fault: &VerifyError) {
+        tracing::error!(
+            error = fault as &dyn std::error::Error,
+            at = %self.held.state.position(),
+            "part of the local log failed verification; the control plane will resend it"
+        );
+        fault.count_rejection();
+    }
+
     /// Whether a log that ends just before `index` contains the position in the high-water mark.
     fn reaches_mark(&self, index: u64) -> bool {
         self.mark.position == Position::default() || index > self.mark.position.revision.get()
@@ -233,7 +314,6 @@ impl FollowerCore {
     fn replay_log(&mut self) -> Result<(), VerifyError> {
         let mut index = self.held.state.position().revision.get() + 1;
         let mut sets = Vec::new();
-        let mut ends = Vec::new();
         while index < self.reader.next_index() {
             let entries = self.reader.read(index..self.reader.next_index(), REPLAY_BYTES);
             let entries = entries.map_err(|error| VerifyError::malformed("edge log", error))?;
@@ -241,21 +321,31 @@ impl FollowerCore {
                 return Err(VerifyError::Malformed { what: "edge log", detail: format!("entry {index} is missing") });
             }
 
-            let decoded = entries.into_iter().try_for_each(|(at, entry)| {
-                index = at + 1;
-                self.log_bytes += entry.len() as u64;
-                self.folding.count_changes(entry.len() as u64, self.parts.clock.monotonic());
-                let (set, signed) = record::decode(&entry)?;
-                sets.push(read_change_set(set)?);
-                ends.extend(signed.map(|signed| (sets.len(), signed)));
-                Ok(())
-            });
-            self.replay_batches(&sets, &ends).and(decoded)?;
-
-            sets.drain(..ends.last().map_or(0, |(end, _)| *end));
-            ends.clear();
-            self.spill_now_if_due();
+            index += entries.len() as u64;
+            self.replay_entries(entries.into_iter().map(|(_, entry)| entry), &mut sets)?;
         }
+        Ok(())
+    }
+
+    /// `sets` holds the start of a batch that earlier entries have left unfinished.
+    fn replay_entries(
+        &mut self,
+        entries: impl IntoIterator<Item = Bytes>,
+        sets: &mut Vec<Arc<ChangeSet>>,
+    ) -> Result<(), VerifyError> {
+        let mut ends = Vec::new();
+        let decoded = entries.into_iter().try_for_each(|entry| {
+            self.log_bytes += entry.len() as u64;
+            self.folding.count_changes(entry.len() as u64, self.parts.clock.monotonic());
+            let (set, signed) = record::decode(&entry)?;
+            sets.push(read_change_set(set)?);
+            ends.extend(signed.map(|signed| (sets.len(), signed)));
+            Ok(())
+        });
+        self.replay_batches(sets, &ends).and(decoded)?;
+
+        sets.drain(..ends.last().map_or(0, |(end, _)| *end));
+        self.spill_now_if_due();
         Ok(())
     }
 
@@ -354,19 +444,19 @@ impl FollowerCore {
     }
 }
 
-/// Opens the edge log. The returned flag is false if the log was corrupt and has been replaced with an empty one.
-fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, LogReader, bool), FeedError> {
+/// Opens the edge log. A corrupt one is replaced with an empty one, and its new path is returned too.
+fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, LogReader, Option<PathBuf>), FeedError> {
     let failed = FeedError::log("was opened");
     let open = || LogWriter::open(disk.clone(), log_options(options), options.drive);
 
     match open() {
-        Ok((log, reader)) => Ok((log, reader, true)),
+        Ok((log, reader)) => Ok((log, reader, None)),
         Err(error @ LogError::Corrupt { .. }) => {
             metrics::counter!("cinnabar_feed_damaged_total", "what" => "log").increment(1);
             tracing::error!(error = &error as &dyn std::error::Error, "the edge log is damaged; moving it aside");
-            set_aside(disk, &options.dir)?;
+            let corrupt = set_aside(disk, &options.dir)?;
             let (log, reader) = open().map_err(failed)?;
-            Ok((log, reader, false))
+            Ok((log, reader, Some(corrupt)))
         }
         Err(error) => Err(failed(error)),
     }
@@ -382,7 +472,7 @@ fn log_options(options: &CoreOptions) -> LogOptions {
 }
 
 /// Renames the log directory to the next free name, and empties the oldest directories that were moved aside.
-fn set_aside(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), FeedError> {
+fn set_aside(disk: &Arc<dyn Disk>, dir: &Path) -> Result<PathBuf, FeedError> {
     let failed = FeedError::disk("moving a corrupt log aside");
     let number = |name: &String| name.strip_prefix("log.damaged-").and_then(|number| number.parse::<u64>().ok());
     let mut numbers: Vec<u64> = disk.list(dir).map_err(failed)?.iter().filter_map(number).collect();
@@ -398,5 +488,6 @@ fn set_aside(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), FeedError> {
             disk.remove_file(&name(*old).join(file)).map_err(failed)?;
         }
     }
-    disk.sync_dir(dir).map_err(failed)
+    disk.sync_dir(dir).map_err(failed)?;
+    Ok(name(next))
 }

@@ -29,6 +29,8 @@ use crate::{Acks, FeedError, Offload, SignReport, blocking::run_bulk};
 
 /// How often a disconnected follower looks after its files.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the files that only a start reads are checked for corruption.
+const SCRUB_INTERVAL: Duration = Duration::from_hours(6);
 
 #[derive(Clone, Debug)]
 pub struct FollowerOptions {
@@ -83,6 +85,10 @@ pub struct Follower {
     pub(super) core: FollowerCore,
     pub(super) status: watch::Sender<FollowerStatus>,
     pub(super) snapshot: Option<oneshot::Receiver<Result<Position, FeedError>>>,
+    /// The result of a running check of the files.
+    scrub: Option<oneshot::Receiver<bool>>,
+    /// On the monotonic clock.
+    scrub_due_at: Duration,
     pub(super) upward: Upward,
     pub(super) hooks: Vec<Box<dyn StreamHook>>,
     pub(super) upstreams: UpstreamSelector,
@@ -122,6 +128,8 @@ impl Follower {
             core,
             status: watch::Sender::new(status),
             snapshot: None,
+            scrub: None,
+            scrub_due_at: parts.clock.monotonic() + SCRUB_INTERVAL,
             upward,
             hooks: Vec::new(),
             upstreams: UpstreamSelector::new(parts.dial.peers(), parts.dial.relays(), parts.entropy.number()),
@@ -300,7 +308,25 @@ impl Follower {
     pub(super) fn maintain_files(&mut self) -> Result<(), FeedError> {
         self.core.write_mark_if_due()?;
         self.core.maintain_table(&*self.parts.offload);
+        self.scrub_if_due();
         Ok(())
+    }
+
+    fn scrub_if_due(&mut self) {
+        if let Some(scrub) = &mut self.scrub {
+            match scrub.try_recv() {
+                Err(oneshot::error::TryRecvError::Empty) => return,
+                Ok(false) => self.core.request_snapshot(),
+                Ok(true) | Err(oneshot::error::TryRecvError::Closed) => {}
+            }
+            self.scrub = None;
+        }
+
+        let now = self.parts.clock.monotonic();
+        if now >= self.scrub_due_at && !self.is_standby() {
+            self.scrub_due_at = now + SCRUB_INTERVAL;
+            self.scrub = Some(run_bulk(&*self.parts.offload, self.core.scrub_job()));
+        }
     }
 
     /// Starts to write a snapshot file in the background, if the log has grown enough.

@@ -8,7 +8,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{BucketSizes, Key, Propagated};
-use storage::{SnapshotDir, SnapshotError, SnapshotReader};
+use storage::{LogError, SnapshotDir, SnapshotError, SnapshotReader};
 use table::Loader;
 use types::Position;
 use wire::internal as proto;
@@ -210,6 +210,32 @@ impl FollowerCore {
         self.snapshots.keep_newest(later + SNAPSHOTS_KEPT).map_err(failed)
     }
 
+    pub(super) fn has_snapshot_after(&self, position: Position) -> bool {
+        self.snapshots.orders().is_ok_and(|orders| orders.iter().any(|order| *order > snapshot_order(position)))
+    }
+
+    /// Returns a job that reads the log and the newest snapshot file, and says whether they are intact. Only a start
+    /// needs them otherwise, and the control plane may then be down too.
+    pub(super) fn scrub_job(&self) -> impl FnOnce() -> bool + Send + use<> {
+        let (disk, reader, snapshots) = (self.parts.disk.clone(), self.reader.clone(), self.snapshots.clone());
+        move || {
+            let is_corrupt = |number| matches!(reader.verify_segment(&*disk, number), Err(LogError::Corrupt { .. }));
+            let has_corrupt_log = reader.segments().into_iter().any(is_corrupt);
+            let newest = snapshots.orders().ok().and_then(|orders| orders.into_iter().max());
+            let has_corrupt_snapshot = newest.is_some_and(|order| verify_file(&snapshots, order).is_err());
+
+            for (what, _) in [("log", has_corrupt_log), ("snapshot", has_corrupt_snapshot)].iter().filter(|of| of.1) {
+                metrics::counter!("cinnabar_feed_damaged_total", "what" => *what).increment(1);
+                tracing::error!(what, "a file of the replica is damaged; writing a snapshot file to take its place");
+            }
+            !(has_corrupt_log || has_corrupt_snapshot)
+        }
+    }
+
+    pub(super) fn request_snapshot(&mut self) {
+        self.log_bytes = self.log_bytes.max(self.options.snapshot_every_bytes);
+    }
+
     /// Whether the log has grown enough for a new snapshot file.
     pub fn snapshot_due(&self) -> bool {
         self.log_bytes >= self.options.snapshot_every_bytes && self.held.signed.is_some()
@@ -265,6 +291,10 @@ impl FollowerCore {
         let _timed = self.time_disk_work();
         wait_for_log("was being truncated", |done| self.log.purge_before(index, Bytes::new(), done))
     }
+}
+
+fn verify_file(dir: &SnapshotDir, order: u128) -> Result<(), SnapshotError> {
+    dir.read(order)?.without_hash().verify().map(drop)
 }
 
 /// Returns the number that names a snapshot file. Later positions have higher numbers.
@@ -325,6 +355,6 @@ impl SnapshotJob {
     }
 
     fn verify(&self, order: u128) -> Result<(), SnapshotError> {
-        self.dir.read(order).and_then(|reader| reader.without_hash().verify()).map(drop)
+        verify_file(&self.dir, order)
     }
 }

@@ -5,7 +5,7 @@
 //! there is space. Meanwhile, readers keep the last published state. While the disk fails or hangs, a standby follows
 //! in memory, so that revocations still take effect, here and behind a relay.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, io, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use seams::{Clock, Dial, Disk, Entropy, sleep_aligned};
@@ -79,12 +79,33 @@ pub struct Supervisor {
     pub handoff: Arc<Handoff>,
 }
 
+/// The first follower, or the reason why there is none yet.
+pub struct Started(Result<Follower, FeedError>);
+
+fn is_read_only(error: &FeedError) -> bool {
+    matches!(error, FeedError::Disk { source, .. } if source.kind() == io::ErrorKind::ReadOnlyFilesystem)
+}
+
 impl Supervisor {
-    /// Recovers from disk, and publishes the newest verifiable state before returning.
+    /// Recovers from disk, and publishes the newest verifiable state before returning. A read-only disk is served as
+    /// it is.
     ///
     /// # Errors
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the directory.
-    pub async fn open(&self) -> Result<Follower, FeedError> {
+    pub async fn start(&self) -> Result<Started, FeedError> {
+        match self.open().await {
+            Err(error) if is_read_only(&error) => {
+                let (options, handoff) = (self.core.clone(), Arc::clone(&self.handoff));
+                let parts = self.build_core_parts(Arc::clone(&self.keys));
+                let publish = move || FollowerCore::publish_read_only(options, parts, handoff);
+                run_bulk(&*self.offload, publish).await.map_err(|_| FeedError::Lost)??;
+                Ok(Started(Err(error)))
+            }
+            opened => Ok(Started(Ok(opened?))),
+        }
+    }
+
+    async fn open(&self) -> Result<Follower, FeedError> {
         let options = self.core.clone();
         let parts = self.build_core_parts(Arc::clone(&self.keys));
         let handoff = Arc::clone(&self.handoff);
@@ -137,14 +158,18 @@ impl Supervisor {
     }
 
     /// Replicates until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.
-    pub async fn run(self, first: Follower, stop: CancellationToken) {
-        let mut follower = first;
+    pub async fn run(self, Started(mut opened): Started, stop: CancellationToken) {
         // Only a durable write resets the backoff. Opening the follower only reads, so it does not prove that the disk
         // is writable.
         let mut backoff = Backoff::new(REOPEN_MIN, REOPEN_MAX);
         let add_reason = |condition: NodeCondition| NodeCondition { cannot_store: true, ..condition };
 
-        while let Err(error) = Box::pin(self.run_follower(follower, &mut backoff, &stop)).await {
+        loop {
+            let outcome = match opened {
+                Ok(follower) => Box::pin(self.run_follower(follower, &mut backoff, &stop)).await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = outcome else { return };
             if matches!(error, FeedError::Table { .. }) {
                 metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(1);
             }
@@ -154,7 +179,7 @@ impl Supervisor {
                 never = self.run_standby(add_reason) => match never {},
             };
             let Some(reopened) = reopened else { return };
-            follower = reopened;
+            opened = Ok(reopened);
         }
     }
 

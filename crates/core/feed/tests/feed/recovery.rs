@@ -352,3 +352,21 @@ fn edge_serves_no_older_state_after_log_loss() {
     }
     assert_serves_all(&cluster, &edge, &core);
 }
+
+#[test]
+fn corruption_in_the_log_before_the_table_costs_nothing() {
+    let (cluster, edge) = fixture();
+    let segment = edge.files(".seg").into_iter().min().unwrap();
+    edge.disk.corrupt(&segment, 10, 1).unwrap();
+
+    let core = edge.open();
+    assert_eq!(core.base(), feed::Base::Table(cluster.position()));
+    assert_serves_all(&cluster, &edge, &core);
+    core.close().unwrap();
+
+    // A new snapshot file has taken the place of the log.
+    edge.lose_table();
+    let core = edge.open();
+    assert_eq!(core.base(), feed::Base::Snapshot(cluster.position()));
+    assert_serves_all(&cluster, &edge, &core);
+}
