@@ -9,6 +9,7 @@
 # - CinnabarWarning: exclude any finding kinds that you accept, next to keys_in_the_clear.
 #
 # increase() misses events counted before the first scrape, so counter rules also match a new series that is already above zero.
+# Rules that compare nodes use cinnabar_cluster_info, so one Prometheus can watch several clusters.
 # Each control node reports findings separately. Those rules take the maximum, so they fire once per kind.
 groups:
   - name: cinnabar-now
@@ -26,7 +27,15 @@ groups:
           first_command: 'cinnabar doctor'
       - alert: CinnabarNoMajority
         # A partitioned follower also reports quorum loss, so suppress the alert while a leader has quorum.
-        expr: max without (instance, grade) (cinnabar_control_findings{kind="no_majority"}) > 0 unless max without (instance, grade) (cinnabar_control_findings{kind="no_majority"} == 0 and ignoring (kind, grade) cinnabar_control_leads == 1)
+        expr: |-
+          max without (instance, grade) (
+            cinnabar_control_findings{kind="no_majority"} > 0
+            unless on (job, instance) (cinnabar_cluster_info and on (cluster_id) (
+              cinnabar_cluster_info
+              and on (job, instance) cinnabar_control_findings{kind="no_majority"} == 0
+              and on (job, instance) cinnabar_control_leads == 1
+            ))
+          )
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -177,8 +186,8 @@ groups:
           first_command: 'on the edge: journalctl -u cinnabar-edge -g problem'
       - alert: CinnabarEdgeIsStuck
         expr: |-
-          scalar(max(cinnabar_control_revision)) - cinnabar_edge_revision > 0
-          and changes(cinnabar_edge_revision[1m]) == 0
+          (cinnabar_edge_revision and changes(cinnabar_edge_revision[1m]) == 0) * on (job, instance) group_left (cluster_id) cinnabar_cluster_info
+          < on (cluster_id) group_left () max by (cluster_id) (cinnabar_control_revision * on (job, instance) group_left (cluster_id) cinnabar_cluster_info)
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -308,7 +317,9 @@ groups:
             The latest backup is more than two days old. Check the backup directory, free space and keys on this node.
           first_command: 'on the leader: journalctl -u cinnabar-control -g "backup failed"'
       - alert: CinnabarNoBackup
-        expr: absent(cinnabar_control_snapshot_age_seconds >= 0)
+        expr: |-
+          group by (cluster_id) (cinnabar_cluster_info)
+          unless group by (cluster_id) (cinnabar_cluster_info and on (job, instance) cinnabar_control_snapshot_age_seconds >= 0)
         for: 15m
         labels: {severity: warning}
         annotations:

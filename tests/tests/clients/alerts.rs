@@ -1,6 +1,11 @@
 //! Checks with promtool that each alert in `deploy/monitoring` is inactive before its first event and fires after it.
 
-use std::{collections::BTreeSet, fs, path::Path, process::Command};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use Event::{Gauge, Gone, Once, Rate};
 use serde_json::{Value, json};
@@ -79,7 +84,8 @@ const EVENTS: &[(&str, &str, Event, u32)] = &[
 ];
 
 /// Constant series that some alert rules need for comparison. The last one is another product's server, which is down.
-const BACKGROUND: [(&str, &str); 4] = [
+const BACKGROUND: [(&str, &str); 5] = [
+    (r#"cinnabar_cluster_info{cluster_id="a"}"#, "1x40"),
     (r#"cinnabar_build_info{job="secrets"}"#, "1x40"),
     ("cinnabar_edge_revision", "7x40"),
     (r#"cinnabar_consensus_commit_seconds_bucket{le="10"}"#, "0x40"),
@@ -120,8 +126,7 @@ fn build_test_case(alert: &str, series: &str, samples: &str, minutes: u32) -> Va
 
 #[test]
 fn each_alert_fires_on_its_first_event() {
-    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/prometheus-rules.yml");
-    let text = fs::read_to_string(&rules).unwrap();
+    let text = fs::read_to_string(find_rules()).unwrap();
     let alerts: BTreeSet<_> = text.lines().filter_map(|line| line.trim().strip_prefix("- alert: Cinnabar")).collect();
     assert_eq!(
         alerts,
@@ -132,13 +137,47 @@ fn each_alert_fires_on_its_first_event() {
     let tests = EVENTS.iter().flat_map(|(alert, series, event, minutes)| {
         list_samples(*event).into_iter().map(|samples| build_test_case(alert, series, &samples, *minutes))
     });
+    run_promtool(tests.collect());
+}
+
+#[test]
+fn alerts_compare_nodes_only_within_their_cluster() {
+    let mut input = Vec::new();
+    let mut add = |instance: &str, series: &str, labels: &str, value: u32| {
+        let series = format!(r#"cinnabar_{series}{{job="cinnabar",instance="{instance}",{labels}}}"#);
+        input.push(json!({"series": series, "values": format!("{value}x40")}));
+    };
+    for (cluster, revision, lacks_majority) in [("a", 90, 0), ("b", 7, 1)] {
+        let [control, edge] = ["control", "edge"].map(|role| format!("{role}-{cluster}"));
+        add(&control, "cluster_info", &format!(r#"cluster_id="{cluster}""#), 1);
+        add(&edge, "cluster_info", &format!(r#"cluster_id="{cluster}""#), 1);
+        add(&control, "control_revision", "", revision);
+        add(&edge, "edge_revision", "", revision);
+        add(&control, "control_findings", r#"kind="no_majority",grade="fault""#, lacks_majority);
+        add(&control, "control_leads", "", 1 - lacks_majority);
+    }
+    add("control-a", "control_snapshot_age_seconds", "", 60);
+
+    let firing = json!({
+        "expr": r#"count by (alertname, cluster_id) (ALERTS{alertstate="firing"})"#,
+        "eval_time": "30m",
+        "exp_samples": [
+            {"labels": r#"{alertname="CinnabarNoBackup",cluster_id="b"}"#, "value": 1},
+            {"labels": r#"{alertname="CinnabarNoMajority"}"#, "value": 1},
+        ],
+    });
+    run_promtool(vec![json!({"interval": "1m", "input_series": input, "promql_expr_test": [firing]})]);
+}
+
+fn find_rules() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/prometheus-rules.yml")
+}
+
+fn run_promtool(tests: Vec<Value>) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("alerts.yml");
-    fs::write(
-        &file,
-        json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()}).to_string(),
-    )
-    .unwrap();
+    fs::write(&file, json!({"rule_files": [find_rules()], "evaluation_interval": "1m", "tests": tests}).to_string())
+        .unwrap();
 
     let run = Command::new(promtool()).args(["test", "rules"]).arg(file).env("TMPDIR", dir.path()).output().unwrap();
     assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));

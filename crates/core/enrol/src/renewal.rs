@@ -361,6 +361,7 @@ impl Renewal {
             let now = self.now().get() as f64;
             metrics::gauge!("cinnabar_certificate_expiry_seconds", "node" => self.name.to_string())
                 .set((expires - now) / 1e3);
+            metrics::gauge!("cinnabar_cluster_info", "cluster_id" => held.identity.cluster().to_string()).set(1.0);
         }
     }
 
