@@ -50,6 +50,9 @@ func main() {
 		reply := must(secrets.Write(ctx, request))
 		cancel()
 
+		for _, warning := range reply.Warnings {
+			log.Printf("warning: %s", warning.Message)
+		}
 		state := "live"
 		if reply.Rollout != nil {
 			state = "staged"

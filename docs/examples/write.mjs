@@ -27,6 +27,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     const request = { store: { store: process.argv[2] }, put, wait_ms: 5000, request_id: randomUUID() };
     const reply = await promisify(secrets.Write).call(secrets, request, token, { deadline: Date.now() + 60_000 });
 
+    for (const warning of reply.warnings) console.error(`warning: ${warning.message}`);
     const state = reply.rollout ? "staged" : "live";
     console.log(`version ${reply.secrets[1].version} is ${state} on ${reply.live.edges_live} of ${reply.live.edges_known} edges`);
 }

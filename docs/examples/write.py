@@ -26,5 +26,7 @@ for line in sys.stdin.buffer:
     request = WriteSecretsRequest(store={"store": sys.argv[1]}, put=put, wait_ms=5000, request_id=str(uuid.uuid4()))
     reply = SecretsStub(channel).Write(request, timeout=60)
 
+    for warning in reply.warnings:
+        print(f"warning: {warning.message}", file=sys.stderr)
     state = "staged" if reply.HasField("rollout") else "live"
     print(f"version {reply.secrets[1].version} is {state} on {reply.live.edges_live} of {reply.live.edges_known} edges", flush=True)

@@ -1,5 +1,5 @@
 //! Usage: `write STORE`. Each line of stdin has a user and a password, which are written together.
-#![allow(clippy::print_stdout, reason = "this is a command")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command")]
 
 use std::{env, error::Error, fs, io, time::Duration};
 
@@ -24,6 +24,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let request = v1::WriteSecretsRequest { store: Some(store.clone()), put, wait_ms: 5000, ..Default::default() };
         let reply = client.write_secrets(request).await.map_err(|failed| failed.error.message)?;
 
+        for warning in &reply.warnings {
+            eprintln!("warning: {}", warning.message);
+        }
         let state = if reply.rollout.is_some() { "staged" } else { "live" };
         let v1::WaitLiveReply { edges_live, edges_known, .. } = reply.live.unwrap_or_default();
         println!("version {} is {state} on {edges_live} of {edges_known} edges", reply.secrets[1].version);

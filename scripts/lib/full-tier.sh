@@ -11,7 +11,7 @@ declare -A filters=(
     [capacity]='test(/^cluster::(memory::|tables::|rotation::heavy_rotation_and_reseal_are_invisible)/)'
     [procedures]='test(/^cluster::manual::/)'
     [clients]='((binary(=clients) - test(/^keepers::/)) | (package(tests) & test(/^api::/)))'
-    [ecosystem]='(binary(=clients) & test(/^(vault|writers)::/))'
+    [ecosystem]='(binary(=clients) & test(/^(imports|vault|writers)::/))'
     [rotator]='(binary(=clients) & test(/^rotator::/))'
     [simulation]='package(simulation)'
     [laptop]='test(/^process::client_only::/)'
@@ -72,7 +72,7 @@ part_ecosystem() {
 }
 
 install_ecosystem() {
-    local clients ansible=ansible==10.7.0 packages=(vault=2.0.1 opentofu=1.11.5 terraform-provider-vault=5.9.0 grpcurl=1.9.3)
+    local clients ansible=ansible==10.7.0 packages=(vault=2.0.1 opentofu=1.11.5 terraform-provider-vault=5.9.0 grpcurl=1.9.3 go-sops=3.13.1 age=1.3.1)
     clients=$(target_folder)/clients
     install_once "$clients/ecosystem" "${packages[*]}" install_conda "${packages[@]}" &&
         install_once "$clients/python-ansible" "$ansible" python3 -m pip install --quiet --no-compile "$ansible" --target &&

@@ -5,7 +5,7 @@
 use std::sync::OnceLock;
 
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
-use consensus::{AuditCut, audit_head_signing_bytes};
+use consensus::{AuditCut, ExportFormat, audit_head_signing_bytes};
 use feed::SigningKey;
 use restore::audit_export::{Checked, Checker};
 use seams::sim::SimEntropy;
@@ -126,7 +126,7 @@ fn encode_export(entries: &[AuditEntryLine]) -> Vec<u8> {
     let end = AuditEnd {
         sequence: last.sequence,
         hash: last.hash.clone(),
-        signature: hex(&key().sign_bytes(&audit_head_signing_bytes(CLUSTER, NODE, from, to))),
+        signature: hex(&key().sign_bytes(&audit_head_signing_bytes(ExportFormat::V2, CLUSTER, NODE, from, to))),
         entries: entries.len() as u64,
     };
 

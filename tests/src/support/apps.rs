@@ -36,6 +36,11 @@ pub struct Person {
 }
 
 impl Person {
+    pub fn with_environment(mut self, environment: &[(&str, &str)]) -> Self {
+        self.cli.set_environment(environment);
+        self
+    }
+
     /// See [`AppCluster::expect`].
     pub async fn expect(&self, code: i32, stdin: &str, line: &str) -> String {
         let run = self.cli.pipe(stdin.as_bytes(), &Vec::from_iter(line.split_whitespace())).await;
@@ -49,13 +54,25 @@ impl Person {
 }
 
 /// Without proxies, the cluster has no task on the runtime of the test that started it.
+fn make_options() -> FleetOptions {
+    FleetOptions { dashboard: true, direct: true, ..Default::default() }
+}
+
 async fn start_fleet() -> Fleet {
-    Fleet::start_with(1, 1, FleetOptions { dashboard: true, direct: true, ..Default::default() }).await
+    Fleet::start_with(1, 1, make_options()).await
 }
 
 impl AppCluster {
     pub async fn start() -> Self {
         Self::from_fleet(start_fleet().await).await
+    }
+
+    /// Starts a cluster whose nodes support no higher feature level.
+    pub async fn start_at_level(level: u32, edges: usize) -> Self {
+        let mut fleet = Fleet::bootstrapped(make_options(), &[("CINNABAR_LEVEL_MAX", &level.to_string())]).await;
+        fleet.add_all(&[], &Vec::from_iter((1..=edges).map(|number| format!("edge-{number}")))).await;
+        fleet.operator().create_defaults().await;
+        Self::from_fleet(fleet).await
     }
 
     pub async fn from_fleet(fleet: Fleet) -> Self {

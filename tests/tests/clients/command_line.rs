@@ -265,7 +265,7 @@ async fn check_atomic_metadata_update(cli: &Cli) {
     );
 
     // A rejected check-and-set leaves the comment unchanged as well.
-    let late = [&set[..], &["--cas", "2", "--comment", "late"]].concat();
+    let late = [&set[..], &["--cas", changed["etag"].as_str().unwrap(), "--comment", "late"]].concat();
     assert_eq!(cli.pipe(b"four", &late).await.code, 5);
     let shown = cli.ok(&["--format", "json", "secret", "show", "default/KEY"]).await.json();
     assert_eq!((&shown["version"], &shown["comment"]), (&serde_json::json!(3), &serde_json::json!("second")));

@@ -38,8 +38,13 @@ for channel, size, compression, kind in [
     assert "cinnabar-error-bin" in dict(error.trailing_metadata()), error
     assert rpc_status.from_call(error).details[0].Unpack(info) and info.metadata["error_kind"] == kind, info
 
-# One edge is down. The counts arrive although the call's deadline is shorter than the wait.
+# One edge is down. The error arrives although the call's deadline is shorter than the wait.
 write = WriteSecretsRequest(store={"store": "default"}, put=[{"name": "KEY", "value": b"2"}])
 position = SecretsStub(control).Write(write).receipt.position
-live = ReceiptsStub(control).WaitLive(WaitLiveRequest(position=position, deadline_ms=60_000), timeout=5)
+try:
+    ReceiptsStub(control).WaitLive(WaitLiveRequest(position=position, deadline_ms=60_000), timeout=5)
+    raise AssertionError("an unmet wait has succeeded")
+except grpc.RpcError as error:
+    assert error.code() == grpc.StatusCode.FAILED_PRECONDITION and "committed" in error.details(), error
+live = ReceiptsStub(control).WaitLive(WaitLiveRequest(position=position), timeout=5)
 assert live.edges_live < live.edges_known == 2, live

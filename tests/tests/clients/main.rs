@@ -14,6 +14,7 @@ mod filters;
 mod gateway;
 mod gateway_page;
 mod https;
+mod imports;
 mod keepers;
 mod kubernetes;
 mod miniflare;

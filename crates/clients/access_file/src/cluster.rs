@@ -182,7 +182,7 @@ impl Cluster {
         }
 
         let apps = fetch_all_pages(|page| {
-            let request = v1::ListAppsRequest { account: self.account.id.clone(), page: Some(page) };
+            let request = v1::ListAppsRequest { account: self.account.id.clone(), page: Some(page), deleted: false };
             async { client.list_apps(request).await.map(|reply| (reply.apps, reply.next_page)) }
         });
         for app in apps.await? {

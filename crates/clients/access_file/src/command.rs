@@ -1,11 +1,11 @@
 //! Runs `cinnabar apply`.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use cli_core::{ApplyArgs, Failure, Session, value};
 use client::{Client, ClientError};
 use futures::future::LocalBoxFuture;
-use types::escape_invisible;
+use types::{Position, Revision, escape_invisible};
 use wire::{ErrorKind, PublicError, reason, v1};
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     step::Step,
 };
 
-/// The exit code of `--exit-code`. Terraform's 2 is taken by usage errors.
+/// The exit code when the account differs from the file. Terraform's 2 is taken by usage errors.
 const DIFFERS_EXIT_CODE: u8 = 8;
 
 pub fn run(session: &Session, arguments: ApplyArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
@@ -42,9 +42,6 @@ pub fn run(session: &Session, arguments: ApplyArgs) -> LocalBoxFuture<'_, Result
         if !breakages.is_empty() {
             return Err(report_problems(&file.name, ErrorKind::Precondition.exit_code(), breakages));
         }
-        if arguments.prune {
-            warn_about_strays(session, &plan);
-        }
 
         let denials = list_denials(&plan);
         if arguments.dry_run {
@@ -58,16 +55,20 @@ pub fn run(session: &Session, arguments: ApplyArgs) -> LocalBoxFuture<'_, Result
             return Err(report_problems(&file.name, ErrorKind::Denied.exit_code(), denials));
         }
 
+        let start =
+            if arguments.wait { Some(find_newest_position(&client, &plan.cluster.account).await?) } else { None };
         plan.record_existing(&client).await.map_err(|error| Failure::from(error).prefixed("no step has run: "))?;
         let outcome = run_steps(session, &client, &plan).await;
         let recorded = plan.record_created(&client).await;
         outcome?;
         recorded.map_err(|error| Failure::from(error).prefixed("cannot record the new objects as this file's: "))?;
 
-        if arguments.wait {
-            wait_for_edges(session, &client, &plan.cluster.account).await?;
+        if let Some(start) = start {
+            wait_for_edges(session, &client, start, find_newest_position(&client, &plan.cluster.account).await?)
+                .await?;
         }
-        check_nothing_waits(&file, &plan)
+        check_nothing_waits(&file, &plan)?;
+        if arguments.prune { check_nothing_stays(&plan) } else { Ok(()) }
     })
 }
 
@@ -104,14 +105,24 @@ fn check_no_drift(plan: &Plan) -> Result<(), Failure> {
 }
 
 /// Somebody who has removed a person from the file must not take the run's success for their removal.
-fn warn_about_strays(session: &Session, plan: &Plan) {
-    const STRAYS_NAMED_MAX: usize = 10;
+fn check_nothing_stays(plan: &Plan) -> Result<(), Failure> {
+    const NAMED_MAX: usize = 10;
 
+    let mut problems = Vec::new();
     let strays = Vec::from_iter(plan.ownership.strays.iter().map(|stray| stray.object.to_string()));
     if !strays.is_empty() {
-        let named = types::join_first(&strays, STRAYS_NAMED_MAX);
-        session.out.warn(&format!("warning: objects that stay because this file has not listed them: {named}"));
+        problems.push(format!(
+            "--prune has kept these, because this file has never listed them: {}\n  To remove them, list them for one \
+             run, or delete them by hand. To keep them, list them, or narrow `owns`",
+            types::join_first(&strays, NAMED_MAX)
+        ));
     }
+    for kept in &plan.kept {
+        problems
+            .push(format!("--prune has kept the {}, because {}: list it, or delete it", kept.step.subject, kept.cause));
+    }
+
+    if problems.is_empty() { Ok(()) } else { Err(Failure::with_code(DIFFERS_EXIT_CODE, problems.join("\n"))) }
 }
 
 /// Says which steps the caller cannot take, and who could.
@@ -152,11 +163,27 @@ fn explain_failed_step(step: &Step, error: ClientError, done: usize, total: usiz
     Failure::with_advice(&error, &advice).prefixed(&format!("cannot {}: ", escape_invisible(&step.describe())))
 }
 
-/// Waits for the cluster's newest position, which also covers an earlier run that has timed out here.
-async fn wait_for_edges(session: &Session, client: &Client, account: &v1::Account) -> Result<(), Failure> {
+async fn find_newest_position(client: &Client, account: &v1::Account) -> Result<Position, Failure> {
     // Unlike a node's status, this list is read with a quorum.
     let newest = client.list_rotators(v1::ListRotatorsRequest { account: account.id.clone(), secret: None }).await?;
-    session.wait_live(client, None, newest.receipt).await
+    Ok(newest.receipt.and_then(|receipt| receipt.position).unwrap_or_default().into())
+}
+
+/// Waits for the cluster's newest position, which also covers an earlier run that has timed out here. An edge that is
+/// away matters if any change since `start` has withdrawn something.
+async fn wait_for_edges(session: &Session, client: &Client, start: Position, newest: Position) -> Result<(), Failure> {
+    match session.wait_live(client, None, Some(newest.into())).await {
+        // This run has changed nothing, so the withdrawal is not its own.
+        Err(failure) if start == newest && failure.reason() == Some(reason::COMMITTED_EDGE_AWAY) => return Ok(()),
+        result => result?,
+    }
+
+    if client.wait_live(newest, Duration::ZERO).await?.edges_away > 0 {
+        for revision in start.revision.get() + 1..newest.revision.get() {
+            client.wait_live(Position::new(newest.generation, Revision::new(revision)), session.global.timeout).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the cluster does not have everything in the file yet.

@@ -7,9 +7,12 @@
 //! | no file       | adopted                     | kept, and a difference            |
 //! | another file  | an error, unless it's taken | ignored                           |
 //!
+//! Taking objects from a file also *releases* its other objects that `owns` matches: that file may be gone, and nothing
+//! would ever report them. They count as recorded for no file until one lists them.
+//!
 //! A copy of a file often keeps its name. So a file prunes only what it has listed under its present patterns.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cli_core::Failure;
 use client::{Client, ClientError};
@@ -25,6 +28,8 @@ use crate::{
 
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 const OBJECTS_PER_CALL: usize = 1000;
+/// Takes the place of the hash of a file's patterns in the listing of a released object.
+const RELEASED: u64 = 0;
 
 /// A file without a name is named after its patterns. Its path will not do: every team has an `access.toml`.
 pub(crate) fn identify_file(name: Option<&str>, owns: &Patterns) -> v1::FileIdentity {
@@ -58,6 +63,8 @@ pub(crate) struct Ownership {
     /// The listed objects that exist, and those that the plan creates, unless they are recorded already.
     unrecorded: Vec<ObjectId>,
     created: Vec<ObjectId>,
+    /// The objects to release, by the name of their file.
+    released: BTreeMap<String, Vec<ObjectId>>,
 }
 
 impl Ownership {
@@ -71,7 +78,10 @@ impl Ownership {
         for (object, line) in file.access.list_objects() {
             match listings.get(&object) {
                 Some(recorded) if *recorded == file.identity => {}
-                Some(other) if other.name != file.identity.name && take_from.contains(&other.name) => {
+                Some(other)
+                    if other.name != file.identity.name
+                        && (take_from.contains(&other.name) || other.patterns_tag == RELEASED) =>
+                {
                     ownership.taken.push((object.clone(), other.name.clone()));
                     ownership.unrecorded.push(object);
                 }
@@ -96,6 +106,11 @@ impl Ownership {
             }
             let cause = match listings.get(&object) {
                 None => "no file has listed it",
+                Some(other) if other.patterns_tag == RELEASED => "it was released from another file",
+                Some(other) if other.name != file.identity.name && take_from.contains(&other.name) => {
+                    ownership.released.entry(other.name.clone()).or_default().push(object.clone());
+                    "it is released from another file"
+                }
                 Some(other) if other.name == file.identity.name && *other != file.identity => {
                     "a file of this name has listed it with other `owns`"
                 }
@@ -113,6 +128,11 @@ impl Ownership {
         account: &str,
         file: &v1::FileIdentity,
     ) -> Result<(), ClientError> {
+        for (name, objects) in &self.released {
+            record(client, account, &v1::FileIdentity { name: name.clone(), patterns_tag: RELEASED }, objects, &[])
+                .await?;
+        }
+
         let take_from = Vec::from_iter(BTreeSet::from_iter(self.taken.iter().map(|(_, former)| former.clone())));
         record(client, account, file, &self.unrecorded, &take_from).await
     }

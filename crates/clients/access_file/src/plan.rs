@@ -109,7 +109,7 @@ impl Plan {
         };
 
         if removals == Removals::ListOnly {
-            plan.leave_out_removals(|_| true);
+            plan.leave_out_removals(|step| !step.is_replaced);
         }
         plan.keep_stores_with_deleted_secrets(client).await?;
         plan.preview(client, file).await?;

@@ -340,6 +340,7 @@ impl MissingRow {
         let status = match variable.status {
             VariableStatus::Conflict => "conflict",
             VariableStatus::Withheld => "withheld",
+            VariableStatus::Denied => "denied",
             VariableStatus::Unspecified | VariableStatus::Passed => "absent",
         };
         Self { consumer: variable.consumer.to_string(), name: variable.name.clone(), status, line: variable.line }

@@ -42,6 +42,8 @@ pub struct Step {
     pub(crate) was: Option<String>,
     /// A consequence that the access review does not show.
     pub(crate) caution: Option<String>,
+    /// The removal completes a replacement, so it does not need `--prune`.
+    pub(crate) is_replaced: bool,
     pub(crate) request: Request,
     pub(crate) preview: v1::StepPreview,
 }
@@ -55,6 +57,7 @@ impl Step {
             subject,
             was: None,
             caution: None,
+            is_replaced: false,
             request,
             preview: v1::StepPreview::default(),
         }

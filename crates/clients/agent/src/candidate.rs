@@ -36,7 +36,28 @@ impl Candidate {
 
     /// If `wanted` would return this candidate, returns a request for the fallback version instead.
     pub(crate) fn avoid(&self, wanted: &v1::Wanted) -> Option<v1::Wanted> {
-        (self.wanted == *wanted).then(|| self.select_version(self.fallback_version))
+        if self.wanted != *wanted {
+            return None;
+        }
+        if self.is_new_secret() {
+            return Some(v1::Wanted {
+                which: Some(v1::wanted::Which::Pointer(v1::Pointer::Previous.into())),
+                ..self.wanted.clone()
+            });
+        }
+        Some(self.select_version(self.fallback_version))
+    }
+
+    /// Whether the secret exists only for its rollout. Its fallback is what the variable was without it.
+    pub(crate) const fn is_new_secret(&self) -> bool {
+        self.fallback_version == self.version
+    }
+
+    /// Removes a new secret from a list of names, which then gives the variables from before the rollout.
+    pub(crate) fn hide_in(&self, listed: &mut v1::ListBoundReply) {
+        if self.is_new_secret() {
+            listed.bound.retain(|entry| entry.tag != self.tag);
+        }
     }
 
     /// Reads the secret again to learn the candidate's status. An edge loses its list of holders when it restarts, so

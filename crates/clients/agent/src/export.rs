@@ -50,33 +50,15 @@ pub(crate) async fn run(session: &Session, arguments: AppExport) -> Result<(), F
     }
 
     let mut text = format_lines(form, &exported)?;
-    if form == FileForm::Env {
-        warn_about_other_parsers(session, &exported);
-    }
 
     // People pass Docker's form to `xargs`, which knows no comments.
-    if form != FileForm::Docker {
-        let is_whole = arguments.names.only.is_empty() && arguments.names.map.is_empty();
-        if let Some(app) = listed.app.filter(|app| is_whole && !app.store_id.is_empty() && !exported.is_empty()) {
-            let tags = exported.iter().map(|entry| (entry.variable.name.clone(), entry.tag));
-            text.push_str(&ExportMark::new(&app.store_id, tags).to_string());
-        }
+    if form != FileForm::Docker
+        && let Some(app) = listed.app.filter(|app| !app.store_id.is_empty() && !exported.is_empty())
+    {
+        let tags = exported.iter().map(|entry| (entry.variable.name.clone(), entry.tag));
+        text.push_str(&ExportMark::new(&app.store_id, tags).to_string());
     }
     session.out.value(text.as_bytes(), false)
-}
-
-/// No quoting means the same to all loaders. python-dotenv, for example, expands `${` even in single quotes.
-fn warn_about_other_parsers(session: &Session, exported: &[Exported]) {
-    const NAMED_MAX: usize = 10;
-    let is_fragile = |entry: &&Exported| entry.value.contains(['\\', '\r']) || entry.value.contains("${");
-    let names: Vec<_> = exported.iter().filter(is_fragile).map(|entry| entry.variable.name.clone()).collect();
-
-    if !names.is_empty() {
-        session.out.warn(&format!(
-            "warning: some .env loaders would change these values, so use --as json for other programs: {}",
-            types::join_first(&names, NAMED_MAX)
-        ));
-    }
 }
 
 /// In a `.env` file, each variable has its source in a comment. Other lines have no comments.

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     edge_reader::EdgeReader,
-    variables::{self, Selection, Variable},
+    variables::{self, Selection},
 };
 
 /// A secret's value before and after its last change.
@@ -45,24 +45,30 @@ pub async fn read_last_change(
     Ok(LastChange { previous, current })
 }
 
-/// A variable's value at an edge.
-pub struct ServedValue {
-    pub value: Zeroizing<Vec<u8>>,
-    pub tag: u64,
-}
-
-/// Reads the variables that `exec` would pass, from its edge and with its credential.
-pub async fn read_variables(
+/// Reads the values that an export had, from the edge and with the credential that `exec` would use. `is_exported`
+/// recognizes them by variable and tag. For a variable that has changed since, `find_version` names the old version.
+pub async fn read_exported(
     session: &Session,
     consumer: v1::ConsumerRef,
-) -> Result<BTreeMap<String, ServedValue>, Failure> {
+    is_exported: impl Fn(&str, u64) -> bool,
+    find_version: impl AsyncFn(&str) -> Option<u64>,
+) -> Result<BTreeMap<String, Zeroizing<Vec<u8>>>, Failure> {
     let edge = connect(session, consumer).await?;
     let variables = variables::choose(&edge.list_bound().await?, &Selection::default(), None)?.variables;
-    let outcomes = edge.get_many(variables.iter().map(Variable::to_wanted).collect()).await?;
 
-    let found =
-        variables.into_iter().zip(outcomes).filter_map(|(variable, outcome)| Some((variable.name, outcome.ok()?)));
-    Ok(found.map(|(name, found)| (name, ServedValue { value: Zeroizing::new(found.value), tag: found.tag })).collect())
+    let mut wanted = Vec::with_capacity(variables.len());
+    for variable in &variables {
+        let is_changed = !is_exported(&variable.name, variable.tag);
+        let version = if is_changed { find_version(&variable.name).await } else { None };
+        wanted.push(v1::Wanted { which: version.map(v1::wanted::Which::Version), ..variable.to_wanted() });
+    }
+
+    let outcomes = variables.into_iter().zip(edge.get_many(wanted).await?);
+    let found = outcomes.filter_map(|(variable, outcome)| {
+        let found = outcome.ok()?;
+        Some((variable.name, found.tag, Zeroizing::new(found.value)))
+    });
+    Ok(found.filter(|(name, tag, _)| is_exported(name, *tag)).map(|(name, _, value)| (name, value)).collect())
 }
 
 async fn connect(session: &Session, consumer: v1::ConsumerRef) -> Result<EdgeReader, Failure> {

@@ -150,7 +150,9 @@ impl Launch {
         held: Option<&[Variable]>,
         failed: &[Candidate],
     ) -> Result<(), Failure> {
-        let VariableChoice { variables, skipped, offered, .. } = choose_variables(edge, arguments, held).await?;
+        let mut listed = edge.list_bound().await?;
+        failed.iter().for_each(|candidate| candidate.hide_in(&mut listed));
+        let VariableChoice { variables, skipped, offered, .. } = variables::choose(&listed, &arguments.into(), held)?;
         let wanted: Vec<_> = variables
             .iter()
             .map(Variable::to_wanted)

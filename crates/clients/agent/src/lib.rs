@@ -29,7 +29,7 @@ mod variables;
 use cli_core::{AppExport, ExecArgs, Failure, Global, LookupArgs, RenderArgs, Session};
 use futures::future::LocalBoxFuture;
 
-pub use inspect::{LastChange, ServedValue, read_last_change, read_variables};
+pub use inspect::{LastChange, read_exported, read_last_change};
 pub use render::plan::Plan as RenderConfig;
 pub use supervise::read_command_line;
 

@@ -14,6 +14,7 @@
 mod contents;
 mod files;
 mod filters;
+mod json;
 mod kubernetes;
 pub(crate) mod plan;
 mod reload;

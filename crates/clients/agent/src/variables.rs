@@ -149,6 +149,9 @@ fn resolve(listed: &v1::ListBoundReply) -> BTreeMap<String, Resolved<'_>> {
         if let Some(original) = app.original_bindings.get(&variable.name) {
             variable.prefer(|source| (source.secret.binding == *original).then_some(0));
         }
+        if listed.denied_variables.contains(&variable.name) {
+            variable.status = Status::Denied;
+        }
     }
     resolved.into_iter().map(|variable| (variable.name.clone(), variable)).collect()
 }
@@ -275,6 +278,12 @@ impl<'a> Chooser<'a> {
     /// Returns the variable's secret. In a conflict, that is the one that the running command already uses, if any.
     fn choose_source<'b>(&mut self, variable: &Resolved<'b>) -> Result<&'b v1::Bound, String> {
         let name = &variable.name;
+        if variable.status == Status::Denied {
+            return Err(format!(
+                "{name} was skipped because the secret that takes precedence lacks this consumer's scope"
+            ));
+        }
+
         let held = self.held.get(name.as_str()).copied();
         if variable.rivals.is_empty() {
             return Ok(self.keep_from_before_app(variable).unwrap_or(variable.source.secret));

@@ -355,7 +355,12 @@ impl From<v1::AuditBegin> for AuditBegin {
 impl From<v1::AuditEnd> for AuditEnd {
     fn from(end: v1::AuditEnd) -> Self {
         let head = end.head.unwrap_or_default();
-        Self { sequence: head.sequence, hash: head.hash, signature: end.signature, entries: end.entries }
+        Self {
+            sequence: head.sequence,
+            hash: head.hash,
+            signature: if end.full_signature.is_empty() { end.signature } else { end.full_signature },
+            entries: end.entries,
+        }
     }
 }
 

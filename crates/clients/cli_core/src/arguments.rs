@@ -465,7 +465,7 @@ mod tests {
                 &["secret", "set", "default/K", "--generate", "8"][..],
                 "for '--generate <LENGTH>': expected an integer from 16 to 4096",
             ),
-            (&["secret", "set", "default/K", "--cas", "latest"], "for '--cas <VERSION>': expected an integer"),
+            (&["secret", "destroy", "default/K", "--exact", "latest"], "for '--exact <VERSION>': expected an integer"),
         ] {
             assert!(rejection(arguments).contains(wanted), "{}", rejection(arguments));
         }

@@ -19,9 +19,6 @@ use wire::{ErrorKind, reason, v1};
 
 use crate::{Context, Contexts, Failure, Global, Output, arguments::reject_value, trust};
 
-/// When a wait times out, name at most this many edges that are behind.
-const LAGGARDS_SHOWN: usize = 8;
-const RELAYS_SHOWN: usize = 3;
 /// A control node that does not respond in this time is considered down, if the context has another one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -177,22 +174,29 @@ impl Session {
 
     /// Creates a client for the context's control nodes with a different token, or none.
     pub fn control_as(&self, token: Option<Token>) -> Result<Client, Failure> {
-        let name = self.context_name()?;
-        let context = self.context()?;
-
-        let config = configure(&context, context.addresses(), token)?.trust_seen(self.trust.clone()).control_only();
-        let config = self
-            .with_retries_until_timeout(config, format!("the control node of context {name}"))
-            .changes_seen(self.changed.clone());
         let out = self.out;
         // A change has the same warnings as the plan before it.
         let printed = std::sync::Mutex::new(std::collections::BTreeSet::new());
-        let config = config.on_warning(move |warning| {
+        let config = self.configure_control(token)?.on_warning(move |warning| {
             if printed.lock().is_ok_and(|mut printed| printed.insert(warning.to_owned())) {
                 out.relay_warning(warning);
             }
         });
-        Client::new(config.expiry_seen(self.token_expires_in_ms.clone())).map_err(explain_bad_context)
+        Client::new(config).map_err(explain_bad_context)
+    }
+
+    /// Like [`Self::control`], for dry runs of changes that the command will not make.
+    pub fn control_without_warnings(&self) -> Result<Client, Failure> {
+        Client::new(self.configure_control(Some(read_token(&self.context()?)?))?).map_err(explain_bad_context)
+    }
+
+    fn configure_control(&self, token: Option<Token>) -> Result<client::Config, Failure> {
+        let name = self.context_name()?;
+        let context = self.context()?;
+
+        let config = configure(&context, context.addresses(), token)?.trust_seen(self.trust.clone()).control_only();
+        let config = self.with_retries_until_timeout(config, format!("the control node of context {name}"));
+        Ok(config.changes_seen(self.changed.clone()).expiry_seen(self.token_expires_in_ms.clone()))
     }
 
     /// Creates one client per control node, paired with its address. The clients do not retry.
@@ -338,8 +342,8 @@ impl Session {
         if wait { self.wait_live(client, store, receipt).await } else { Ok(()) }
     }
 
-    /// Waits until every relevant edge has reached the receipt's position. On timeout, fails with exit code 7: the
-    /// change is written, but some edges do not have it yet.
+    /// Waits until every relevant edge has reached the receipt's position. Otherwise it fails with exit code 7: the
+    /// change is committed, but some edges do not have it.
     pub async fn wait_live(
         &self,
         client: &Client,
@@ -351,21 +355,8 @@ impl Session {
         let reply = client.wait_live_for_store(store, position, self.global.timeout).await;
         bar.finish_and_clear();
 
-        let reply = reply?;
-        if reply.is_everywhere() {
-            self.out.say(&format!("live on {}/{} edges at {position}", reply.edges_live, reply.edges_known));
-            return Ok(());
-        }
-
-        if reply.edges_known == 0 {
-            let message =
-                format!("written at {position}, but the cluster has no edge that can serve it; see `cinnabar status`");
-            return Err(Failure::deadline(message));
-        }
-        if reply.edges_live >= reply.edges_known {
-            return Err(Failure::deadline(describe_unreachable(position, &reply)));
-        }
-        Err(Failure::deadline(describe_missing(position, &reply)))
+        self.out.say(&describe_live(&reply?));
+        Ok(())
     }
 
     /// Prompts for confirmation of an irreversible action. Without a terminal, `--yes` is required.
@@ -414,46 +405,12 @@ fn explain_bad_context(error: ConfigError) -> Failure {
     Failure::usage(format!("the context cannot be used: {}", types::with_causes(&error)))
 }
 
-/// Describes a wait that timed out before all edges reached the position.
-fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
-    let live = reply.edges_live;
-    let known = reply.edges_known;
-    let missing = known.saturating_sub(live) as usize;
-
-    // The reply names only the first few lagging edges. It names none if the caller lacks permission to see them.
-    let shown = &reply.behind[..reply.behind.len().min(LAGGARDS_SHOWN)];
-    let names = match missing.saturating_sub(shown.len()) {
-        _ if shown.is_empty() => String::new(),
-        0 => format!("; behind: {}", shown.join(", ")),
-        more => format!("; behind: {} and {more} more", shown.join(", ")),
-    };
-
-    let advice = match &reply.behind_relays[..] {
-        [] => "See `cinnabar status`".to_owned(),
-        [only] if only.edges as usize >= missing => {
-            let who = if missing == 1 { "It is" } else { "All of them are" };
-            let silent = if only.silent { ", which is silent or was removed" } else { "" };
-            format!("{who} downstream of {}{silent}. See `cinnabar status --tree`", only.relay)
-        }
-        relays => {
-            format!("By relay: {}. See `cinnabar status --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN))
-        }
-    };
-
-    format!("written at {position}, but timed out with the change live on {live} of {known} edges{names}. {advice}")
-}
-
-/// Describes an inconclusive wait: every edge known to the queried control node has the position, but that node cannot
-/// reach other control nodes, whose edges may be behind.
-fn describe_unreachable(position: Position, reply: &v1::WaitLiveReply) -> String {
-    let who = if reply.unheard.is_empty() {
-        format!("{} control nodes", reply.controls_unheard)
-    } else {
-        reply.unheard.join(", ")
-    };
-    format!(
-        "written at {position} and live on all {} edges known to this control node, but it cannot reach {who}, so \
-         other edges may be behind. Check connectivity between the control nodes with `cinnabar status`",
-        reply.edges_known
-    )
+/// Describes a wait that has succeeded.
+fn describe_live(reply: &v1::WaitLiveReply) -> String {
+    let v1::WaitLiveReply { edges_live: live, edges_known: known, edges_away: away, .. } = *reply;
+    let position = Position::from(reply.position.unwrap_or_default());
+    if away == 0 {
+        return format!("live on {live}/{known} edges at {position}");
+    }
+    format!("live on {live} of {} edges at {position}; {}", known + away, display::tree::describe_away(reply))
 }

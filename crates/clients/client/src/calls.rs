@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming, client::Grpc, transport::Channel};
 use types::{Position, to_millis};
 use wire::{
-    LOOKUP_REPLY_BYTES_MAX, PublicError, internal,
+    LOOKUP_REPLY_BYTES_MAX, PublicError, internal, reason,
     requirement::Requirement,
     rpc::{ByteCodec, FieldLimitCodec, Payload, Rpc},
     v1,
@@ -149,7 +149,9 @@ impl Client {
     }
 
     fn decode_reply<M: Rpc>(&self, reply: Result<Bytes, ClientError>) -> Result<M::Reply, ClientError> {
-        M::Reply::from_bytes(reply?).map_err(|error| self.explain_malformed_reply(M::OPERATION, &error))
+        let reply = reply?;
+        self.relay_warnings(&reply);
+        M::Reply::from_bytes(reply).map_err(|error| self.explain_malformed_reply(M::OPERATION, &error))
     }
 }
 
@@ -170,8 +172,11 @@ impl Client {
         .map(drop)
     }
 
-    /// Waits until `position` is durable on every known edge, or until `wait` has elapsed. Either way, returns the
-    /// number of edges that have it.
+    /// Waits until `position` is live on every edge that must have it. With a `wait` of zero, it only counts the edges.
+    ///
+    /// # Errors
+    /// Fails with [`wire::ErrorKind::NotLive`] if `wait` has elapsed, or if an edge that is away may still accept what the
+    /// change withdraws.
     pub async fn wait_live(&self, position: Position, wait: Duration) -> Result<v1::WaitLiveReply, ClientError> {
         self.wait_live_for_store(None, position, wait).await
     }
@@ -186,12 +191,21 @@ impl Client {
         let deadline = Instant::now() + wait;
         loop {
             let step = deadline.saturating_duration_since(Instant::now()).min(WAIT_STEP);
-            let deadline_ms = to_millis(step);
+            let deadline_ms = to_millis(step).max((!wait.is_zero()).into());
             let request = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
 
-            let reply = self.timeout(step + WAIT_MARGIN).wait_live_once(request).await?;
-            if reply.is_everywhere() || deadline.saturating_duration_since(Instant::now()).is_zero() {
-                return Ok(reply);
+            let error = match self.timeout(step + WAIT_MARGIN).wait_live_once(request).await {
+                Ok(reply) if reply.is_everywhere() || wait.is_zero() => return Ok(reply),
+                // Kept for the upgrade from 0.4.0, whose nodes report an unmet wait as a success.
+                Ok(reply) => {
+                    let problem = format!("live on only {} of {} edges", reply.edges_live, reply.edges_known);
+                    let error = reply.reject(reason::COMMITTED_NOT_LIVE, &problem);
+                    ClientError::new(v1::WaitLiveRequest::OPERATION, "a control node", error)
+                }
+                Err(error) => error,
+            };
+            if error.error.reason != reason::COMMITTED_NOT_LIVE || Instant::now() >= deadline {
+                return Err(error);
             }
         }
     }

@@ -295,7 +295,7 @@ impl Client {
                 Some(Ok(response)) => {
                     trace("ok");
                     self.note_trust(&response);
-                    self.relay_warnings(&response);
+                    self.relay_warning_metadata(&response);
                     if policy.is_change()
                         && let Some(seen) = &self.shared.changes_seen
                     {
@@ -380,7 +380,14 @@ impl Client {
         old_servers.len() < self.shared.servers
     }
 
-    fn relay_warnings<A>(&self, response: &Response<A>) {
+    pub(crate) fn relay_warnings(&self, reply: &[u8]) {
+        if let Some(WarningHandler(handle)) = &self.shared.on_warning {
+            wire::v1::Warnings::read_from(reply).iter().for_each(|warning| handle(&warning.message));
+        }
+    }
+
+    /// Kept for the upgrade from 0.4.0.
+    fn relay_warning_metadata<A>(&self, response: &Response<A>) {
         let Some(WarningHandler(handle)) = &self.shared.on_warning else { return };
         for warning in response.metadata().get_all(wire::WARNING_METADATA).iter().filter_map(|text| text.to_str().ok())
         {

@@ -20,6 +20,7 @@ pub const fn name_status(status: VariableStatus) -> &'static str {
         VariableStatus::Passed => "passed",
         VariableStatus::Conflict => "conflict",
         VariableStatus::Withheld => "withheld",
+        VariableStatus::Denied => "denied",
         VariableStatus::Unspecified => "unknown",
     }
 }
@@ -61,6 +62,11 @@ pub fn explain_status(app: &str, variable: &v1::AppVariable) -> Option<String> {
                 "{name} is withheld, because it changes how programs run. The app cannot allow it from this source: use `exec --map`"
             )
         }
+        VariableStatus::Denied => format!(
+            "{name} is denied, because {} lacks the app's scope. Add the scope, or delete that secret to get {}",
+            join_sources(&variable.sources),
+            join_sources(&variable.hidden)
+        ),
         VariableStatus::Passed | VariableStatus::Unspecified => return None,
     })
 }

@@ -129,3 +129,10 @@ pub fn describe_missing(relays: &[MissingBehindRelay], limit: usize) -> String {
     let named = relays.iter().take(limit).map(describe).collect::<Vec<_>>().join(", ");
     if relays.len() > limit { format!("{named}, and more behind other relays") } else { named }
 }
+
+/// Names the edges that a wait has left out, as in `edge-2 is away`.
+pub fn describe_away(reply: &wire::v1::WaitLiveReply) -> String {
+    let count = reply.edges_away as usize;
+    let who = if reply.away.is_empty() { count.to_string() } else { types::join_first_of(&reply.away, 8, count) };
+    format!("{who} {} away", if count == 1 { "is" } else { "are" })
+}

@@ -41,6 +41,10 @@ pub(super) fn parse(text: &str) -> ParsedFile {
                 read_secret(part.line, Some(name), members, &mut parsed);
             }
         }
+        Ok(Part { line, node: Node::Array(parts) }) if parts.first().is_some_and(is_key_and_value) => {
+            let advice = explain_other_shape("an export of Infisical", "map({(.key): .value}) | add");
+            parsed.errors.push(ParseError::new(line, advice));
+        }
         Ok(Part { node: Node::Array(parts), .. }) => {
             for part in parts {
                 match part.node {
@@ -60,7 +64,7 @@ pub(super) fn parse(text: &str) -> ParsedFile {
 }
 
 /// Recognises other programs' files that are not lists of secrets, and returns advice.
-fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
+fn recognise_other_file(members: &[(String, Part)]) -> Option<String> {
     let has = |name: &str| members.iter().any(|(member, _)| member == name);
     let holds = |(_, part): &(String, Part), name: &str| {
         matches!(
@@ -70,16 +74,29 @@ fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
     };
 
     if has("lease_id") && has("data") {
-        return Some(
-            "this is a full response from another secret manager: pass only the part with the secrets, for \
-             example with `jq .data.data`",
-        );
+        return Some(explain_other_shape("a full response from another secret manager", ".data.data"));
+    }
+    if has("apiVersion") && has("kind") && has("metadata") {
+        return Some(explain_other_shape("a Kubernetes object", ".data | map_values(@base64d)"));
+    }
+    if has("ARN") && has("SecretString") {
+        return Some(explain_other_shape("a response from AWS Secrets Manager", ".SecretString | fromjson"));
     }
 
     let is_login = has("auths") || members.len() == 1 && members.iter().any(|member| holds(member, "client_id"));
-    is_login.then_some(
-        "this file is one credential, so store it as a single secret: `cinnabar secret create STORE/NAME --file FILE`",
-    )
+    let advice =
+        "this file is one credential, so store it as a single secret: `cinnabar secret create STORE/NAME --file FILE`";
+    is_login.then(|| advice.to_owned())
+}
+
+fn is_key_and_value(part: &Part) -> bool {
+    let Node::Object(members) = &part.node else { return false };
+    let has = |name: &str| members.iter().any(|(member, _)| member == name);
+    has("key") && has("value") && !has("name")
+}
+
+fn explain_other_shape(what: &str, filter: &str) -> String {
+    format!("{SHAPE}, but this is {what}: convert it with `jq '{filter}'`")
 }
 
 /// Reads one secret from the members of its JSON object. An array element has no `key`, so its name is one of the
@@ -360,7 +377,7 @@ mod tests {
             (r#""s3cret""#, 1, "but this is a string"),
             (r#"{"installed": {"client_id": "a", "client_secret": "s3cret"}}"#, 1, "one credential"),
             (r#"{"auths": {"registry.example": {"auth": "s3cret"}}}"#, 1, "one credential"),
-            (r#"{"lease_id": "", "data": {"data": {"A": "s3cret"}}}"#, 1, "jq .data.data"),
+            (r#"{"lease_id": "", "data": {"data": {"A": "s3cret"}}}"#, 1, "jq '.data.data'"),
             (r#"{"A": "s3cret""#, 1, "unexpected end of file"),
             ("{\"A\": \"s3cret\",\n}", 2, "delete the comma"),
             ("// s3cret\n{\"A\": \"s3cret\"}", 1, "no comments"),

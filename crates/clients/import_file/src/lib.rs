@@ -22,7 +22,7 @@ use types::{escape_invisible, sizes::SecretSize};
 use zeroize::Zeroizing;
 
 pub use export_mark::ExportMark;
-pub use write::format_line;
+pub use write::{format_line, quote_for_dotenv};
 
 /// The form of a file of secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -36,7 +36,7 @@ use storage::LogError;
 use types::{Hash, LogIndex, UnixMillis};
 
 use parts::{PartReader, Parts};
-pub use proof::{CutSignature, CutSigner, CutVerifyError, audit_head_signing_bytes};
+pub use proof::{CutSignature, CutSigner, CutVerifyError, ExportFormat, audit_head_signing_bytes};
 
 /// Receives the audit entries that `apply` emits, from the applying task and in sequence order.
 ///

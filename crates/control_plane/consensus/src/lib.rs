@@ -75,7 +75,8 @@ mod write;
 mod tests;
 
 pub use audit::{
-    AuditCut, AuditLog, AuditOptions, AuditSink, CutSignature, CutSigner, CutVerifyError, audit_head_signing_bytes,
+    AuditCut, AuditLog, AuditOptions, AuditSink, CutSignature, CutSigner, CutVerifyError, ExportFormat,
+    audit_head_signing_bytes,
 };
 pub use clock::{ClockStatus, Clocks};
 pub use consensus::Consensus;

@@ -1,6 +1,7 @@
 //! This node's interaction with other nodes: bootstrap, enrolment, Raft RPCs, replication of Worker scripts, tracking
 //! of edge positions, and requests to OIDC issuers.
 
+pub(crate) mod absences;
 pub(crate) mod bootstrap;
 pub(crate) mod doctor;
 pub(crate) mod elections;

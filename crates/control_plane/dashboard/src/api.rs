@@ -63,12 +63,11 @@ impl Api {
 
         match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
             Some(status) if status.code() == Code::Ok => {
-                let warnings =
-                    head.headers.get_all(wire::WARNING_METADATA).iter().filter_map(|text| text.to_str().ok());
-                self.warnings.lock().unwrap_or_else(PoisonError::into_inner).extend(warnings.map(str::to_owned));
-
                 let frame = body.to_bytes();
-                Ok(frame.slice(PREFIX_BYTES.min(frame.len())..))
+                let reply = frame.slice(PREFIX_BYTES.min(frame.len())..);
+                let warnings = v1::Warnings::read_from(&reply).into_iter().map(|warning| warning.message);
+                self.warnings.lock().unwrap_or_else(PoisonError::into_inner).extend(warnings);
+                Ok(reply)
             }
             Some(status) => Err(PublicError::from_status(&status)),
             None => Err(internal_error(head.status)),

@@ -4,7 +4,13 @@ use http::StatusCode;
 use maud::{Markup, html};
 use wire::{ErrorKind, PublicError};
 
-use crate::ui;
+use crate::{
+    fields::Fields,
+    ui::{self, form::checkbox},
+};
+
+/// The form field with which the user accepts that a write leaves a built value outdated.
+pub(crate) const LEAVE_OUTDATED: &str = "leave_outdated";
 
 pub(crate) struct Problem {
     pub(crate) kind: ErrorKind,
@@ -103,6 +109,16 @@ impl From<PublicError> for Problem {
         };
 
         let message = format!("{}.", types::escape_invisible(message.trim_end_matches('.')));
-        Self { field: field.to_owned(), request_id: error.request_id.clone(), ..Self::new(error.kind, message) }
+        let offer = html! {
+            @if error.reason == "built_value_outdated" {
+                (checkbox("Leave them outdated: I will write them next", LEAVE_OUTDATED, "yes", false))
+            }
+        };
+        Self { field: field.to_owned(), request_id: error.request_id.clone(), offer, ..Self::new(error.kind, message) }
     }
+}
+
+/// Carries the user's choice from a review to its confirmation.
+pub(crate) fn keep_leave_outdated(form: &Fields) -> Markup {
+    html! { @if form.has(LEAVE_OUTDATED) { input type="hidden" name=(LEAVE_OUTDATED) value="yes"; } }
 }

@@ -135,9 +135,11 @@ pub fn join<'a>(options: &'a JoinOptions<'a>) -> BoxFuture<'a, Result<Joined, En
     })
 }
 
-/// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `timeout`.
+/// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `timeout`. With
+/// the certificate of a node that has `joined`, the response says whether that node was removed.
 pub fn describe_token<'a>(
     token: &'a JoinToken,
+    joined: Option<&'a PeerCertificate>,
     endpoints: &'a [HostPort],
     clock: &'a dyn Clock,
     timeout: Duration,
@@ -150,7 +152,11 @@ pub fn describe_token<'a>(
             let mut attempts = Vec::new();
             let mut is_retryable = false;
             for endpoint in endpoints {
-                let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
+                let request = DescribeJoinRequest {
+                    token: token.expose_secret().to_vec(),
+                    node_id: joined.and_then(|joined| joined.identity.node()).map_or(0, NodeId::get),
+                    node_key: joined.map(|joined| joined.public_key.clone()).unwrap_or_default(),
+                };
                 match await_response(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
                     Ok(reply) => return Ok((endpoint.clone(), reply)),
                     Err(AttemptError::Rejected(_, message)) => {

@@ -30,6 +30,7 @@ mod identity_entry;
 mod keys;
 mod limits;
 mod nodes;
+mod receipts;
 mod rehearsal;
 mod requests;
 mod rollouts;
@@ -278,6 +279,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
             }
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
             secrets::history::record(view, &command.body, position)?;
+            receipts::record_withdrawal(view, position)?;
             (Ok(Reply { position, time: view.time, body }), change_set)
         }
         Err(rejection) => {
@@ -290,8 +292,18 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
     Ok(Decision { result, change_set, is_retry: false })
 }
 
-/// Runs the checks that several kinds of command share, then the command's handler.
+/// Runs a command, and then the rules that concern its whole result.
 fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
+    let reply = run_step(view, identity, body)?;
+    rollouts::provisional::settle(view)?;
+    secrets::ingredients::check_none_left_outdated(view, body)?;
+    apps::rewiring::record(view)?;
+    apps::conflicts::check(view, body)?;
+    Ok(reply)
+}
+
+/// Runs a command or one of its steps, with the checks that several kinds of command share.
+fn run_step(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
     own_secrets::reject_direct_write(view, body)?;
     preconditions::check(view, body)?;
     rotators::guard::reject_direct_write(view, body)?;
@@ -308,7 +320,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
 }
 
 fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
-    let steps = apps::Steps { identity, handler: call_handler };
+    let steps = apps::Steps { identity, handler: run_step };
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
@@ -545,6 +557,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::LogIn(login) => logins::create(view, login),
         CommandBody::AdmitEdge { admission, enrol } => admissions::admit(view, admission, enrol),
         CommandBody::NoteKubernetesNodes { issuer, edges } => admissions::note_kubernetes_nodes(view, issuer, edges),
+        CommandBody::NoteAbsences { edges } => receipts::note_absences(view, edges),
         CommandBody::NameCluster { name } => Ok(issuers::name_cluster(view, name.clone())),
         CommandBody::NoteCredentialUses { credentials } => ownership::record_uses(view, credentials),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),

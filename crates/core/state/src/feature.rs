@@ -178,6 +178,27 @@ features! {
     Ingredients: level 11;
     /// A rolled token still counts as the writer of its values.
     TokenLines: level 11;
+
+    /// A rollout includes the new secrets of its write, and a write cannot mix it with changes that apply at once.
+    WholeRollouts: level 12;
+    /// A secret that lacks a consumer's scope still hides the secrets that it takes precedence over.
+    PrecedenceBeforeScope: level 12;
+    /// A change cannot give an app two secrets for one variable.
+    UnambiguousVariables: level 12;
+    /// A write cannot leave a value outdated that was built from it, unless it says so.
+    BuiltValueGuard: level 12;
+    /// An app records when its bindings or allowed names last changed.
+    AppRewiring: level 12;
+    /// The changes that take access away are recorded, for receipts.
+    Withdrawals: level 12;
+    /// The warnings of a request are kept for its retries.
+    KeptWarnings: level 12;
+    /// No two accounts get one name, and an account can be renamed.
+    AccountNames: level 12;
+    /// A worker's broken binding does not block changes to its other bindings.
+    BrokenBindingsKept: level 12;
+    /// A deleted secret keeps its list of readers while it can be undeleted.
+    ReadersKept: level 12;
 }
 
 impl Feature {

@@ -366,6 +366,10 @@ fn collect_records(
         records.insert(TypedKey::Node { node }.encode(), Some(record.encode()));
     }
 
+    // An edge may have come back after the backup was made.
+    let absences = Prefix::keyspace(Keyspace::Absence);
+    records.extend(restored.scan_control(&absences).map(|(key, _)| (key.clone(), None)));
+
     // Delete the envelopes of removed nodes.
     let envelopes = Prefix::keyspace(Keyspace::Envelope);
     for (key, _) in restored.scan_control(&envelopes) {

@@ -94,7 +94,7 @@ pub use reply::{Reply, ReplyBody, WrittenSecret};
 pub use state::{
     Applied, BoundSecret, DeletedStore, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle, Operator,
     OutdatedValue, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State,
-    StorageUse, TrustedIssuer, Unused, VariableSummary, VariableSurvey, Write, read_all_pages,
+    StorageUse, TrustedIssuer, Unused, VariableSummary, VariableSurvey, Viewpoint, Write, read_all_pages,
 };
 pub use statement::{
     AccessStatement, BatchStatement, CheckpointStatement, RenewalStatement, RevocationStatement, Signed, Statement,

@@ -131,6 +131,8 @@ pub const STAGES_MAX: usize = 8;
 /// Maximum number of a store's secrets that can be in running rollouts. A deletion or a write of [`ITEMS_MAX`] secrets
 /// may end all of those rollouts, which takes three changes per candidate. The total must fit into one change set.
 pub const STAGED_PER_STORE_MAX: usize = 300;
+/// For this many revisions, the state remembers whether a change took access away.
+pub const WITHDRAWALS_KEPT_FOR: u64 = 100_000;
 /// Maximum number of dropped candidates that a secret retains in addition to its [`VERSIONS_MAX`] versions. Undeleting
 /// the secret must fit all these values into one change set.
 pub const DROPPED_MAX: usize = 48;

@@ -15,6 +15,7 @@ mod members;
 mod nodes;
 mod ownership;
 mod readers;
+mod receipts;
 mod registry;
 mod rollouts;
 mod rotator_details;
@@ -33,7 +34,8 @@ pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenReco
 pub use apps::{AppExtras, AppRecord, DeletedAppRecord, DeletedAppStore};
 pub use control::{
     AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
-    OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
+    OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestExtras, RequestRecord, SecretOutcome, TotalsRecord,
+    UsageRecord,
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, DeletedUseRecord, ReminderRecord, StoreDeletionRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
@@ -54,6 +56,7 @@ pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use ownership::{Actor, OwnershipRecord, SsoUserRecord, Subject};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
+pub use receipts::{AbsenceRecord, WithdrawalRecord};
 pub use registry::{
     Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord,
 };

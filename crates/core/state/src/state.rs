@@ -46,7 +46,7 @@ pub(crate) use operators::{managed_within, member_of, own_account};
 pub use rollouts::{RolloutStep, RolloutSurvey, StageCount};
 pub use storage::StorageUse;
 pub(crate) use storage::{measure_record, measure_version};
-pub use variables::{BoundSecret, VariableSummary, VariableSurvey};
+pub use variables::{BoundSecret, VariableSummary, VariableSurvey, Viewpoint};
 
 use crate::{
     AuditEntry, ChangeSet, Content, EncodedAuditEntry, EnvelopeHolder, Feature, JobId, Key, Keyspace, Prefix,

@@ -16,7 +16,7 @@
 //! **Invariants**
 //! 1. Sources of the same origin have no fixed order. Otherwise one store's writer could replace another store's value.
 //!    An app [prefers](Variable::prefer) the shared store that had the name first.
-//! 2. A hidden source never takes over from a withheld or conflicting one.
+//! 2. A hidden source never takes over from a withheld, denied or conflicting one.
 //! 3. Only a secret in an app's own store can use a name that the app has allowed.
 
 mod risk;
@@ -58,6 +58,8 @@ pub enum Status {
     Conflict,
     /// The name changes how programs run, and is not allowed.
     Withheld(NameRisk),
+    /// The secret that takes precedence lacks the consumer's scope.
+    Denied,
 }
 
 /// All sources of one name.
@@ -105,12 +107,19 @@ impl<T> Variable<T> {
         }
     }
 
+    /// Puts a secret that the consumer may not read in front of all sources.
+    pub fn deny(&mut self, source: Source<T>) {
+        let first = std::mem::replace(&mut self.source, source);
+        self.hidden.splice(..0, std::iter::once(first).chain(self.rivals.drain(..)));
+        self.status = Status::Denied;
+    }
+
     /// Whether several secrets of the first origin have the name, even if one of them is preferred.
     pub fn is_contested(&self) -> bool {
         match self.status {
             Status::Passed => self.hidden.iter().any(|other| other.origin == self.source.origin),
             Status::Conflict => true,
-            Status::Withheld(_) => false,
+            Status::Withheld(_) | Status::Denied => false,
         }
     }
 }

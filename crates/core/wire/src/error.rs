@@ -29,7 +29,7 @@ pub const TRUST_METADATA: &str = "cinnabar-trust";
 /// rotation.
 pub const TOKEN_EXPIRY_METADATA: &str = "cinnabar-token-expires-in-ms";
 
-/// The metadata with a warning about a change that has succeeded. A response may have several.
+/// Kept for the upgrade from 0.4.0, whose nodes send each warning as this metadata instead of a field of the reply.
 pub const WARNING_METADATA: &str = "cinnabar-warning";
 
 /// The request metadata that makes a write conditional. It holds the `effects` that `Access.Preview` has reported.

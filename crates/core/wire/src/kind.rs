@@ -57,6 +57,8 @@ pub enum ErrorKind {
     Internal,
     /// The value is encrypted in a key domain that this edge does not hold.
     ForeignDomain,
+    /// The change was committed, but the wait for the edges has failed.
+    NotLive,
 }
 
 struct KindFacts {
@@ -72,7 +74,7 @@ struct KindFacts {
 
 /// One row for each kind, in the order of the enum. `docs/reference/errors.md` is generated from it.
 #[rustfmt::skip]
-static TABLE: [KindFacts; 25] = {
+static TABLE: [KindFacts; 26] = {
     use ErrorKind::*;
     use v1::ErrorKind as Wire;
     [
@@ -172,7 +174,8 @@ static TABLE: [KindFacts; 25] = {
         KindFacts {
             kind: NotBound, name: "not_bound", number: Wire::NotBound,
             code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
-            advice: "Bind it first: `cinnabar consumer bind KIND/NAME VAR=STORE/NAME`.",
+            advice: "For an app, create or undelete the secret. Otherwise bind it: `cinnabar consumer bind KIND/NAME \
+                 VAR=STORE/NAME`.",
         },
         KindFacts {
             kind: ScopeNotAllowed, name: "scope_not_allowed", number: Wire::ScopeNotAllowed,
@@ -203,6 +206,11 @@ static TABLE: [KindFacts; 25] = {
             kind: ForeignDomain, name: "foreign_domain", number: Wire::ForeignDomain,
             code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
             advice: "Use an edge in that key domain; `cinnabar node list` shows each node's domains.",
+        },
+        KindFacts {
+            kind: NotLive, name: "not_live", number: Wire::NotLive,
+            code: Code::FailedPrecondition, http: 424, retryable: false, exit: 7,
+            advice: "Do not repeat the change: it was committed. `cinnabar status` shows the edges that lack it.",
         },
     ]
 };
@@ -287,9 +295,9 @@ mod tests {
     #[test]
     fn table_lists_each_proto_error_kind_once() {
         let mut numbers: Vec<_> = ErrorKind::all().map(|kind| kind.number() as i32).collect();
-        assert_eq!(numbers, (1..=25).collect::<Vec<_>>(), "in the order of the proto file, none missing, none twice");
+        assert_eq!(numbers, (1..=26).collect::<Vec<_>>(), "in the order of the proto file, none missing, none twice");
         assert!(
-            v1::ErrorKind::try_from(26).is_err(),
+            v1::ErrorKind::try_from(27).is_err(),
             "a kind was added to error.proto: add its row and raise the numbers here"
         );
 
@@ -316,15 +324,15 @@ mod tests {
                 404 => &[3],
                 409 => &[5],
                 429 | 503 => &[6],
-                504 => &[7],
+                424 | 504 => &[7],
                 500 | 501 => &[1],
                 other => panic!("{kind:?} has HTTP status {other}"),
             };
             assert!(exits.contains(&kind.exit_code()), "{kind:?}");
             assert_eq!(
                 kind.retryable(),
-                [6, 7].contains(&kind.exit_code()),
-                "{kind:?}: exit codes 6 and 7 mean: try again"
+                [6, 7].contains(&kind.exit_code()) && kind != ErrorKind::NotLive,
+                "{kind:?}: exit codes 6 and 7 mean: try again, unless the change is known to be committed"
             );
         }
     }

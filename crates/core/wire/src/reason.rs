@@ -24,7 +24,18 @@ reasons! {
         "The token can access several accounts, and the request does not specify one.";
     ABSENT_OR_HIDDEN = "absent_or_hidden" [] "The resource does not exist, or is not visible to the token.";
     SCOPE_NEEDED = "scope_needed" [store, secret, scope] "The secret lacks the scope that the consumer needs.";
-    CHANGE_IS_SHARED = "change_is_shared" [] "The change to revert was made in another store than the app's own.";
+    CHANGE_IS_SHARED = "change_is_shared" [change, store, secrets]
+        "The change to revert was made in another store than the app's own.";
+    APP_REWIRED = "app_rewired" [app, change]
+        "The app's newest change was to its bindings or allowed names. `change` is the one before that.";
+    IMPORT_UNDOES_CHANGE = "import_undoes_change" [store, secrets] "An import would put back older versions.";
+    DEFAULT_HIDES_VARIABLE = "default_hides_variable" []
+        "A reference in an imported file would use its default, although the store or its app has that variable.";
+    PLAN_TRIES_NOTHING = "plan_tries_nothing" [] "No known reader could try the values that a plan would roll out.";
+    COMMITTED_NOT_LIVE = "committed_not_live" [position, edges_live, edges_known]
+        "The change was committed, but did not reach every edge within the wait.";
+    COMMITTED_EDGE_AWAY = "committed_edge_away" [position, edges_live, edges_known, until_ms]
+        "The change was committed, but an edge that is away may still accept what it withdraws.";
     LEVEL_NEEDED = "level_needed" [needed] "The request needs a higher feature level.";
     NODE_TOO_OLD = "node_too_old" [needed] "The control node runs an earlier release than the request needs.";
     UNKNOWN_CALL = "unknown_call" [] "The control node's release does not have this call.";
@@ -60,6 +71,20 @@ reasons! {
     KEY_MISSING = "key_missing" [] "This node does not have the key for the value yet.";
     SIGNING_KEY_UNKNOWN = "signing_key_unknown" []
         "This node does not have the key that signed the caller's JWT, and has requested it.";
+
+    // Warnings, which come with a success.
+    VARIABLE_AFFECTED = "variable_affected" [] "Warning: a change hides, replaces, withholds or removes a variable.";
+    BUILT_VALUE_LEFT = "built_value_left" [] "Warning: a value still contains a version that has been replaced.";
+    BUILT_VALUE_UNLINKED = "built_value_unlinked" [] "Warning: a value no longer counts as built from another secret.";
+    VALUE_CONTAINS_SECRET = "value_contains_secret" [] "Warning: a value shows another secret to more people.";
+    DELETION_IS_PERMANENT = "deletion_is_permanent" [] "Warning: the account has no room to keep some deleted secrets.";
+    ROLLOUT_AFFECTED = "rollout_affected" [] "Warning: a rollout has started, and covers more or less than expected.";
+    PLAN_HAS_FAULT = "plan_has_fault" [] "Warning: a stage of a rollout tests nothing, or cannot finish by itself.";
+    ACCESS_REMAINS = "access_remains" [] "Warning: a removed person or token has other access, or has created some.";
+    RULES_OVERLAP = "rules_overlap" [] "Warning: one job can match several rules of an issuer.";
+    HOLDERS_FORGOTTEN = "holders_forgotten" [] "Warning: the programs on a removed edge stop counting as holders.";
+    NODES_LEFT_BEHIND = "nodes_left_behind" [] "Warning: stopped nodes lack the new feature level.";
+    REPLY_INCOMPLETE = "reply_incomplete" [] "Warning: something could not be checked or listed in full.";
 
     // The client's own errors, which no server sends.
     CONNECTION_FAILED = "connection_failed" [cause] "The connection could not be established, or was lost.";

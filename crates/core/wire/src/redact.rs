@@ -73,7 +73,7 @@ redacted_debug! { v1::EditIssuerRequest {
     request_id, urls
 } }
 redacted_debug! { v1::WorkerValue { value as Length } }
-redacted_debug! { internal::DescribeJoinRequest { token as Length } }
+redacted_debug! { internal::DescribeJoinRequest { token as Length, node_id, node_key as Length } }
 redacted_debug! { internal::JoinRequest {
     token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length,
     address, software, role, replace, pod_token as Length

@@ -93,7 +93,36 @@ impl v1::NameInStores {
     }
 }
 
+impl v1::Warning {
+    /// `reason` is from [`crate::reason`].
+    pub fn new(reason: &str, message: impl Into<String>) -> Self {
+        Self { reason: reason.to_owned(), message: message.into(), secret: String::new() }
+    }
+}
+
+impl v1::Warnings {
+    /// Reads the warnings of any encoded reply.
+    pub fn read_from(reply: &[u8]) -> Vec<v1::Warning> {
+        <Self as prost::Message>::decode(reply).unwrap_or_default().warnings
+    }
+
+    /// Encodes warnings so that they can be appended to any encoded reply.
+    pub fn encode_list(warnings: Vec<v1::Warning>) -> Vec<u8> {
+        prost::Message::encode_to_vec(&Self { warnings })
+    }
+}
+
 impl v1::WaitLiveReply {
+    /// Builds the error of a wait that this reply does not meet. `problem` continues "committed at 1.42, but".
+    pub fn reject(&self, reason: &str, problem: &str) -> PublicError {
+        let position = types::Position::from(self.position.unwrap_or_default());
+        PublicError::new(crate::ErrorKind::NotLive, format!("committed at {position}, but {problem}"))
+            .with_reason(reason)
+            .with_argument("position", position)
+            .with_argument("edges_live", self.edges_live)
+            .with_argument("edges_known", self.edges_known)
+    }
+
     /// Whether every edge has the position. False if there is no edge, or if a control node did not respond, because
     /// its edges are then unknown.
     pub const fn is_everywhere(&self) -> bool {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use state::TypedKey;
+use state::{Layer, Propagated, TypedKey};
 use types::ConsumerRef;
 
 use crate::serving::View;
@@ -19,6 +19,8 @@ use crate::serving::View;
 const KEYS_MAX: usize = 16_384;
 /// How long a slow reader can keep an old state in memory.
 const PINNED_FOR: Duration = Duration::from_secs(30);
+/// How many bytes of memory and disk the old states may keep alive. The oldest is kept even if it is larger.
+const PINNED_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Default)]
 pub(crate) struct Journal(Mutex<Inner>);
@@ -92,15 +94,44 @@ impl Journal {
         Arc::downgrade(view)
     }
 
-    pub(crate) fn sweep(&self, now: Duration) {
+    /// Releases the views that are unused, too old or too large. The older ones have priority, because their readers
+    /// have made more progress.
+    pub(crate) fn sweep(&self, now: Duration, current: &View) {
         let mut inner = self.0.lock();
         inner.watchers.retain(|_, open| open.strong_count() > 0);
-        let is_over = |_: &u64, (until, view): &mut (Duration, Arc<View>)| now >= *until || Arc::weak_count(view) == 0;
+        let mut retained = Retained { layers: current.state.layers().to_vec(), bytes: 0 };
+        let is_over = |edition: &u64, (until, view): &mut (Duration, Arc<View>)| {
+            now >= *until
+                || Arc::weak_count(view) == 0
+                || (*edition != current.edition && !retained.try_add(&view.state))
+        };
         let released: Vec<_> = inner.pinned.extract_if(.., is_over).collect();
 
         // Freeing a state can take long, and must not hold up the publisher.
         drop(inner);
         drop(released);
+    }
+}
+
+/// What the pinned views keep alive.
+struct Retained {
+    /// The layers that are counted already, or that the current view has.
+    layers: Vec<Arc<dyn Layer>>,
+    bytes: u64,
+}
+
+impl Retained {
+    fn try_add(&mut self, state: &Propagated) -> bool {
+        let is_new = |layer: &&Arc<dyn Layer>| !self.layers.iter().any(|known| Arc::ptr_eq(known, layer));
+        let layers: Vec<_> = state.layers().iter().filter(is_new).cloned().collect();
+        let bytes = state.overlay_bytes() + layers.iter().map(|layer| layer.stored_bytes()).sum::<u64>();
+
+        let fits = self.bytes == 0 || self.bytes + bytes <= PINNED_BYTES_MAX;
+        if fits {
+            self.bytes += bytes;
+            self.layers.extend(layers);
+        }
+        fits
     }
 }
 
@@ -114,4 +145,42 @@ fn compare_views(before: &View, after: &View) -> Option<Arc<[TypedKey]>> {
         keys.extend(before.newest().list_changed_keys(after.newest())?);
     }
     keys.iter().map(|key| key.decode().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use state::{ChainHead, Entries, Key, ReadError, ReadMode};
+
+    use super::*;
+
+    /// An empty layer that claims this size.
+    struct Weight(u64);
+
+    impl Layer for Weight {
+        fn get(&self, _: &Key, _: ReadMode) -> Result<Option<Option<Bytes>>, ReadError> {
+            Ok(None)
+        }
+
+        fn scan<'a>(&'a self, _: &'a [u8], _: Option<&'a [u8]>, _: ReadMode) -> Entries<'a> {
+            Box::new(std::iter::empty())
+        }
+
+        fn bytes(&self) -> u64 {
+            self.0
+        }
+    }
+
+    #[test]
+    fn old_states_are_limited_by_the_layers_that_only_they_keep() {
+        let with_table =
+            |mib: u64| Propagated::from_layers(ChainHead::default(), Vec::new(), vec![Arc::new(Weight(mib << 20))]);
+        let [current, first, second, third] = [500, 30, 30, 30].map(with_table);
+
+        let mut retained = Retained { layers: current.layers().to_vec(), bytes: 0 };
+        let kept = [&current, &first, &second, &first, &third].map(|state| retained.try_add(state));
+        assert_eq!(kept, [true, true, true, true, false]);
+
+        assert!(Retained { layers: Vec::new(), bytes: 0 }.try_add(&current), "one reader can always finish");
+    }
 }

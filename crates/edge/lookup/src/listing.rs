@@ -1,7 +1,7 @@
 //! Lists which secrets a consumer may read. Async callers must go through [`Lookup::read`],
 //! because these methods may read the disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use state::{
     Propagated, RecordError,
@@ -10,6 +10,7 @@ use state::{
 };
 use types::{
     BindingName, ConsumerKind, ConsumerRef, Position, Scope, SecretId, SecretName, SecretScopes, StoreId, Version,
+    variables::{Status, name_variable},
 };
 use wire::{
     parse::{FreshnessTarget, LookupTarget, VersionChoice},
@@ -50,6 +51,8 @@ pub struct Listing {
     pub unreadable: Vec<Unreadable>,
     pub exclusions: Vec<v1::ScopeExclusion>,
     pub app: Option<v1::BoundApp>,
+    /// See [`v1::ListBoundReply`].
+    pub denied_variables: Vec<String>,
     /// The position of the state from which the names were read.
     pub position: Position,
 }
@@ -125,7 +128,7 @@ pub(crate) fn list_readable(
     consumer: &ConsumerRef,
     visit: impl FnMut(SecretId, &SecretRecord),
 ) -> Result<Listing, LookupError> {
-    let mut list = ListBuilder { view, consumer, visit, bound: Vec::new() };
+    let mut list = ListBuilder { view, consumer, visit, bound: Vec::new(), excluded: BTreeSet::new() };
     let mut unreadable = Vec::new();
     let mut exclusions = Vec::new();
     let state = &view.state;
@@ -158,8 +161,15 @@ pub(crate) fn list_readable(
         }
     }
 
+    let mut denied_variables = Vec::new();
+    if !list.excluded.is_empty() {
+        let variables = state.variables_from(view.viewpoint(), consumer, Some(&list.excluded))?.into_iter();
+        denied_variables.extend(variables.filter(|found| found.status == Status::Denied).map(|found| found.name));
+    }
+
     let app = describe_app(view, consumer)?;
     Ok(Listing {
+        denied_variables,
         bound: list.bound,
         unreadable,
         exclusions,
@@ -182,7 +192,7 @@ fn describe_app(view: &View, consumer: &ConsumerRef) -> Result<Option<v1::BoundA
 
     let mut original_bindings = BTreeMap::new();
     for (name, order) in app.extras.store_orders.unwrap_or_default() {
-        if let Some(variable) = state.variable(consumer, &name)?
+        if let Some(variable) = state.variable_from(view.viewpoint(), consumer, &name)?
             && order.contains(&variable.source.secret.record.store)
             && variable.is_contested()
         {
@@ -208,6 +218,8 @@ struct ListBuilder<'a, V> {
     /// Called for each secret that is added.
     visit: V,
     bound: Vec<BoundName>,
+    /// The variables of the secrets that lack the consumer's scope.
+    excluded: BTreeSet<String>,
 }
 
 impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
@@ -220,11 +232,16 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         record: &SecretRecord,
     ) -> Result<bool, LookupError> {
         let Self { view, consumer, .. } = *self;
+        if !view.state.is_present(view.viewpoint(), id, record)? {
+            return Ok(true);
+        }
+
         let candidate = find_staged(view, id, record)?.map(|(candidate, _)| candidate);
         let current = candidate.unwrap_or(record.current);
         let entry =
             record.version(current).ok_or_else(|| LookupError::corrupt("a secret's current version is missing"))?;
         if record.account != consumer.account || !view.state.scopes_of(record)?.admits(consumer.kind) {
+            self.excluded.insert(name_variable(secret.as_ref().map_or(binding.as_str(), SecretName::as_str)));
             return Ok(false);
         }
 

@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 use seal::{DekWrap, SealError, ValueContext};
 use seams::mutation::{self, Mutation};
 use state::{
-    BoundSecret, Propagated, TypedKey,
+    BoundSecret, Propagated, TypedKey, Viewpoint,
     record::{BindingRecord, BindingTarget, DekRecord, SecretRecord, ValueRecord},
 };
 use types::{
@@ -109,7 +109,7 @@ pub(crate) fn register_reader(
     chosen: &Chosen,
     delivery: Delivery,
 ) -> Option<Arc<Row>> {
-    let Permitted { view, reader, store, id, secret } = permitted;
+    let Permitted { view, reader, store, id, secret, .. } = permitted;
     let Chosen { version, value_id, rollout, .. } = *chosen;
 
     let who = Reader { consumer: Some(reader), ..query.caller.describe(serving, Some(&view.state)) };
@@ -149,6 +149,8 @@ pub(crate) struct Permitted<'a> {
     store: StoreId,
     pub(crate) id: SecretId,
     pub(crate) secret: SecretRecord,
+    /// The caller wants the previous value of a variable, and that is this secret's current one.
+    is_fallback: bool,
 }
 
 /// Checks that the caller may read the secret.
@@ -172,10 +174,10 @@ pub(crate) fn check_granted<'a>(
     consumer: ConsumerRef,
     wanted: &LookupTarget,
 ) -> Result<Permitted<'a>, LookupError> {
-    let Granted { id, secret, .. } = find_granted(&view.state, &consumer, wanted)?;
+    let Granted { id, secret, is_fallback, .. } = find_granted(view, &view.state, &consumer, wanted)?;
     check_not_revoked(view, &consumer, wanted, id)?;
 
-    Ok(Permitted { view, reader: consumer, store: secret.store, id, secret })
+    Ok(Permitted { view, reader: consumer, store: secret.store, id, secret, is_fallback })
 }
 
 /// If the edge has received a newer state that it could not write to disk, checks that the newer state still grants the
@@ -187,7 +189,7 @@ pub(crate) fn check_not_revoked(
     id: SecretId,
 ) -> Result<(), LookupError> {
     let Some(newer) = &view.unstored else { return Ok(()) };
-    let granted = find_granted(newer, consumer, wanted)?;
+    let granted = find_granted(view, newer, consumer, wanted)?;
 
     // In the newer state, the requested name refers to another secret, whose value this edge cannot serve yet.
     if granted.id != id {
@@ -197,7 +199,7 @@ pub(crate) fn check_not_revoked(
     // If the binding was removed and recreated, and the secret was rotated, the new binding must not get the old value.
     let is_rotated =
         view.state.secret(granted.secret.store, id)?.is_none_or(|served| served.current != granted.secret.current);
-    if is_rotated && granted.bound_at != find_granted(&view.state, consumer, wanted)?.bound_at {
+    if is_rotated && granted.bound_at != find_granted(view, &view.state, consumer, wanted)?.bound_at {
         return Err(LookupError::Unstored);
     }
     Ok(())
@@ -301,15 +303,37 @@ struct Granted {
     secret: SecretRecord,
     /// When the binding that leads to the secret was created.
     bound_at: Option<UnixMillis>,
+    /// See [`Permitted`].
+    is_fallback: bool,
 }
 
-/// Finds the secret that a lookup names. A single name is that of a binding, or else of a variable that `exec` passes.
-fn find_granted(state: &Propagated, consumer: &ConsumerRef, wanted: &LookupTarget) -> Result<Granted, LookupError> {
+/// Finds the secret that a lookup names in one of the view's states. A provisional secret has no previous version, so
+/// that is whatever the name gives outside the rollout.
+fn find_granted(
+    view: &View,
+    state: &Propagated,
+    consumer: &ConsumerRef,
+    wanted: &LookupTarget,
+) -> Result<Granted, LookupError> {
+    let granted = find_named(view.viewpoint(), state, consumer, wanted)?;
+    if wanted.which == VersionChoice::Previous && granted.secret.is_provisional() {
+        return Ok(Granted { is_fallback: true, ..find_named(Viewpoint::OutsideRollouts, state, consumer, wanted)? });
+    }
+    Ok(granted)
+}
+
+/// A single name is that of a binding, or else of a variable that `exec` passes.
+fn find_named(
+    viewpoint: Viewpoint,
+    state: &Propagated,
+    consumer: &ConsumerRef,
+    wanted: &LookupTarget,
+) -> Result<Granted, LookupError> {
     let binding = state.binding(consumer, &wanted.binding)?;
     let is_single_binding = matches!(binding, Some(BindingRecord { target: BindingTarget::Secret { .. }, .. }));
     if wanted.secret.is_none()
         && !is_single_binding
-        && let Some(variable) = state.variable(consumer, wanted.binding.as_str())?
+        && let Some(variable) = state.variable_from(viewpoint, consumer, wanted.binding.as_str())?
     {
         return grant_variable(state, consumer, wanted, variable);
     }
@@ -319,8 +343,13 @@ fn find_granted(state: &Propagated, consumer: &ConsumerRef, wanted: &LookupTarge
         return Err(LookupError::NotBound { consumer: consumer.clone(), binding, position: state.position() });
     };
     let (id, secret) = resolve_secret(state, consumer, wanted, target)?;
+    if let Some(name) = &wanted.secret
+        && !state.is_present(viewpoint, id, &secret)?
+    {
+        return Err(no_such_secret(consumer, wanted, name));
+    }
     check_scope(state, consumer, wanted, &secret)?;
-    Ok(Granted { id, secret, bound_at: Some(created) })
+    Ok(Granted { id, secret, bound_at: Some(created), is_fallback: false })
 }
 
 fn grant_variable(
@@ -332,11 +361,19 @@ fn grant_variable(
     let cause = match variable.status {
         Status::Conflict => "several secrets have this name",
         Status::Withheld(_) => "the name changes how programs run",
+        Status::Denied => {
+            let scope = Scope::of_kind(consumer.kind);
+            return Err(LookupError::ScopeNotAllowed {
+                consumer: consumer.clone(),
+                binding: wanted.binding.clone(),
+                scope,
+            });
+        }
         Status::Passed if is_uncovered(state, consumer, &variable)? => "the app's own store was deleted",
         Status::Passed => {
             let BoundSecret { binding, id, record } = variable.source.secret;
             let bound_at = state.binding(consumer, &binding)?.map(|binding| binding.created);
-            return Ok(Granted { id, secret: record, bound_at });
+            return Ok(Granted { id, secret: record, bound_at, is_fallback: false });
         }
     };
     Err(LookupError::NotPassed { consumer: consumer.clone(), variable: wanted.binding.clone(), cause })
@@ -459,11 +496,14 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
     let staged = find_staged(permitted.view, permitted.id, secret)?;
     let (current, previous, hidden) = match staged {
         Some((candidate, _)) => (candidate, Some(secret.current), None),
+        // A state that the edge could not store has dropped the only value.
+        None if secret.is_provisional() => return Err(LookupError::Unstored),
         None => (secret.current, secret.previous, secret.candidate),
     };
 
     let version = match wanted.which {
         VersionChoice::Current => Some(current),
+        VersionChoice::Previous if permitted.is_fallback => Some(current),
         VersionChoice::Previous => previous,
         VersionChoice::Exact(version) if permitted.view.state.dropped(permitted.id, version)?.is_some() => None,
         VersionChoice::Exact(version) if hidden == Some(version) => None,

@@ -22,7 +22,7 @@ use seams::{
     mutation::{self, Mutation},
     sleep_aligned,
 };
-use state::{Propagated, ServedState, record::DomainSet};
+use state::{Propagated, ServedState, Viewpoint, record::DomainSet};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::{ConsumerRef, NodeId, Position, UnixMillis};
@@ -74,6 +74,10 @@ impl View {
 
     pub(crate) fn position(&self) -> Position {
         self.state.position()
+    }
+
+    pub(crate) fn viewpoint(&self) -> Viewpoint {
+        self.edge.map_or(Viewpoint::OutsideRollouts, Viewpoint::Edge)
     }
 
     /// Resolves the caller to a consumer. If there is a newer state in `unstored`, it must resolve the caller to the
@@ -273,8 +277,8 @@ impl Serving {
         while stop.run_until_cancelled(sleep_aligned(&*self.clock, SWEEP_INTERVAL)).await.is_some() {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
+                self.journal.sweep(self.clock.monotonic(), view);
             }
-            self.journal.sweep(self.clock.monotonic());
             self.pod_tokens.forget_expired(self.now());
             self.table.readers.drop_unused();
 

@@ -178,7 +178,7 @@ impl Tree<'_> {
 
             for secret in secrets {
                 let (id, secret) = secret?;
-                if self.is_withdrawn(branch.store, id)? {
+                if self.is_withdrawn(branch.store, id)? || !state.is_present(self.view.viewpoint(), id, &secret)? {
                     continue;
                 }
 

@@ -343,7 +343,15 @@ impl Service {
         let exclusions = listed.exclusions;
         Ok(reply_with_permit(
             permit,
-            v1::ListBoundReply { consumer: Some(consumer), bound, position, unreadable, exclusions, app: listed.app },
+            v1::ListBoundReply {
+                consumer: Some(consumer),
+                bound,
+                position,
+                unreadable,
+                exclusions,
+                app: listed.app,
+                denied_variables: listed.denied_variables,
+            },
         ))
     }
 

@@ -280,7 +280,7 @@ fn apps() -> Vec<Call> {
             v1::ChangeAppRequest { consumer: tenant.app(), ..Default::default() }.encode_to_vec()
         }),
         call("Apps.List", |tenant, _| {
-            v1::ListAppsRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+            v1::ListAppsRequest { account: tenant.account.clone(), page: None, deleted: false }.encode_to_vec()
         }),
         call("Apps.Show", |tenant, _| v1::ShowAppRequest { consumer: tenant.app() }.encode_to_vec()),
         call("Apps.History", |tenant, _| {

@@ -151,6 +151,7 @@ pub fn all() -> Vec<Route> {
         route("GET", "/accounts/{account_id}/workers/services/{worker}", "Workers.Show"),
         route("DELETE", "/accounts/{account_id}/workers/services/{worker}", "Workers.Delete").consuming(Fresh::Worker),
         route("GET", "/accounts/{account_id}/workers/workers/{worker}", "Workers.Show"),
+        route("DELETE", "/accounts/{account_id}/workers/workers/{worker}", "Workers.Delete").consuming(Fresh::Worker),
         route("PATCH", "/accounts/{account_id}/workers/workers/{worker}/versions/latest", "Workers.Upload")
             .with_value(|_| json!({ "secrets": { "OWN": { "text": "v" } } })),
         route("GET", "/accounts/{account_id}/workers/scripts", "Workers.List"),

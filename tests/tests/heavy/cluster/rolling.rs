@@ -148,9 +148,8 @@ async fn use_both_clis(fleet: &Fleet, name: &str) {
     assert!(written.code == 0 || written.stderr.contains("upgrade"), "{written:?}");
     let current_version = if written.code == 0 { 3 } else { 2 };
 
-    // A released node would ignore the condition, and overwrite the value.
-    let stale = current.pipe(b"stale", &["secret", "set", &secret, "--cas", "1"]).await;
-    assert_ne!(stale.code, 0, "{stale:?}");
+    let stale = current.pipe(b"stale", &["secret", "set", &secret, "--cas", &format!("{:032}", 1)]).await;
+    assert_eq!(stale.code, 5, "{stale:?}");
 
     for cli in [&current, &released] {
         let shown = cli.ok(&["secret", "show", &secret, "--format", "json"]).await.json();
@@ -332,7 +331,7 @@ async fn heavy_current_cli_writes_to_the_last_release_while_a_voter_is_down() {
         assert_eq!(run.code, 0, "{run:?}");
     }
 
-    let conditional = cli.pipe(b"e", &["secret", "set", "default/DB", "--cas", "5"]).await;
+    let conditional = cli.pipe(b"e", &["secret", "set", "default/DB", "--leave-outdated"]).await;
     assert!(conditional.stderr.contains("nothing was changed"), "{conditional:?}");
     assert_eq!(cli.ok(&["secret", "show", "default/DB", "--format", "json"]).await.json()["version"], 5);
 }

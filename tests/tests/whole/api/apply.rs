@@ -11,12 +11,14 @@ mod review;
 use std::{fs, path::PathBuf};
 
 use access_file::{AccessFile, Plan, Removals};
+use audit_file::AuditLine;
 use client::Client;
 use serde_json::{Value, json};
 use tests::{
     clients::Signer,
     process::{Cli, Fleet, FleetOptions, Run},
 };
+use wire::v1::{self, export_audit_reply::Part};
 
 /// A cluster with the issuer `github` and the empty account `acme`.
 struct Fixture {
@@ -213,7 +215,7 @@ async fn prune_ends_credentials_but_keeps_secrets() {
     assert_has(&fixture.apply(0, "", &rest).await.stdout, &["Not in the file", "  app shop\n"]);
     assert_eq!(fixture.export().await, before);
 
-    let plan = fixture.apply(0, "--prune", &rest).await.stdout;
+    let plan = fixture.apply(8, "--prune", &rest).await.stdout;
     let ends = "- app empty\n      also ends: 1 token, 1 rule, 1 read grant\n";
     assert_has(
         &plan,
@@ -237,7 +239,7 @@ async fn prune_keeps_stores_with_rotated_or_deleted_secrets() {
         )
         .await;
 
-    assert_has(&fixture.apply(0, "--prune", &file("")).await.stdout, &["- app rotated", "store rotated is not in"]);
+    assert_has(&fixture.apply(8, "--prune", &file("")).await.stdout, &["- app rotated", "store rotated is not in"]);
     fixture.operate("-a acme secret undelete deleted/DB").await;
 }
 
@@ -293,10 +295,10 @@ async fn file_prunes_only_what_it_owns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn prune_leaves_other_accounts_alone_even_under_the_same_name() {
+async fn prune_leaves_other_accounts_alone() {
     let fixture = Fixture::start().await;
     let ours: Value = fixture.operate("--format json account show acme").await.parse().unwrap();
-    let twin: Value = fixture.operate("--format json account create acme").await.parse().unwrap();
+    let twin: Value = fixture.operate("--format json account create other").await.parse().unwrap();
     let [ours, twin] = [&ours, &twin].map(|account| account["id"].as_str().unwrap());
     fixture
         .operate(&format!(
@@ -318,7 +320,7 @@ async fn prune_leaves_other_accounts_alone_even_under_the_same_name() {
     fixture.apply(0, "--prune", &file("[apps.shop]").replace("acme", ours)).await;
     assert_has(&fixture.operate("role list both").await, &["reporter"]);
     assert_has(&fixture.operate("issuer rule list").await, &["github/twin", "github/both"]);
-    assert_has(&fixture.operate("role list reads").await, &["acme/worker/shop"]);
+    assert_has(&fixture.operate("role list reads").await, &["other/worker/shop"]);
     assert!(!fixture.operate("role list").await.contains("only"));
     assert!(!fixture.operate("role list both").await.contains("admin"));
 }
@@ -458,15 +460,26 @@ async fn restore_keeps_the_bindings_of_an_undeleted_app_with_an_older_export() {
     fixture.operate("-a acme app delete blog --yes\n-a acme app delete blog --undo").await;
 
     let export = fixture.export_audit_log().await;
-    let mut lines = String::new();
-    let mut removed = 0;
-    for line in fs::read_to_string(&export).unwrap().lines() {
+    let remove_changes = |line: &str| {
         let mut entry: Value = serde_json::from_str(line).unwrap();
-        removed += usize::from(entry.as_object_mut().unwrap().remove("changes").is_some());
-        lines += &entry.to_string();
-        lines.push('\n');
+        entry.as_object_mut().unwrap().remove("changes");
+        entry.to_string() + "\n"
+    };
+    fs::write(&export, fs::read_to_string(&export).unwrap().lines().map(remove_changes).collect::<String>()).unwrap();
+    let verified = fixture.fleet.cli.expect(1, &["audit", "verify", export.to_str().unwrap()]).await;
+    assert_has(&(verified.stdout + &verified.stderr), &["`changes`", "were removed"]);
+
+    // An older CLI knows neither the changes nor the signature that covers them.
+    let mut parts = fixture.client.export_audit(v1::ExportAuditRequest::default()).await.unwrap();
+    let mut lines = String::new();
+    while let Some(part) = parts.next().await.unwrap() {
+        let line = match part {
+            Part::Begin(begin) => AuditLine::Begin(begin.into()),
+            Part::Entry(entry) => AuditLine::Entry(entry.into()),
+            Part::End(end) => AuditLine::End(v1::AuditEnd { full_signature: String::new(), ..end }.into()),
+        };
+        lines += &remove_changes(&serde_json::to_string(&line).unwrap());
     }
-    assert!(removed > 0);
     fs::write(&export, lines).unwrap();
 
     fixture.restore_with_exported_log().await;

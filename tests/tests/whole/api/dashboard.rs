@@ -238,11 +238,13 @@ async fn dashboard_forms_are_safe_to_resubmit() {
     let form = [("variable", "KEY"), ("store", "default"), ("target", "new"), ("name", "NEW"), ("value", "one")];
     let partial = pages.post(&bind, &form).await.text();
     assert!(
-        partial.contains("binding it failed") && partial.contains(r#"name="created" value="default/NEW""#),
+        partial.contains("binding it failed") && partial.contains(r#"name="created" value="default/NEW "#),
         "{partial}"
     );
     assert_eq!(pages.post(&account_path("/services"), &[("kind", "worker"), ("name", "later")]).await.status, 303);
-    let again = [&form[..], &[("created", "default/NEW")]].concat();
+    let shown = operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("NEW")) }).await;
+    let created = format!("default/NEW {}", shown.unwrap().etag);
+    let again = [&form[..], &[("created", &created)]].concat();
     assert_eq!(pages.post(&bind, &again).await.status, 303);
 
     // A confirmation is valid only for the bindings that its preview showed.

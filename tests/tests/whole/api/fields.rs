@@ -17,6 +17,10 @@ async fn run(fleet: &Fleet, code: i32, stdin: &str, line: &str) -> Run {
     run
 }
 
+async fn read_etag(fleet: &Fleet) -> String {
+    run(fleet, 0, "", "--format json secret show default/DB").await.json()["etag"].as_str().unwrap().to_owned()
+}
+
 async fn create_login(fleet: &Fleet) {
     run(fleet, 0, LOGIN, "secret create default/DB --json-object").await;
     run(fleet, 0, "", "consumer bind worker/web DB=default/DB --wait").await;
@@ -115,7 +119,7 @@ async fn one_field_is_set_generated_removed_and_read() {
 
     assert!(!run(&fleet, 2, "x", "secret set default/DB --field password=hunter2").await.stderr.contains("hunter2"));
     run(&fleet, 2, "", "secret set default/DB --field password").await;
-    run(&fleet, 5, "x", "secret set default/DB --field password --cas 1").await;
+    run(&fleet, 5, "x", &format!("secret set default/DB --field password --cas {:032}", 1)).await;
 
     let error = fleet.operator().try_write([set_field("big", &"x".repeat(65_530))]).await.unwrap_err();
     assert!(error.kind() == ErrorKind::TooLarge && error.error.message.contains("exceed 65536 bytes"), "{error:?}");
@@ -163,8 +167,14 @@ async fn field_write_during_a_rollout_keeps_the_candidates_change() {
     run(&fleet, 5, "", "secret set default/DB --remove-field n --stages 90% --soak 1s").await;
     run(&fleet, 0, "", "rollout pause default/DB").await;
     run(&fleet, 5, "", "secret set default/DB --remove-field n").await;
-    assert!(run(&fleet, 5, "", "secret set default/DB --remove-field n --now").await.stderr.contains("--cas 3"));
-    run(&fleet, 0, "", "secret set default/DB --remove-field n --now --cas 3 --wait").await;
+    assert!(run(&fleet, 5, "", "secret set default/DB --remove-field n --now").await.stderr.contains("--cas"));
+    run(
+        &fleet,
+        0,
+        "",
+        &format!("secret set default/DB --remove-field n --now --cas {} --wait", read_etag(&fleet).await),
+    )
+    .await;
     assert_eq!(read(&fleet).await, r#"{"password":"new","user":"app"}"#);
 }
 
@@ -178,8 +188,8 @@ async fn field_write_is_not_lost_to_a_candidate_without_a_rollout() {
     assert_eq!(operator.try_write([put.clone()]).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
 
     operator.try_write([v1::SecretPut { field: None, ..put }]).await.unwrap();
-    assert!(run(&fleet, 5, "app", "secret set default/DB --field user").await.stderr.contains("--cas 1"));
-    run(&fleet, 0, "app", "secret set default/DB --field user --cas 1").await;
+    assert!(run(&fleet, 5, "app", "secret set default/DB --field user").await.stderr.contains("--cas"));
+    run(&fleet, 0, "app", &format!("secret set default/DB --field user --cas {}", read_etag(&fleet).await)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,9 +4,12 @@ mod agreement;
 mod changes;
 mod dashboard;
 mod evidence;
+mod exports;
 mod failing;
+mod histories;
 mod ingredients;
 mod promotion;
+mod results;
 
 use serde_json::json;
 use tests::{
@@ -86,7 +89,12 @@ async fn two_spellings_in_a_shared_store_do_not_stop_an_app() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "PORT=80\n", "").await;
     cluster.create_store("shared", "A-B=one\nA_B=two\n").await;
-    cluster.ok("consumer bind shop --store shared --wait").await;
+    assert_contains(&cluster.expect(5, "", "consumer bind shop --store shared").await, &["A-B, A_B"]);
+
+    // A deletion may uncover them.
+    cluster.expect(0, "own", "secret create shop/A_B").await;
+    cluster.ok("consumer bind shop --store shared").await;
+    cluster.ok("secret delete shop/A_B --yes --wait").await;
 
     let run = cluster.print_variables("shop", "", "PORT").await;
     assert!(run.stdout == "80\n" && run.stderr.contains("A_B"), "{run:?}");
@@ -140,10 +148,10 @@ async fn env_file_moves_in_and_out_unchanged() {
     let expected = json!({ "HOST": "db", "URL": "pg://db/x", "EMPTY": "", "TEXT": "two\nlines", "QUOTE": "it's" });
     assert_eq!(export("shop").await, expected);
     assert_eq!(export("literal").await["URL"], "pg://${HOST}/x");
-    let printed = cluster.ok(&format!("app export literal {}", cluster.as_reader("literal"))).await;
-    assert_contains(&printed, &["--as json for other programs: URL"]);
+    let printed = cluster.expect(2, "", &format!("app export literal {}", cluster.as_reader("literal"))).await;
+    assert_contains(&printed, &["URL cannot be written", "--as json"]);
 
-    for (source, form) in [("shop", "env"), ("literal", "env"), ("literal", "json")] {
+    for (source, form) in [("shop", "env"), ("literal", "json")] {
         let exported =
             cluster.pipe("", &format!("app export {source} --as {form} {}", cluster.as_reader(source))).await;
         let copy = format!("{source}-{form}");

@@ -94,7 +94,7 @@ async fn check_control_node_validation(cluster: &Cluster) {
             "the same name twice",
             create(&operator, vec![item("A"), item("A")]).await,
             InvalidArgument,
-            "A is listed twice",
+            "put[0] and put[1] both have the name A",
         ),
         ("no secrets at all", create(&operator, vec![]).await, InvalidArgument, "put"),
         (

@@ -47,7 +47,7 @@ async fn acknowledged_writes_survive_killing_the_control_node() {
     let cli = cluster.cli().await;
     let run = cli.pipe(b"third", &["--timeout", "1s", "secret", "set", "default/API_KEY", "--wait"]).await;
     assert_eq!(run.code, 7, "written, not live everywhere: {run:?}");
-    assert!(run.stderr.contains("live on 1 of 2 edges") && run.stderr.contains("edge-2"), "{run:?}");
+    assert!(run.stderr.contains("live on only 1 of 2 edges") && run.stderr.contains("edge-2"), "{run:?}");
     assert_eq!(cluster.reader(1).get("API_KEY").await.unwrap().value, b"third");
 
     let status = cli.ok(&["status", "--format", "json"]).await.json();

@@ -160,9 +160,11 @@ async fn read_newest(cli: &Cli, edge: &str) -> String {
 async fn check_version_commands(dev: &Dev, cli: &Cli) {
     let file = dev.path("value");
     fs::write(&file, "from a file\n").unwrap();
-    cli.ok(&["secret", "set", "default/API_KEY", "--file", &file, "--cas", "1", "--wait"]).await;
+    let shown = cli.ok(&["--format", "json", "secret", "show", "default/API_KEY"]).await.json();
+    let etag = shown["etag"].as_str().unwrap();
+    cli.ok(&["secret", "set", "default/API_KEY", "--file", &file, "--cas", etag, "--wait"]).await;
     assert_eq!(read_newest(cli, "edge-1").await, "from a file\n", "byte for byte");
-    cli.expect(5, &["secret", "set", "default/API_KEY", "--file", &file, "--cas", "1"]).await;
+    cli.expect(5, &["secret", "set", "default/API_KEY", "--file", &file, "--cas", etag]).await;
 
     let rows = cli.ok(&["secret", "versions", "default/API_KEY", "--format", "json"]).await.json();
     let rows: Vec<_> = rows

@@ -224,8 +224,8 @@ async fn incomplete_request_times_out_and_frees_its_stream() {
     // A client can wait for longer than the request timeout, because it repeats its request. The edge has never run, so
     // the write cannot become live.
     let (_, position) = operator.set("API_KEY", b"second").await;
-    let waited = operator.client.wait_live(position, 2 * REQUEST_TIMEOUT).await.unwrap();
-    assert!(!waited.is_everywhere(), "{waited:?}");
+    let waited = operator.client.wait_live(position, 2 * REQUEST_TIMEOUT).await.unwrap_err();
+    assert_eq!(waited.error.reason, "committed_not_live", "{waited:?}");
 
     assert_no_panic(&cluster);
 }

@@ -197,6 +197,23 @@ async fn edges_and_relays_discover_replacement_control_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn repeated_join_asks_whether_the_node_is_still_a_member() {
+    let mut fixture = Fixture::with_cluster().await;
+    fixture.join("web", "edge", "").await;
+    fixture.stop("web");
+    fixture.set_up(0, "web", "join ~/web.token").await;
+
+    fixture.run(0, "node remove web --yes").await;
+    fixture.run(0, "node token create edge --out ~/new.token").await;
+    for token in ["web", "new"] {
+        assert!(fixture.set_up(2, "web", &format!("join ~/{token}.token")).await.contains("was removed"));
+    }
+
+    fixture.stop("one");
+    fixture.set_up(6, "web", "--timeout 1s join ~/new.token").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn joining_control_node_is_promoted_once_it_is_reachable() {
     let mut fixture = Fixture::with_cluster().await;
     let wrong = fixture.ports.claim().unwrap().to_string();
@@ -321,6 +338,8 @@ async fn app_create_validates_first_and_never_overwrites() {
     assert!(allowed.starts_with(&config) && allowed.contains(&format!("user = \"{}\"\r\n", fixture.user)), "{allowed}");
 
     fs::write(fixture.at(".env"), "DB=stale\nNEW=new\n").unwrap();
+    fixture.run(5, create).await;
+    fs::write(fixture.at(".env"), "DB=one\nNEW=new\n").unwrap();
     fixture.run(0, create).await;
     assert_eq!(fixture.run(0, "exec shop -- printenv DB NEW").await, "one\nnew\n");
     assert_eq!(fixture.read("one/edge.toml"), allowed);

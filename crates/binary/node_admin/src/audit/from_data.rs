@@ -5,7 +5,7 @@ use std::{ops::Range, path::Path};
 
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditLine, AuditSignerLine};
 use cli_core::{AuditExport, Destination, Failure, Global, Output, failed};
-use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
+use consensus::{AuditCut, AuditLog, ExportFormat, audit_head_signing_bytes};
 use restore::stopped::visit_audit_entries;
 use state::AuditEntry;
 use types::{Hash, to_hex};
@@ -62,6 +62,7 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
     }
 
     let signature = stopped.key.sign_bytes(&audit_head_signing_bytes(
+        ExportFormat::V2,
         stopped.cluster,
         stopped.node,
         first.unwrap_or((0, Hash::ZERO)),

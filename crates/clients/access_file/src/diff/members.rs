@@ -106,7 +106,9 @@ pub(super) fn compare_roles(
     }
     for role in current.keys().filter(|role| !wanted.contains_key(*role)) {
         let request = v1::RevokeRoleRequest { member: member(), role: grant(role), ..Default::default() };
-        diff.steps.push(Step::remove(Phase::RemoveAccess, describe(role), Request::RevokeRole(request)));
+        let step = Step::remove(Phase::RemoveAccess, describe(role), Request::RevokeRole(request));
+        // The roles that a file gives a member in one place are exact.
+        diff.steps.push(Step { is_replaced: !wanted.is_empty(), ..step });
     }
 }
 

@@ -8,35 +8,64 @@ use base64::{
     alphabet::STANDARD as ALPHABET,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig, general_purpose::STANDARD},
 };
-use minijinja::{Environment, Error, ErrorKind, Value, filters, value::Kwargs};
+use minijinja::{
+    Environment, Error, ErrorKind, Value, filters,
+    value::{Kwargs, ValueKind},
+};
 use zeroize::Zeroizing;
+
+use super::json::{self, NullWatch};
 
 /// The error kind that these filters use. Their errors never contain a secret value, so they are shown in full.
 pub(super) const REJECTED: ErrorKind = ErrorKind::BadSerialization;
 
-pub(super) fn add_all(environment: &mut Environment<'_>) {
-    environment.add_filter("urlencode", encode_for_url);
+pub(super) fn add_all(environment: &mut Environment<'_>, nulls: &NullWatch) {
+    let nulls = nulls.clone();
+    environment.add_filter("fromjson", move |value: &Value| json::parse(&to_text(value)?, &nulls));
     environment.add_filter("tojson", quote_for_json);
-    environment.add_filter("fromjson", parse_json);
+    environment.add_filter("string", to_text);
+    environment.add_filter("urlencode", encode_for_url);
     environment.add_filter("quote", quote_for_shell);
     environment.add_filter("dotenv", quote_for_dotenv);
-    environment.add_filter("b64encode", |text: String| STANDARD.encode(text));
+    environment.add_filter("b64encode", |value: &Value| to_text(value).map(|text| STANDARD.encode(text)));
     environment.add_filter("b64decode", decode_to_text);
+
+    environment.add_test("none", json::is_null);
+    environment.set_formatter(|out, _, value| Ok(out.write_str(&to_text(value)?)?));
+}
+
+/// Writes a value as `get --field` prints it. A missing field and a null fail: Jinja would turn them into an empty string
+/// or `None`, which a service would then use as its password.
+fn to_text(value: &Value) -> Result<String, Error> {
+    reject_undefined(value)?;
+    if json::is_null(value) {
+        return Err(Error::new(REJECTED, json::NULL_IS_NO_TEXT));
+    }
+    Ok(if value.kind() == ValueKind::Bool { value.is_true().to_string() } else { value.to_string() })
 }
 
 /// Percent-encodes a value, including `/`. Jinja's `urlencode` keeps `/`, which in a password would terminate the URL's
 /// authority.
 fn encode_for_url(value: &Value) -> Result<String, Error> {
-    reject_undefined(value)?;
-    Ok(filters::urlencode(value)?.replace('/', "%2F"))
+    if value.kind() != ValueKind::Map {
+        return Ok(filters::urlencode(&to_text(value)?.into())?.replace('/', "%2F"));
+    }
+
+    let encode_pair = |key: Value| Ok(format!("{}={}", encode_for_url(&key)?, encode_for_url(&value.get_item(&key)?)?));
+    Ok(value.try_iter()?.map(encode_pair).collect::<Result<Vec<_>, Error>>()?.join("&"))
 }
 
 /// Like Jinja's `tojson`, but also escapes the characters that TOML or YAML would reject or treat as a line break.
 fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Result<String, Error> {
     reject_undefined(value)?;
 
+    let encoded = match json::encode_if_exact(value, indent.is_some() || options.has("indent")) {
+        Some(encoded) => encoded?,
+        None => filters::tojson(value, indent, options)?.to_string(),
+    };
+
     let mut quoted = String::new();
-    for character in filters::tojson(value, indent, options)?.to_string().chars() {
+    for character in encoded.chars() {
         match character {
             '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
                 write!(quoted, "\\u{:04x}", u32::from(character))?;
@@ -47,46 +76,28 @@ fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Resu
     Ok(quoted)
 }
 
-/// Fails for a missing field. Jinja's filters would turn it into `null` or an empty string, which a service would then
-/// use as its password.
 fn reject_undefined(value: &Value) -> Result<(), Error> {
     if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { Ok(()) }
 }
 
-fn parse_json(text: &str) -> Result<Value, Error> {
-    // Discard the parser's error message, because it could quote the value.
-    let parsed: serde_json::Value =
-        serde_json::from_str(text).map_err(|_| Error::new(REJECTED, "the value is not JSON"))?;
-    Ok(Value::from_serialize(parsed))
-}
-
-fn quote_for_shell(text: String) -> Result<String, Error> {
+fn quote_for_shell(value: &Value) -> Result<String, Error> {
+    let text = to_text(value)?;
     if text.contains('\0') {
         return Err(Error::new(REJECTED, "the value contains a NUL byte and cannot be quoted for a shell"));
     }
     Ok(cli_core::system::quote_for_shell(&text))
 }
 
-/// `.env` parsers disagree on escapes. This picks quotes in which no parser alters the value, and in which a shell that
-/// sources the file executes nothing. Even in single quotes, python-dotenv expands `${` and treats `\\` and `\'` as
-/// escapes.
-fn quote_for_dotenv(text: String) -> Result<String, Error> {
-    let is_never_safe =
-        text.contains(['\0', '\r']) || text.contains("${") || text.contains(r"\\") || text.ends_with('\\');
-
-    if !is_never_safe && !text.contains('\'') {
-        Ok(format!("'{text}'"))
-    } else if !is_never_safe && !text.contains(['"', '\\', '$', '`']) {
-        Ok(format!("\"{text}\""))
-    } else {
-        let advice = "the value cannot be quoted safely for .env files: write it to a separate file, pass it with \
-             `cinnabar exec`, or use `quote` if a shell reads the file";
-        Err(Error::new(REJECTED, advice))
-    }
+fn quote_for_dotenv(value: &Value) -> Result<String, Error> {
+    let advice = "the value cannot be quoted safely for .env files: write it to a separate file, pass it with \
+         `cinnabar exec`, or use `quote` if a shell reads the file";
+    let quoted = import_file::quote_for_dotenv(&to_text(value)?).ok_or_else(|| Error::new(REJECTED, advice))?;
+    Ok(quoted.to_string())
 }
 
-fn decode_to_text(text: String) -> Result<String, Error> {
-    let bytes = decode_base64(text.as_bytes()).ok_or_else(|| Error::new(REJECTED, "the value is not base64"))?;
+fn decode_to_text(value: &Value) -> Result<String, Error> {
+    let bytes =
+        decode_base64(to_text(value)?.as_bytes()).ok_or_else(|| Error::new(REJECTED, "the value is not base64"))?;
     let advice =
         "the decoded value is not text: write it to a separate file with `secret = …` and `decode = \"base64\"`";
     std::str::from_utf8(&bytes).map(str::to_owned).map_err(|_| Error::new(REJECTED, advice))

@@ -97,7 +97,8 @@ pub(super) async fn prepare_fallback(
     held: &[Variable],
     health: &mut RolloutHealth,
 ) -> Result<Launch, Failure> {
-    let failed_tags: Vec<u64> = health.failed.iter().map(|candidate| candidate.tag).collect();
+    let failed_tags: Vec<u64> =
+        health.failed.iter().filter(|failed| !failed.is_new_secret()).map(|failed| failed.tag).collect();
     if let Err(failure) = health.sync_with_edge(edge).await {
         out.warn(&format!("cannot report the failure; retrying: {failure}"));
     }

@@ -79,16 +79,22 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
             let account = account.map_or_else(|| session.account(), Ok)?;
             AccountRow::from(client.show_account(v1::ShowAccountRequest { account }).await?).print(session)
         }
-        AccountCommand::Edit { account, domain } => {
+        AccountCommand::Edit { account, domain, name } => {
             let account = account.map_or_else(|| session.account(), Ok)?;
+            let is_renamed = name.is_some();
             let request =
-                v1::EditAccountRequest { account, default_domain: Some(domain.clone()), ..Default::default() };
+                v1::EditAccountRequest { account, default_domain: domain.clone(), name, ..Default::default() };
             AccountRow::from(client.edit_account(request).await?.account.unwrap_or_default()).print(session)?;
 
-            session.out.say(&format!(
-                "new stores will be created in {domain}. To move an existing store, run `cinnabar store move \
-                 STORE --domain {domain}`"
-            ));
+            if let Some(domain) = domain {
+                session.out.say(&format!(
+                    "new stores will be created in {domain}. To move an existing store, run `cinnabar store move \
+                     STORE --domain {domain}`"
+                ));
+            }
+            if is_renamed {
+                session.out.say("contexts, access files and scripts that use the old name need the new one");
+            }
             Ok(())
         }
     }

@@ -29,7 +29,7 @@ fn list_named_apps(command: &AppCommand) -> Vec<String> {
         AppCommand::Promote(arguments) => vec![arguments.source.clone(), arguments.target.clone()],
         AppCommand::Allow(access) | AppCommand::Deny(access) => vec![access.app.clone()],
         AppCommand::Delete(arguments) => vec![arguments.app.clone()],
-        AppCommand::Create(_) | AppCommand::List | AppCommand::Export(_) => Vec::new(),
+        AppCommand::Create(_) | AppCommand::List { .. } | AppCommand::Export(_) => Vec::new(),
     }
 }
 
@@ -39,7 +39,7 @@ async fn dispatch(session: &Session, command: AppCommand) -> Result<(), Failure>
         AppCommand::Rollback(arguments) => changes::roll_back(session, &arguments).await,
         AppCommand::Promote(arguments) => promote::run(session, &arguments).await,
         AppCommand::Create(arguments) => create::run(session, &arguments).await,
-        AppCommand::List => show::list(session).await,
+        AppCommand::List { deleted } => show::list(session, deleted).await,
         AppCommand::Show { app } => show::show(session, &app).await,
         AppCommand::Allow(access) => allow(session, &access).await,
         AppCommand::Deny(access) => deny(session, &access).await,

@@ -320,6 +320,7 @@ mod tests {
             node: "control-1".into(),
             summary: Some(Default::default()),
             findings,
+            ..Default::default()
         });
 
         let lines = describe(&diagnosis, false);

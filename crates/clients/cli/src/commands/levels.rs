@@ -80,8 +80,22 @@ impl LevelRow {
 }
 
 async fn raise(session: &Session, to: Option<u32>, yes: bool) -> Result<(), Failure> {
-    session.confirm("raising the cluster's feature level", yes)?;
-    let request = v1::RaiseLevelRequest { to, request_id: String::new() };
-    let reply = session.control()?.raise_level(request).await?;
+    let client = session.control()?;
+    let nodes = client.show_level(v1::ShowLevelRequest {}).await?.nodes;
+    let reachable = nodes.iter().filter(|node| node.counts).map(|node| node.feature_level).min();
+    let target = to.or(reachable).unwrap_or_default();
+    let outdated: Vec<_> = nodes.iter().filter(|node| !node.counts && node.feature_level < target).collect();
+    let names: Vec<_> = outdated.iter().map(|node| node.node_name.as_str()).collect();
+
+    let mut what = "raising the cluster's feature level".to_owned();
+    if !names.is_empty() {
+        what += &format!(", although these stopped nodes get no changes until they are upgraded: {}", names.join(", "));
+    }
+    session.confirm(&what, yes)?;
+
+    let reply = client.raise_level(v1::RaiseLevelRequest { to, request_id: String::new() }).await?;
+    if session.out.is_json() {
+        return session.out.json(&serde_json::json!({ "in_force": reply.in_force }));
+    }
     session.out.line(&format!("feature level {} is active", reply.in_force))
 }

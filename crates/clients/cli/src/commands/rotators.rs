@@ -210,12 +210,15 @@ pub(super) async fn rotate(
     session: &Session,
     client: &Client,
     secret: &str,
+    etag: String,
     leaked: bool,
     wait: bool,
 ) -> Result<(), Failure> {
     let secret = session.secret(secret)?;
     let (before, _) = fetch_group(client, &secret).await?;
-    change(client, &secret, Change::Rotate(v1::RequestRotation { leaked })).await?;
+    let change = Some(Change::Rotate(v1::RequestRotation { leaked }));
+    let request = v1::ChangeRotatorRequest { secret: Some(secret.clone()), change, etag, ..Default::default() };
+    client.change_rotator(request).await?;
     session.out.say("rotation requested; `cinnabar rotator list` shows its progress");
 
     let is_foreign =
@@ -249,15 +252,7 @@ pub(super) async fn rotate(
     } else if is_first {
         first_rotation::warn_of_differences(session, client, &secret.account, &group).await;
     }
-
-    match waited {
-        // A timeout is only a warning. An unreachable edge keeps serving the old credentials, which are still valid.
-        Err(failure) if !leaked && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
-            session.out.warn(&failure.to_string());
-            Ok(())
-        }
-        result => result,
-    }
+    waited
 }
 
 /// Passes on what the recipe could not test or see.

@@ -47,16 +47,15 @@ pub(super) async fn create(client: &Client, store: v1::StoreRef, put: v1::Secret
     }
 }
 
-/// Gives an existing secret a new value. `put` needs no name.
+/// Gives an existing secret a new value. The request needs no store, and its only put needs no name.
 pub(super) async fn update(
     session: &Session,
     client: &Client,
     secret: v1::Secret,
-    put: v1::SecretPut,
-    plan: Option<v1::RolloutPlan>,
+    request: v1::WriteSecretsRequest,
 ) -> Result<Written, Failure> {
     let store = session.store(&secret.store_id)?;
-    let request = v1::WriteSecretsRequest { store: Some(store.clone()), put: vec![put], plan, ..Default::default() };
+    let request = v1::WriteSecretsRequest { store: Some(store.clone()), ..request };
     let reply = write_to_existing(session, client, secret, request).await?;
     describe_reply(client, &store, reply).await
 }
@@ -66,15 +65,16 @@ pub(super) async fn delete(
     client: &Client,
     store: v1::StoreRef,
     secret: v1::Secret,
+    etag: String,
     force: bool,
 ) -> Result<Option<v1::Receipt>, ClientError> {
-    let delete = vec![v1::SecretDeletion::default()];
+    let delete = vec![v1::SecretDeletion { etag, ..Default::default() }];
     let request = v1::WriteSecretsRequest { store: Some(store), delete, force, ..Default::default() };
     Ok(write_to_existing(session, client, secret, request).await?.receipt)
 }
 
 /// Sends a request whose only entry is for `secret`. It never creates the secret again, and never reaches another
-/// secret that has taken the name. Any other concurrent change is no reason to fail.
+/// secret that has taken the name. Any other concurrent change is no reason to fail, unless the entry has an etag.
 ///
 /// Kept for the upgrade from 0.4.0: its nodes take an etag, but no id. So the id is used only after a conflict.
 async fn write_to_existing(
@@ -83,6 +83,11 @@ async fn write_to_existing(
     mut secret: v1::Secret,
     request: v1::WriteSecretsRequest,
 ) -> Result<v1::WriteSecretsReply, ClientError> {
+    let mut etags = request.put.iter().map(|put| &put.etag).chain(request.delete.iter().map(|deletion| &deletion.etag));
+    if let Some(etag) = etags.find(|etag| !etag.is_empty()).cloned() {
+        return client.write_secrets(address_by_etag(request, &v1::Secret { etag, ..secret })).await;
+    }
+
     let v1::StoreRef { account, store } = request.store.clone().unwrap_or_default();
     let reference = v1::SecretRef { account, store, secret: secret.id.clone() };
     let started = Instant::now();

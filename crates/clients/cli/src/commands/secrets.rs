@@ -50,8 +50,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
 
 async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> Result<(), Failure> {
     match command {
-        SecretCommand::Rotate { secret, leaked, wait } => {
-            super::rotators::rotate(session, &client, &secret, leaked, wait).await
+        SecretCommand::Rotate { secret, condition, leaked, wait } => {
+            super::rotators::rotate(session, &client, &secret, condition.into_etag(), leaked, wait).await
         }
         SecretCommand::Create { secret, scopes, comment, expires, rotate_every, plain, json_object, value, wait } => {
             let v1::SecretRef { account, store, secret: name } = session.secret(&secret)?;
@@ -77,7 +77,18 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
             let written = secret_writes::create(&client, v1::StoreRef { account, store }, put).await?;
             print_when_live(session, &client, written.secret, wait, written.receipt).await
         }
-        SecretCommand::Set { secret, cas, scopes, comment, plain, field, value, staging, wait } => {
+        SecretCommand::Set {
+            secret,
+            condition,
+            leave_outdated,
+            scopes,
+            comment,
+            plain,
+            field,
+            value,
+            staging,
+            wait,
+        } => {
             let remove_field = field.remove_field.is_some();
             let field = choose_field(field)?;
             let reference = session.secret(&secret)?;
@@ -100,13 +111,16 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
 
             // Without `--cas`, the server rejects a field write that would end the rollout of other secrets.
             let found = find_secret_to_set(&client, &reference).await?;
-            if cas.is_some() || field.is_none() {
+            if condition.cas.is_some() || field.is_none() {
                 rollouts::warn_of_siblings(session, &client, &reference).await;
             }
 
             let put = v1::SecretPut {
                 value: value.to_vec(),
-                expect_version: cas,
+                // The server takes this as the confirmation that a field write may end a rollout.
+                expect_version: (field.is_some() && condition.cas.as_ref() == Some(&found.etag))
+                    .then(|| found.version_to_replace()),
+                etag: condition.into_etag(),
                 scopes: list_scopes(scopes),
                 comment,
                 plain,
@@ -114,11 +128,14 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
                 remove_field,
                 ..Default::default()
             };
-            let written = secret_writes::update(session, &client, found, put, rollouts::choose_plan(&staging)).await?;
+            let plan = rollouts::choose_plan(&staging);
+            let request = v1::WriteSecretsRequest { put: vec![put], plan, leave_outdated, ..Default::default() };
+            let written = secret_writes::update(session, &client, found, request).await?;
             print_new_value(session, &client, written, wait).await
         }
         SecretCommand::Edit {
             secret,
+            condition,
             scopes,
             add_scopes,
             remove_scopes,
@@ -148,7 +165,7 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
                 json_object.map(Edit::JsonObject),
             ];
             let edits = edits.into_iter().flatten().collect();
-            let reply = edit_secret(session, &client, session.secret(&secret)?, edits).await?;
+            let reply = edit_secret(session, &client, session.secret(&secret)?, condition.into_etag(), edits).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted, plain } => {
@@ -167,17 +184,23 @@ async fn dispatch(session: &Session, client: Client, command: SecretCommand) -> 
         SecretCommand::Copy { source, target, scopes, wait } => {
             copy_secret(session, &client, &source, &target, scopes, wait).await
         }
-        SecretCommand::Rollback { secret, to, wait } => roll_back(session, &client, &secret, to, wait).await,
-        SecretCommand::Delete { secret, force, yes, wait } => {
-            delete_secret(session, &client, &secret, force, yes, wait).await
+        SecretCommand::Rollback { secret, condition, to, wait } => {
+            roll_back(session, &client, &secret, condition.into_etag(), to, wait).await
         }
-        SecretCommand::Undelete { secret, wait } => {
-            let request = v1::UndeleteSecretRequest { secret: Some(session.secret(&secret)?), ..Default::default() };
+        SecretCommand::Delete { secret, condition, force, yes, wait } => {
+            delete_secret(session, &client, &secret, condition.into_etag(), force, yes, wait).await
+        }
+        SecretCommand::Undelete { secret, condition, wait } => {
+            let secret = Some(session.secret(&secret)?);
+            let request = v1::UndeleteSecretRequest { secret, etag: condition.into_etag(), ..Default::default() };
             let reply = client.undelete_secret(request).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
-        SecretCommand::Destroy { secret, exact, force, yes, wait } => {
-            destroy_secret(session, &client, &secret, exact, force, yes, wait).await
+        SecretCommand::Destroy { secret, condition, exact, force, yes, wait } => {
+            let version = exact.unwrap_or(0);
+            let request =
+                v1::DestroySecretRequest { version, force, etag: condition.into_etag(), ..Default::default() };
+            destroy_secret(session, &client, &secret, request, yes, wait).await
         }
     }
 }
@@ -251,6 +274,7 @@ async fn roll_back(
     session: &Session,
     client: &Client,
     secret: &str,
+    etag: String,
     to: RollbackTarget,
     wait: bool,
 ) -> Result<(), Failure> {
@@ -264,6 +288,7 @@ async fn roll_back(
         secret: Some(session.secret(secret)?),
         r#move: pointer_move.into(),
         version,
+        etag,
         ..Default::default()
     };
     let reply = client.move_pointer(request).await?;
@@ -274,11 +299,11 @@ async fn destroy_secret(
     session: &Session,
     client: &Client,
     secret: &str,
-    version: Option<u64>,
-    force: bool,
+    request: v1::DestroySecretRequest,
     yes: bool,
     wait: bool,
 ) -> Result<(), Failure> {
+    let version = Some(request.version).filter(|version| *version > 0);
     let description = match version {
         Some(version) => format!("version {version} of {secret}"),
         None => format!("the deleted secret {secret}"),
@@ -297,9 +322,7 @@ async fn destroy_secret(
     } else {
         Some(v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() })
     };
-    let request =
-        v1::DestroySecretRequest { secret: Some(secret), version: version.unwrap_or(0), force, ..Default::default() };
-    let reply = client.destroy_secret(request).await?;
+    let reply = client.destroy_secret(v1::DestroySecretRequest { secret: Some(secret), ..request }).await?;
 
     session.out.say(&format!("destroyed {description}"));
     session.wait_for_store_if(wait, client, store, reply.receipt).await
@@ -379,12 +402,13 @@ async fn edit_secret(
     session: &Session,
     client: &Client,
     secret: v1::SecretRef,
+    etag: String,
     edits: Vec<Edit>,
 ) -> Result<v1::EditSecretReply, Failure> {
     let edits_scopes =
         edits.iter().any(|edit| matches!(edit, Edit::Scopes(_) | Edit::AddScopes(_) | Edit::RemoveScopes(_)));
     let edits = edits.into_iter().map(Into::into).collect();
-    let request = v1::ChangeSecretRequest { secret: Some(secret), edits, ..Default::default() };
+    let request = v1::ChangeSecretRequest { secret: Some(secret), edits, etag, ..Default::default() };
 
     if edits_scopes {
         usage::warn_of_edits(session, client, request.secret.clone(), request.edits.clone()).await?;
@@ -434,6 +458,7 @@ async fn delete_secret(
     session: &Session,
     client: &Client,
     secret: &str,
+    etag: String,
     force: bool,
     yes: bool,
     wait: bool,
@@ -466,7 +491,7 @@ async fn delete_secret(
     session
         .prompt_to_continue(&if readers.is_empty() { description } else { format!("{description}. {readers}") }, yes)?;
 
-    let receipt = secret_writes::delete(session, client, store.clone(), found, force).await?;
+    let receipt = secret_writes::delete(session, client, store.clone(), found, etag, force).await?;
 
     session.out.say(&match &preview {
         Some(preview) if preview.kept == 0 => format!("permanently deleted {secret}"),

@@ -173,7 +173,7 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let id = found.id.clone();
             let command = format!("secret delete {}/{}", found.store_name, found.name);
 
-            let deleted = secret_writes::delete(&session, &client, store, found, false).await;
+            let deleted = secret_writes::delete(&session, &client, store, found, String::new(), false).await;
             deleted.map_err(|error| explain_rejected_delete(&session, error, &command))?;
             print_line(&session, &format!("✅ Deleted secret! (ID: {id})"))
         }
@@ -243,7 +243,8 @@ async fn update(
     let value = read_value(session, value, &reference.secret)?.to_vec();
     let found = fetch::secret(&client, reference).await?;
     let put = v1::SecretPut { value, scopes, comment, ..Default::default() };
-    Ok(secret_writes::update(session, &client, found, put, None).await?.secret)
+    let request = v1::WriteSecretsRequest { put: vec![put], ..Default::default() };
+    Ok(secret_writes::update(session, &client, found, request).await?.secret)
 }
 
 /// Reads a value from the argument (with a warning), a file, stdin or a prompt. Like wrangler, trims trailing

@@ -96,7 +96,47 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&["no_change", "nothing_to_undo"], "`cinnabar app history APP` lists the changes."),
     (&["undo_overtaken"], "Revert the later changes first: `cinnabar app history APP` lists them."),
     (&["undo_version_gone"], "Write the values again, or retry their rollout. `cinnabar secret rollback` reverts the others one at a time."),
-    (&["undo_of_rotated", reason::CHANGE_IS_SHARED], "`cinnabar secret rollback STORE/NAME VERSION` reverts one secret."),
+    (&["undo_of_rotated"], "`cinnabar secret rollback STORE/NAME VERSION` reverts one secret."),
+    (
+        &[reason::CHANGE_IS_SHARED],
+        "To revert it for all of them, run `cinnabar secret rollback {store}/NAME` for {secrets}. To revert an older \
+         change of this app, give its id from `cinnabar app history APP`.",
+    ),
+    (
+        &[reason::APP_REWIRED],
+        "`cinnabar app show {app}` lists them. To revert the write before that, run `cinnabar app rollback {app} \
+         {change}`.",
+    ),
+    (&["variable_ambiguous"], "Use the spelling that exists, or delete that secret first."),
+    (
+        &["built_value_outdated"],
+        "Write them together, as with `cinnabar secret import STORE FILE --update --references expand`. To replace \
+         {ingredient} alone, add --leave-outdated.",
+    ),
+    (
+        &[reason::IMPORT_UNDOES_CHANGE],
+        "Export again, or remove those names from the file. To go back on purpose, run `cinnabar secret rollback \
+         {store}/NAME VERSION`.",
+    ),
+    (&[reason::DEFAULT_HIDES_VARIABLE], "Add that variable to the file, or write the default in place of the reference."),
+    (
+        &["secret_in_rollout"],
+        "Wait with `cinnabar rollout show STORE/{secret} --wait`, or end it with `cinnabar rollout promote` or \
+         `cinnabar rollout abort`.",
+    ),
+    (&["exempt_beside_rollout"], "--stages rolls all of them out together, and --now applies all at once."),
+    (
+        &[reason::PLAN_TRIES_NOTHING],
+        "Give `render` an `on_change` command that fails on a bad value. Or add --strict, check the first edges \
+         yourself, and run `cinnabar rollout promote`.",
+    ),
+    (&[reason::COMMITTED_NOT_LIVE], "Do not repeat the change. `cinnabar status --tree` shows the edges."),
+    (
+        &[reason::COMMITTED_EDGE_AWAY],
+        "Do not repeat the change: the edge gets it when it reconnects. If its machine is gone, run `cinnabar node \
+         remove NAME`. If it is in the wrong hands, run `cinnabar node revoke NAME`, and replace what it could read.",
+    ),
+    (&["account_name_taken"], "Choose another name. `cinnabar account list` shows those that exist."),
     (&["secret_into_variable"], "Leave it out, or delete the target's variable first."),
     (&["consumer_reads_other_stores"], "Ask a Deployer of the account, or of all those stores, to bind it."),
     (&["name_not_risky"], "`exec` passes other names without it. `cinnabar app show APP` lists what is withheld."),
@@ -123,12 +163,12 @@ const ADVICE: &[(&[&str], &str)] = &[
         &["version_not_json_object"],
         "Write a JSON object with `cinnabar secret set STORE/{secret}`, or do without the mark (`--json-object=false`).",
     ),
-    (&["field_write_beside_candidate"], "Promote or drop the candidate first, or confirm with `--cas {current}`."),
+    (&["field_write_beside_candidate"], "Promote or drop the candidate first, or confirm with --cas and the etag from `cinnabar secret show`."),
     (&["secret_not_json_object"], "Mark it with `cinnabar secret edit STORE/{secret} --json-object`."),
     (
         &["field_write_ends_rollout"],
-        "Wait for the rollout with `cinnabar rollout show STORE/{secret} --wait`, abort it, or confirm with \
-         `--cas {staged}`.",
+        "Wait for the rollout with `cinnabar rollout show STORE/{secret} --wait`, abort it, or confirm with --cas \
+         and the etag from `cinnabar secret show`.",
     ),
     (&["vault_mount_in_use"], "If those clients expect the new KV version, add --change-kv-version."),
     (&["deleted_store_name_taken"], "Add `--name NAME` to the command."),
@@ -137,8 +177,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&["version_not_expected"], "Check it with `cinnabar secret show STORE/{secret}`."),
     (
         &["staged_version_not_expected"],
-        "Wait for the rollout with `cinnabar rollout show STORE/{secret} --wait`, or replace its value with \
-         `--cas {staged}`.",
+        "Wait for the rollout with `cinnabar rollout show STORE/{secret} --wait`.",
     ),
     (&["scope_missing"], "To add the scope: `cinnabar secret edit STORE/{secret} --add-scope {scope}`"),
     (&[reason::SCOPE_NEEDED], "To add the scope: `cinnabar secret edit {store}/{secret} --add-scope {scope}`"),

@@ -27,8 +27,11 @@ pub enum AccountCommand {
         /// The account, by id or name. Defaults to the current account
         account: Option<String>,
         /// The default key domain for new stores. Existing stores are not moved
-        #[arg(long, value_name = "DOMAIN")]
-        domain: String,
+        #[arg(long, value_name = "DOMAIN", required_unless_present = "name")]
+        domain: Option<String>,
+        /// A new name for the account. Its id stays the same
+        #[arg(long)]
+        name: Option<String>,
     },
     /// Show or change the limits of an account, or of the cluster
     #[command(subcommand)]

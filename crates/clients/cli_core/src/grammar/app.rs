@@ -14,7 +14,11 @@ pub enum AppCommand {
     /// missing, but allows no further names from the file. Existing secrets keep their values.
     Create(AppCreate),
     /// List the apps
-    List,
+    List {
+        /// List the deleted apps that can still be undeleted
+        #[arg(long)]
+        deleted: bool,
+    },
     /// Show an app's variables and their sources, who can read them, and which instances hold old values
     Show {
         /// The app's name, or KIND/NAME
@@ -139,6 +143,9 @@ pub struct AppPromote {
     /// The variables to copy. Without any, the apps are only compared
     #[arg(value_name = "NAME", value_delimiter = ',')]
     pub variables: Vec<String>,
+    /// Replace values even if other secrets of the target were built from them, and keep the old ones
+    #[arg(long)]
+    pub leave_outdated: bool,
     #[command(flatten)]
     pub review: ReviewArgs,
 }

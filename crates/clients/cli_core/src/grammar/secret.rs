@@ -49,10 +49,11 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
-        /// Write only if this is the current version (compare-and-swap). During a rollout, pass the version being
-        /// rolled out
-        #[arg(long, value_name = "VERSION")]
-        cas: Option<u64>,
+        #[command(flatten)]
+        condition: ConditionArgs,
+        /// Write the value even if another secret of the store was built from it, and keeps the old one
+        #[arg(long)]
+        leave_outdated: bool,
         /// Replace all scopes in the same write. `none` denies all consumers; `store` inherits the store's scopes
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
         scopes: Vec<String>,
@@ -82,6 +83,8 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
+        #[command(flatten)]
+        condition: ConditionArgs,
         /// Replace all scopes. Repeat the option or separate scopes with commas. `none` denies all consumers; `store`
         /// inherits the store's scopes
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
@@ -163,6 +166,8 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
+        #[command(flatten)]
+        condition: ConditionArgs,
         /// The version to roll back to, or `previous`
         #[arg(value_name = "VERSION", value_parser = parse_rollback_target)]
         to: RollbackTarget,
@@ -178,6 +183,8 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
+        #[command(flatten)]
+        condition: ConditionArgs,
         /// Delete the secret even if consumers are bound to it
         #[arg(long)]
         force: bool,
@@ -195,6 +202,8 @@ pub enum SecretCommand {
         /// The secret, as STORE/NAME, or as STORE/ID if several deleted secrets had that name
         #[arg(value_name = "STORE/NAME")]
         secret: String,
+        #[command(flatten)]
+        condition: ConditionArgs,
         /// Wait until the secret is live at every edge
         #[arg(long)]
         wait: bool,
@@ -204,6 +213,8 @@ pub enum SecretCommand {
         /// The secret, as STORE/NAME or STORE/ID
         #[arg(value_name = "STORE/NAME")]
         secret: String,
+        #[command(flatten)]
+        condition: ConditionArgs,
         /// Destroy only this version of an active secret. The current version cannot be destroyed
         #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
         exact: Option<u64>,
@@ -227,6 +238,8 @@ pub enum SecretCommand {
         /// Any secret of the group
         #[arg(value_name = "STORE/NAME")]
         secret: String,
+        #[command(flatten)]
+        condition: ConditionArgs,
         /// Skip the rollout plan, and revoke all older users at once. Services that still hold one lose access
         #[arg(long)]
         leaked: bool,
@@ -279,6 +292,29 @@ pub struct SourceArgs {
     pub generate: Option<u16>,
 }
 
+#[derive(Debug, Default, Args)]
+pub struct ConditionArgs {
+    /// Change the secret only if it still has this etag, which `secret show` prints (compare-and-swap)
+    #[arg(long, value_name = "ETAG", value_parser = parse_etag)]
+    pub cas: Option<String>,
+}
+
+impl ConditionArgs {
+    /// Returns the etag for a request, which is empty without a condition.
+    pub fn into_etag(self) -> String {
+        self.cas.unwrap_or_default()
+    }
+}
+
+/// A version number is no condition, because it starts again when a name is reused.
+fn parse_etag(text: &str) -> Result<String, &'static str> {
+    let digits = text.trim_matches('"');
+    if digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err("must be the etag that `show` prints, not a version");
+    }
+    Ok(format!("\"{}\"", digits.to_ascii_lowercase()))
+}
+
 #[derive(Debug, Clone, Default, Args)]
 pub struct ImportArgs {
     /// The store, by id or name
@@ -308,6 +344,9 @@ pub struct ImportArgs {
     /// Also delete the secrets that the file lacks. If it ends with `app export`'s comment, only those exported
     #[arg(long, requires = "update", conflicts_with_all = ["from_vault", "from_file", "skip_empty"])]
     pub prune: bool,
+    /// Replace secrets even if others of the store were built from them, and keep their old values
+    #[arg(long, requires = "update")]
+    pub leave_outdated: bool,
     /// Write these names as plain variables, which anyone with a role in the store can read. Repeat the option or use
     /// commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]

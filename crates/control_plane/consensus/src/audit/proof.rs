@@ -94,13 +94,29 @@ impl AuditCut {
     }
 }
 
-const HEAD_LABEL: &[u8] = b"cinnabar audit head v1\0";
+/// What the signature of an export says about its lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExportFormat {
+    /// The writer may not have known `changes` and `reason`.
+    V1,
+    /// Each line has those fields if its entry has them.
+    V2,
+}
+
+impl ExportFormat {
+    const fn label(self) -> &'static [u8] {
+        match self {
+            Self::V1 => b"cinnabar audit head v1\0",
+            Self::V2 => b"cinnabar audit head v2\0",
+        }
+    }
+}
 
 /// Returns the bytes that a node signs for an export of its audit log. They identify the first and last entry.
 ///
 /// ```text
 /// offset  bytes  content; numbers are big-endian
-/// 0       23     "cinnabar audit head v1" and a zero byte
+/// 0       23     "cinnabar audit head v1" or "… v2", and a zero byte
 /// 23      16     cluster
 /// 39      8      node
 /// 47      8      sequence of the first entry; 0 for none
@@ -108,9 +124,15 @@ const HEAD_LABEL: &[u8] = b"cinnabar audit head v1\0";
 /// 87      8      sequence of the last
 /// 95      32     its hash
 /// ```
-pub fn audit_head_signing_bytes(cluster: ClusterId, node: NodeId, first: (u64, Hash), last: (u64, Hash)) -> Vec<u8> {
+pub fn audit_head_signing_bytes(
+    format: ExportFormat,
+    cluster: ClusterId,
+    node: NodeId,
+    first: (u64, Hash),
+    last: (u64, Hash),
+) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(127);
-    bytes.extend_from_slice(HEAD_LABEL);
+    bytes.extend_from_slice(format.label());
     bytes.extend_from_slice(cluster.as_bytes());
     bytes.extend_from_slice(&node.get().to_be_bytes());
     for (sequence, hash) in [first, last] {

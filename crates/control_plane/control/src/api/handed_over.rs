@@ -49,7 +49,9 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
         Err(error) => Outcome::Error(error.into_public().detail().encode_to_vec().into()),
     };
     let warnings = std::mem::take(&mut trace.lock().warnings);
-    Ok(HandOverReply { outcome: Some(outcome), warnings })
+    let warning_messages = warnings.iter().map(|warning| warning.message.clone()).collect();
+    let warnings = wire::v1::Warnings::encode_list(warnings).into();
+    Ok(HandOverReply { outcome: Some(outcome), warning_messages, warnings })
 }
 
 /// Its errors go inside the reply, because the sender takes any other failure for a lost response.

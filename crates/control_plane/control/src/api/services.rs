@@ -14,7 +14,6 @@ mod usage;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use state::record::OperatorTokenRecord;
 use tonic::{
     Extensions, Request, Response, Status,
@@ -26,7 +25,7 @@ use crate::{
     cluster::doctor::expiry,
     core::Core,
     operations::operation::Operation,
-    request::call::{Call, Credential, Trace},
+    request::call::{Call, Credential},
 };
 
 #[derive(Clone)]
@@ -55,7 +54,6 @@ fn take_call(core: &Core, metadata: &MetadataMap, mut extensions: Extensions) ->
 struct Labels {
     request_id: Option<AsciiMetadataValue>,
     token: Option<OperatorTokenRecord>,
-    trace: Arc<Mutex<Trace>>,
 }
 
 impl Labels {
@@ -64,14 +62,11 @@ impl Labels {
             Credential::Token(hash) => core.consensus.local_state().operator_by_token(hash).ok().flatten(),
             _ => None,
         };
-        Self { request_id: call.origin.request.parse().ok(), token, trace: call.trace.clone() }
+        Self { request_id: call.origin.request.parse().ok(), token }
     }
 
     fn into_metadata(self, core: &Core) -> MetadataMap {
         let mut metadata = MetadataMap::new();
-        for warning in self.trace.lock().warnings.iter().filter_map(|warning| warning.parse().ok()) {
-            metadata.append(wire::WARNING_METADATA, warning);
-        }
         if let Some(request_id) = self.request_id {
             metadata.insert(wire::REQUEST_ID_METADATA, request_id);
         }

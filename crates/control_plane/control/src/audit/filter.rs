@@ -170,8 +170,9 @@ pub(crate) struct Filter {
     principal: Option<String>,
     token: Option<TokenId>,
     pub(crate) account: Option<AccountId>,
-    store: Option<StoreSearch>,
-    secret: Option<IdOrName<SecretId, SecretName>>,
+    /// A name without an account may select a store in each account.
+    stores: Vec<StoreSearch>,
+    secrets: Vec<IdOrName<SecretId, SecretName>>,
     /// Set if the store's or secret's name matches nothing that exists now.
     pub(crate) has_unknown_name: bool,
     outcome: Option<Outcome>,
@@ -223,22 +224,45 @@ impl UnresolvedFilter {
     pub(crate) fn resolve(&self, state: &State, caller: &Caller) -> Result<Filter, ApiError> {
         let account =
             self.account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
-        let store = self.store.as_ref().map(|store| self.resolve_store(state, caller, account, store)).transpose()?;
-        let secret = self.secret.as_ref().map(|secret| self.resolve_secret(state, caller, secret)).transpose()?;
+        let mut filter = Filter { account, ..self.filter.clone() };
+        for searched in self.list_searched_accounts(state, caller)? {
+            let searched = searched.as_ref();
+            let store = self.store.as_ref().map(|store| Self::resolve_store(state, caller, searched, store));
+            filter.stores.extend(store.transpose()?);
+            let secret = self.secret.as_ref().map(|secret| self.resolve_secret(state, caller, searched, secret));
+            filter.secrets.extend(secret.transpose()?);
+        }
 
-        let has_unknown_name = store.as_ref().is_some_and(|store| store.id().is_none())
-            || secret.as_ref().is_some_and(|secret| secret.id.is_none());
-        Ok(Filter { account, store, secret, has_unknown_name, ..self.filter.clone() })
+        let knows_store = filter.stores.iter().any(|store| store.id().is_some());
+        let knows_secret = filter.secrets.iter().any(|secret| secret.id.is_some());
+        filter.stores.retain(|store| store.id().is_some() || !knows_store);
+        filter.secrets.retain(|secret| secret.id.is_some() || !knows_secret);
+        filter.has_unknown_name = (self.store.is_some() && !knows_store) || (self.secret.is_some() && !knows_secret);
+        Ok(filter)
+    }
+
+    /// The filter's account, or all that the caller sees if only they give the store's name a meaning.
+    fn list_searched_accounts(&self, state: &State, caller: &Caller) -> Result<Vec<Option<AccountTarget>>, ApiError> {
+        let mut searched = Vec::new();
+        if self.account.is_none() && self.store.as_ref().is_some_and(|store| store.id.is_none()) {
+            for (id, _) in resolve::visible_accounts(state, caller)? {
+                searched.push(Some(AccountTarget { id: Some(id), name: None }));
+            }
+        }
+        if searched.is_empty() {
+            searched.push(self.account.clone());
+        }
+        Ok(searched)
     }
 
     fn resolve_store(
-        &self,
         state: &State,
         caller: &Caller,
-        account: Option<AccountId>,
+        searched: Option<&AccountTarget>,
         store: &IdOrName<StoreId, StoreName>,
     ) -> Result<StoreSearch, ApiError> {
         if let Some(id) = store.id {
+            let account = searched.map(|account| resolve::account(state, caller, Some(account))).transpose()?;
             return Ok(match state.store(id)? {
                 Some(record) if caller.sees_store(record.account, id) => {
                     StoreSearch::new(state, account, Some(id), None)?
@@ -247,12 +271,12 @@ impl UnresolvedFilter {
             });
         }
 
-        let target = StoreTarget { account: self.account.clone(), store: store.clone() };
+        let target = StoreTarget { account: searched.cloned(), store: store.clone() };
         let (account, id) = match resolve::store(state, caller, &target) {
             Ok(found) => (found.account, Some(found.id)),
             Err(error) if error.kind == ErrorKind::NotFound => {
                 let deleted = resolve::deleted_store(state, caller, &target).ok();
-                (resolve::account(state, caller, self.account.as_ref())?, deleted.map(|(_, id)| id))
+                (resolve::account(state, caller, searched)?, deleted.map(|(_, id)| id))
             }
             Err(error) => return Err(error),
         };
@@ -263,6 +287,7 @@ impl UnresolvedFilter {
         &self,
         state: &State,
         caller: &Caller,
+        searched: Option<&AccountTarget>,
         secret: &IdOrName<SecretId, SecretName>,
     ) -> Result<IdOrName<SecretId, SecretName>, ApiError> {
         if secret.id.is_some() {
@@ -273,7 +298,7 @@ impl UnresolvedFilter {
         }
 
         // Entries from before feature level 10 have only ids, so look for a deleted secret too.
-        let target = SecretTarget { account: self.account.clone(), store: self.store.clone(), secret: secret.clone() };
+        let target = SecretTarget { account: searched.cloned(), store: self.store.clone(), secret: secret.clone() };
         let id = match resolve::secret(state, caller, &target) {
             Ok(found) => Some(found.id),
             Err(error) if error.kind == ErrorKind::NotFound => {
@@ -314,6 +339,10 @@ fn matches_if_set<T: PartialEq>(wanted: Option<T>, actual: Option<T>) -> bool {
     wanted.is_none() || wanted == actual
 }
 
+fn any_if_set<T>(wanted: &[T], matches: impl Fn(&T) -> bool) -> bool {
+    wanted.is_empty() || wanted.iter().any(matches)
+}
+
 impl Filter {
     /// Whether the filter matches every entry in its time range.
     pub(crate) fn is_whole(&self) -> bool {
@@ -321,8 +350,8 @@ impl Filter {
             && self.principal.is_none()
             && self.token.is_none()
             && self.account.is_none()
-            && self.store.is_none()
-            && self.secret.is_none()
+            && self.stores.is_empty()
+            && self.secrets.is_empty()
             && self.outcome.is_none()
             && self.request.is_none()
             && self.origin.is_none()
@@ -381,15 +410,15 @@ impl Filter {
                 || detail.is_some_and(|detail| detail.replaced == Some(wanted))
         };
         // A role for the whole cluster concerns each store, although it is about no account.
-        let is_in_account = self.store.is_some()
+        let is_in_account = !self.stores.is_empty()
             || matches_if_set(self.account, entry_account(entry))
             || scopes_in(entry).any(|scope| scope.account() == self.account);
 
         self.principal.as_ref().is_none_or(|name| is_called(&entry.principal, name))
             && self.token.is_none_or(token)
             && is_in_account
-            && self.store.as_ref().is_none_or(|store| store.matches(entry))
-            && self.secret.as_ref().is_none_or(|secret| self.matches_secret(secret, entry))
+            && any_if_set(&self.stores, |store| store.matches(entry))
+            && any_if_set(&self.secrets, |secret| self.matches_secret(secret, entry))
             && self.outcome.is_none_or(|outcome| outcome.matches(rejected))
             && self.request.is_none_or(|id| entry.request == Some(id) || entry.origin.request == id.to_string())
             && self.matches_origin(&entry.origin.peer, &entry.origin.request)
@@ -402,8 +431,8 @@ impl Filter {
                 || entry.target.duplicated_from == Some(id)
                 || entry.copied_from().is_some_and(|sources| sources.secrets.contains(&id))
         };
-        let named = self.store.as_ref().zip(wanted.name.as_ref());
-        wanted.id.is_some_and(has_id) || named.is_some_and(|(store, name)| store.matches_secret_name(entry, name))
+        let has_name = |name| self.stores.iter().any(|store| store.matches_secret_name(entry, name));
+        wanted.id.is_some_and(has_id) || wanted.name.as_ref().is_some_and(has_name)
     }
 
     fn matches_row(&self, row: &CallRow) -> bool {
@@ -411,8 +440,8 @@ impl Filter {
         self.principal.as_ref().is_none_or(|name| is_called(&principal, name))
             && self.token.is_none_or(|token| holds_token(&principal, token))
             && matches_if_set(self.account, row.account)
-            && self.store.as_ref().is_none_or(|store| row.store.is_some() && store.id() == row.store)
-            && self.secret.is_none()
+            && any_if_set(&self.stores, |store| row.store.is_some() && store.id() == row.store)
+            && self.secrets.is_empty()
             && self.outcome.is_none_or(|outcome| outcome == Outcome::Noted || outcome.matches(row.rejected))
             && self.request.is_none_or(|request| row.request == request.to_string())
             && self.matches_origin(&row.peer, &row.request)

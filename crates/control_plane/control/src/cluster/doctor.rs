@@ -89,6 +89,7 @@ fn build_diagnosis(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         node: core.name.to_string(),
         summary: Some(rules::summarize(&survey)),
         findings: rules::list_findings(&survey),
+        ..Default::default()
     })
 }
 

@@ -273,7 +273,11 @@ async fn send_to_node(
 
     let outcome = response.map(|response| {
         let reply = response.into_inner();
-        call.lock_trace().warnings.extend(reply.warnings);
+        let mut warnings = v1::Warnings::read_from(&reply.warnings);
+        if warnings.is_empty() {
+            warnings.extend(reply.warning_messages.into_iter().map(|message| v1::Warning::new("", message)));
+        }
+        call.lock_trace().warnings.extend(warnings);
         reply.outcome
     });
     match outcome.map_err(|status| classify_failure(node, &status)) {

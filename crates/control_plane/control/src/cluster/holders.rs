@@ -309,6 +309,23 @@ impl HolderSurvey {
         Ok(None)
     }
 
+    /// Finds an instance that holds one of the secrets, if all of those only write the values to files or Secrets.
+    pub(crate) fn find_if_all_untried(&self, secrets: &[(SecretId, SecretRecord)]) -> Option<v1::SecretHolder> {
+        let holds_any = |(node, instance): &(&SurveyedNode, &Instance)| {
+            secrets.iter().any(|(secret, record)| {
+                instance.versions.iter().any(|held| held.secret == *secret)
+                    || node.find_in_store(&self.recent, instance, *secret, record).is_some()
+            })
+        };
+        let holders: Vec<_> = self.each_instance().filter(holds_any).collect();
+        if holders.iter().any(|(_, instance)| !instance.is_untried) {
+            return None;
+        }
+
+        let (node, instance) = holders.iter().find(|(node, instance)| node.is_fresh && instance.holder.certain)?;
+        Some(node.describe_instance(instance))
+    }
+
     /// Names the nodes that had joined by `joined_by` and have been silent for less than `time`. A node that has never
     /// reported to this process counts as silent since the process started.
     pub(crate) fn list_newly_silent(&self, joined_by: UnixMillis, time: Duration) -> Vec<String> {

@@ -1,13 +1,14 @@
-//! Finds out in advance that a rollout plan will not do what it says, for the writer's warning and for `doctor`.
+//! Finds out in advance that a rollout plan will not do what it says, for its writer and for `doctor`.
 
 use state::{
-    RecordError, Reply, ReplyBody, State,
+    RecordError, State,
     record::{PlanStage, RolloutPlan, RolloutRecord, SecretRecord},
 };
-use types::{Position, SecretId, StoreId, escape_invisible};
+use types::{SecretId, StoreId};
+use wire::{ErrorKind, reason};
 
 use super::holders::HolderSurvey;
-use crate::{core::Core, request::call::Call};
+use crate::{core::Core, error::ApiError};
 
 /// Describes the faults of a plan for these secrets of a store.
 pub(crate) fn list_faults(
@@ -45,27 +46,29 @@ pub(crate) fn list_faults_of_rollout(
     state: &State,
     rollout: &RolloutRecord,
 ) -> Result<Vec<String>, RecordError> {
-    let read = |(id, _): &(SecretId, _)| state.secret(rollout.store, *id).map(|found| Some((*id, found?))).transpose();
-    list_faults(core, state, rollout.store, &rollout.plan, rollout.secrets.iter().filter_map(read))
+    list_faults(core, state, rollout.store, &rollout.plan, read_secrets(state, rollout))
 }
 
-/// Adds a warning to a write that has started a rollout with faults. The write has been applied, so this cannot fail.
-pub(crate) fn warn_writer(core: &Core, call: &Call, after: &State, reply: &Reply) {
-    if let ReplyBody::RolloutStarted { rollout, .. } | ReplyBody::SecretsWritten { rollout: Some(rollout), .. } =
-        reply.body
-    {
-        let describe = |fault: &String| format!("the rollout's plan has a problem: {}", escape_invisible(fault));
-        let warnings = match list_faults_by_id(core, after, rollout) {
-            Ok(faults) => faults.iter().map(describe).collect(),
-            Err(error) => vec![format!("the rollout's plan could not be checked: {error}")],
-        };
-        call.lock_trace().warnings.extend(warnings);
+/// Rejects a plan that the writer has asked for, if it would promote the values without anybody trying them. A default plan
+/// goes ahead, or its store could take no write. A strict one never promotes such values by itself.
+pub(crate) fn check_can_be_tried(core: &Core, state: &State, rollout: &RolloutRecord) -> Result<(), ApiError> {
+    if rollout.plan.is_strict {
+        return Ok(());
     }
+    let secrets = read_secrets(state, rollout).collect::<Result<Vec<_>, _>>()?;
+    let Some(reader) = HolderSurvey::take(core, state)?.find_if_all_untried(&secrets) else { return Ok(()) };
+
+    let message = format!(
+        "this plan would test nothing: its known readers, such as {} on {}, only write a file or Kubernetes Secret",
+        reader.consumer, reader.node
+    );
+    Err(ApiError::new(ErrorKind::Precondition, message).with_reason(reason::PLAN_TRIES_NOTHING))
 }
 
-fn list_faults_by_id(core: &Core, state: &State, id: Position) -> Result<Vec<String>, RecordError> {
-    let Some((account, _)) = state.list_running_rollouts().into_iter().find(|(_, running)| *running == id) else {
-        return Ok(Vec::new());
-    };
-    state.rollout(account, id)?.map_or(Ok(Vec::new()), |rollout| list_faults_of_rollout(core, state, &rollout))
+fn read_secrets(
+    state: &State,
+    rollout: &RolloutRecord,
+) -> impl Iterator<Item = Result<(SecretId, SecretRecord), RecordError>> {
+    let read = |(id, _): &(SecretId, _)| state.secret(rollout.store, *id).map(|found| Some((*id, found?))).transpose();
+    rollout.secrets.iter().filter_map(read)
 }

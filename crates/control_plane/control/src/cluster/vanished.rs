@@ -116,8 +116,8 @@ fn list_expired_edges(core: &Core, state: &State, relayed: &RelayedAbsences) -> 
     Ok(expired)
 }
 
-/// Returns a lower bound on how long an unrevoked edge has been unseen. Control nodes track this only in memory. If
-/// none remembers the edge, the time counts from this node's start or the edge's join, whichever was later.
+/// Returns a lower bound on how long an unrevoked edge has been unseen. If no control node
+/// remembers the edge, the time counts from this node's start or the edge's join, whichever was later.
 pub(crate) fn measure_absence(
     record: &NodeRecord,
     unseen_for: Option<Duration>,

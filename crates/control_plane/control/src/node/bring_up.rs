@@ -120,6 +120,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     let _ = housekeeping::report_address_and_level(core).await;
     let _ = crate::cluster::level::raise_to_minimum(core).await;
     core.publisher.acks().expect_nodes(list_subscribers(&core.consensus.local_state())?);
+    crate::cluster::absences::recall(core, &core.consensus.local_state())?;
 
     start_jobs(core, &config, unlocked);
     core.open();
@@ -206,6 +207,7 @@ fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     housekeeping::start_jobs(core);
     issuers::start_jobs(core, config);
     crate::cluster::vanished::start_jobs(core);
+    crate::cluster::absences::start_job(core);
     crate::cluster::node_labels::start_jobs(core);
     rollouts::start_jobs(core);
     former::start_jobs(core);

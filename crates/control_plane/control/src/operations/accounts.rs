@@ -159,11 +159,18 @@ pub(crate) static EDIT: Operation<v1::EditAccountRequest, v1::EditAccountReply> 
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditAccountRequest) -> Result<v1::EditAccountReply, ApiError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
-    let domain: KeyDomain = parse::name("default_domain", parse::required("default_domain", message.default_domain)?)?;
+    let domain = message.default_domain.map(|domain| parse::name::<KeyDomain>("default_domain", domain)).transpose()?;
+    let name = message.name.map(|name| parse::name("name", name)).transpose()?;
+
+    let edits = [domain.map(AccountEdit::DefaultDomain), name.map(AccountEdit::Rename)];
+    let edits: Vec<_> = edits.into_iter().flatten().collect();
+    if edits.is_empty() {
+        return Err(parse::FieldError::new("default_domain", "is missing, and so is `name`").into());
+    }
 
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target.as_ref())?;
-        Ok(CommandBody::ChangeAccount { account, edits: vec![AccountEdit::DefaultDomain(domain.clone())] })
+        Ok(CommandBody::ChangeAccount { account, edits: edits.clone() })
     };
 
     let account = match write::commit_command(&core, &call, plan).await? {

@@ -106,6 +106,7 @@ async fn create(
         secrets,
         allowed: Vec::from_iter(request.allowed),
         receipt: Some(reply.position.into()),
+        ..Default::default()
     })
 }
 
@@ -210,7 +211,7 @@ pub(crate) static CHANGE: Operation<v1::ChangeAppRequest, v1::ChangeAppReply> =
 
 async fn change(core: Arc<Core>, call: Call, message: v1::ChangeAppRequest) -> Result<v1::ChangeAppReply, ApiError> {
     let (_, reply) = write::commit_request(&core, &call, &message, plan_change).await?;
-    Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()) })
+    Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) fn plan_change(planning: Planning<'_>, message: v1::ChangeAppRequest) -> Planned {
@@ -238,7 +239,11 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteAppRequest) -> R
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
 
     let ReplyBody::AppDeleted { is_store_deleted } = reply.body else { return Err(wrong_reply()) };
-    Ok(v1::DeleteAppReply { store_deleted: is_store_deleted, receipt: Some(reply.position.into()) })
+    Ok(v1::DeleteAppReply {
+        store_deleted: is_store_deleted,
+        receipt: Some(reply.position.into()),
+        ..Default::default()
+    })
 }
 
 pub(crate) static UNDELETE: Operation<v1::UndeleteAppRequest, v1::UndeleteAppReply> =

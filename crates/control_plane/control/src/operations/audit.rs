@@ -38,7 +38,7 @@ pub(crate) async fn resolve_query(
     if filter.has_unknown_name {
         let warning =
             "you can see no store or secret of this name in this account, so it is matched only as it was recorded";
-        call.lock_trace().warnings.push(warning.to_owned());
+        call.warn(wire::reason::REPLY_INCOMPLETE, warning);
     }
     Ok(AuditQuery { visibility, filter, state: state.clone() })
 }
@@ -86,5 +86,6 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
         held_from,
         missing: missing.into_iter().map(|(first, last)| v1::AuditGap { first, last }).collect(),
         head: Some(v1::AuditHead { sequence: head.sequence, hash: head.hash.to_string() }),
+        ..Default::default()
     })
 }

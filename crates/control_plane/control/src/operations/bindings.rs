@@ -66,7 +66,7 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
 
     // Ignore a failure to count the excluded secrets, because the binding is already committed.
     let _ = add_exclusions(&state, std::slice::from_mut(&mut binding)).await;
-    Ok(v1::BindReply { binding: Some(binding), receipt })
+    Ok(v1::BindReply { binding: Some(binding), receipt, ..Default::default() })
 }
 
 struct ParsedBind {
@@ -124,7 +124,7 @@ pub(crate) static UNBIND: Operation<v1::UnbindRequest, v1::UnbindReply> =
 
 async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Result<v1::UnbindReply, ApiError> {
     let (_, reply) = write::commit_request(&core, &call, &message, plan_unbind).await?;
-    Ok(v1::UnbindReply { receipt: Some(reply.position.into()) })
+    Ok(v1::UnbindReply { receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) fn plan_unbind(planning: Planning<'_>, message: v1::UnbindRequest) -> Planned {

@@ -2,13 +2,10 @@
 
 use state::{CommandBody, DestroyedSecret, State};
 use types::{AccountId, SecretId, StoreId};
+use wire::{reason, v1::Warning};
 
-use crate::{
-    core::Core,
-    request::{call::Call, caller::Caller},
-};
+use crate::request::caller::Caller;
 
-/// Warnings travel in a response header, whose size gRPC clients limit.
 const NAMED_MAX: usize = 5;
 
 /// A deletion, with the state before it.
@@ -45,11 +42,9 @@ impl Deletion {
         Some(Box::new(Self { before: state.clone(), account, store, secrets, is_incidental }))
     }
 
-    /// Adds the warning to the call. The command has been applied, so a failure here must not fail the call.
-    pub(super) async fn report(self: Box<Self>, core: &Core, call: &Call) {
-        let Ok(caller) = Caller::identify(&self.before, call, core.now()) else { return };
-        let warning = tokio::task::spawn_blocking(move || self.describe(&caller)).await;
-        call.lock_trace().warnings.extend(warning.ok().flatten());
+    pub(super) async fn warn(self: Box<Self>, caller: Caller) -> Option<Warning> {
+        let message = tokio::task::spawn_blocking(move || self.describe(&caller)).await.ok()??;
+        Some(Warning::new(reason::DELETION_IS_PERMANENT, message))
     }
 
     fn describe(&self, caller: &Caller) -> Option<String> {

@@ -31,7 +31,7 @@ async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result
     let leader = core.leader().await;
     if let Some(age) = doctor::rescan_if_quick(&core, &state).await? {
         let warning = format!("the findings about secrets, apps and tokens are {} old", types::roughly(age));
-        call.lock_trace().warnings.push(warning);
+        call.warn(wire::reason::REPLY_INCOMPLETE, warning);
     }
     doctor::diagnose(&core, state, leader).await
 }

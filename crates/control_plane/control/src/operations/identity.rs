@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{GrantScope, Right, State, limits::PAGE_MAX, record::AccountRecord};
+use state::{GrantScope, Right, State, record::AccountRecord};
 use types::{AccountId, UnixMillis};
 
 use super::{
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     core::Core,
-    error::{ApiError, IntoApi},
+    error::ApiError,
     operations::{
         operation::{Need, Operation},
         show,
@@ -68,7 +68,7 @@ async fn accounts(
     AccountsQuery { name, window }: AccountsQuery,
 ) -> Result<CountedPage<VisibleAccount>, ApiError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let mut all = visible_accounts(state, caller)?;
+    let mut all = resolve::visible_accounts(state, caller)?;
     all.retain(|(_, record)| name.as_ref().is_none_or(|name| record.name.as_str() == name));
 
     all.sort_by(|(left, one), (right, other)| one.name.cmp(&other.name).then(left.cmp(right)));
@@ -106,10 +106,4 @@ fn show_account(
     let may_read_quota = caller.may(Right::ReadMetadata, GrantScope::Account(id));
     let quota = if may_read_quota { Some(accounts::quota(state, id)?) } else { None };
     Ok(VisibleAccount { account: show::account(state, id, record)?, roles, quota })
-}
-
-fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, ApiError> {
-    state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id)))
-        .collect::<Result<_, _>>()
-        .into_api()
 }

@@ -126,7 +126,11 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     let to = message.to.map_or(highest, FeatureLevel::new);
     if core.first_response(&call).await?.is_none() {
         if to == in_force {
-            return Ok(v1::RaiseLevelReply { in_force: in_force.get(), receipt: Some(position.into()) });
+            return Ok(v1::RaiseLevelReply {
+                in_force: in_force.get(),
+                receipt: Some(position.into()),
+                ..Default::default()
+            });
         }
         if to < in_force {
             let message = format!("the cluster is at feature level {in_force}, and a level cannot be lowered");
@@ -134,7 +138,9 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
         }
 
         let left_behind = require_support(&core, to).await?;
-        call.lock_trace().warnings.extend(warn_about_stopped_nodes(&left_behind, to));
+        if let Some(warning) = warn_about_stopped_nodes(&left_behind, to) {
+            call.warn(wire::reason::NODES_LEFT_BEHIND, warning);
+        }
         level::prepare_raise(&core, to).await?;
     }
 
@@ -142,7 +148,11 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     let ReplyBody::LevelRaised = reply.body else { return Err(wrong_reply()) };
 
     let in_force = core.consensus.local_state().feature_level()?;
-    Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })
+    Ok(v1::RaiseLevelReply {
+        in_force: message.to.unwrap_or(in_force.get()),
+        receipt: Some(reply.position.into()),
+        ..Default::default()
+    })
 }
 
 fn warn_about_stopped_nodes(names: &[String], to: FeatureLevel) -> Option<String> {

@@ -22,7 +22,6 @@ use crate::{
     error::{ApiError, broken, convert_check_result, wrong_reply},
     keys,
     operations::{
-        access::left_behind,
         members,
         operation::{Need, Operation},
         write,
@@ -235,12 +234,7 @@ async fn revoke_logins(
     message: v1::RevokeLoginsRequest,
 ) -> Result<v1::RevokeLoginsReply, ApiError> {
     let user = parse::name("user", message.user.replace(' ', "_"))?;
-    let body = CommandBody::RevokeLogins { user };
-
-    let before = core.consensus.local_state();
-    let reply = commit_revocation(&core, &call, body.clone()).await?;
-    left_behind::warn(&core, &call, before, Some(body)).await;
-    Ok(reply)
+    commit_revocation(&core, &call, CommandBody::RevokeLogins { user }).await
 }
 
 pub(crate) static LOG_OUT: Operation<v1::LogOutRequest, v1::RevokeLoginsReply> =
@@ -258,5 +252,5 @@ async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Resul
     let ReplyBody::LoginsRevoked { count } = write::commit_command(core, call, plan).await?.1.body else {
         return Err(wrong_reply());
     };
-    Ok(v1::RevokeLoginsReply { count })
+    Ok(v1::RevokeLoginsReply { count, ..Default::default() })
 }

@@ -18,7 +18,6 @@ use crate::{
     core::Core,
     error::{ApiError, wrong_reply},
     operations::{
-        access::left_behind,
         operation::{Need, Operation},
         planning::{Planned, Planning},
         rpcs::rpcs,
@@ -222,12 +221,9 @@ async fn delete(
     call: Call,
     message: v1::DeleteMemberRequest,
 ) -> Result<v1::DeleteMemberReply, ApiError> {
-    let before = core.consensus.local_state();
-    let (body, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
-    left_behind::warn(&core, &call, before, body).await;
-
+    let (_, reply) = write::commit_request(&core, &call, &message, plan_delete).await?;
     let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(wrong_reply()) };
-    Ok(v1::DeleteMemberReply { tokens })
+    Ok(v1::DeleteMemberReply { tokens, ..Default::default() })
 }
 
 pub(crate) fn plan_delete(planning: Planning<'_>, message: v1::DeleteMemberRequest) -> Planned {

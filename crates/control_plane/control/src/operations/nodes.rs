@@ -332,9 +332,16 @@ async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> 
     let mut revoked_namesakes: Vec<_> = namesakes.into_iter().filter(|other| *other != node).map(NodeId::get).collect();
     let left_out = revoked_namesakes.drain(..revoked_namesakes.len().saturating_sub(NAMESAKES_MAX)).count();
     if left_out > 0 {
-        call.lock_trace().warnings.push(format!("{left_out} earlier nodes with this name are not listed"));
+        call.warn(wire::reason::REPLY_INCOMPLETE, format!("{left_out} earlier nodes with this name are not listed"));
     }
 
     let new_keys_ms = remove::find_new_keys_ms(state, node)?;
-    Ok(v1::ExposureReply { secrets, next_page: page_token(last), node_id: node.get(), revoked_namesakes, new_keys_ms })
+    Ok(v1::ExposureReply {
+        secrets,
+        next_page: page_token(last),
+        node_id: node.get(),
+        revoked_namesakes,
+        new_keys_ms,
+        ..Default::default()
+    })
 }

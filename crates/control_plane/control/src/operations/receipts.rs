@@ -2,15 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
+use feed::Liveness;
 use state::{GrantScope, Right, State};
-use types::{KeyDomain, Position, StoreId};
+use types::{KeyDomain, NodeId, Position, Revision, StoreId, UnixMillis, join_first, join_first_of};
 use wire::{
+    PublicError,
     parse::{FieldError, StoreTarget, required},
-    v1,
+    reason, v1,
 };
 
 use crate::{
-    cluster::live::find_counted_domain,
+    cluster::{absences::AwayEdges, live::find_counted_domain},
     core::Core,
     error::{ApiError, shutting_down},
     operations::operation::{Need, Operation},
@@ -21,11 +23,12 @@ use crate::{
 const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 /// A reply names at most this many edges that are behind, and this many control nodes that are silent.
 const NAMES_MAX: usize = 100;
+const NAMES_SHOWN: usize = 8;
+const RELAYS_SHOWN: usize = 3;
 
 pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
     Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
 
-/// Waits until all edges that count for receipts have reached a position, or until the deadline.
 async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, ApiError> {
     let position = Position::from(required("position", message.position)?);
     wire::parse::check_position("position", position)?;
@@ -46,14 +49,25 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
         .into());
     }
 
-    let reply = counter.wait(&core, &call, position, message.deadline_ms).await;
-    if core.tasks.token().is_cancelled() && !reply.is_everywhere() {
+    let result = counter.wait(&core, &call, position, message.deadline_ms).await;
+    if core.tasks.token().is_cancelled() && !result.as_ref().is_ok_and(v1::WaitLiveReply::is_everywhere) {
         return Err(shutting_down());
     }
-    Ok(reply)
+    result
+}
+
+/// Returns the receipt of a write that has changed nothing. The newest position may be somebody else's withdrawal, whose
+/// wait an edge that is away would fail. Any position since `last_change` of the write's secrets will do instead.
+pub(super) fn skip_withdrawals(state: &State, newest: Position, last_change: Revision) -> Position {
+    let mut position = newest;
+    while position.revision > last_change && state.is_known_withdrawal(position) {
+        position.revision = Revision::new(position.revision.get() - 1);
+    }
+    position
 }
 
 /// Counts the edges that have a position. Every identified caller may do so, because the number reveals no secret.
+#[derive(Default)]
 pub(super) struct EdgeCounter {
     domain: Option<KeyDomain>,
     sees_names: bool,
@@ -65,12 +79,24 @@ impl EdgeCounter {
         Self { domain, sees_names: caller.may(Right::ReadMetadata, GrantScope::Cluster) }
     }
 
-    /// Returns the counts so far if the call's deadline is near, or the node stops.
-    pub(super) async fn wait(&self, core: &Core, call: &Call, position: Position, wait_ms: u64) -> v1::WaitLiveReply {
+    /// Fails unless every edge that must have the position gets it in time. The wait ends early if the call's deadline
+    /// is near, or the node stops. Without a wait, this only counts.
+    pub(super) async fn wait(
+        &self,
+        core: &Core,
+        call: &Call,
+        position: Position,
+        wait_ms: u64,
+    ) -> Result<v1::WaitLiveReply, ApiError> {
         let domain = self.domain.as_ref();
         let left = call.time_left(core);
         let limit = left - RESPONSE_MARGIN.min(left / 4);
-        let wait = Duration::from_millis(wait_ms).min(limit);
+        let mut wait = Duration::from_millis(wait_ms).min(limit);
+
+        // A cluster without edges waits for its first. But nobody waits for those that are away.
+        if core.count_live(position, domain).of == 0 && !AwayEdges::find(core, position, domain)?.lingering.is_empty() {
+            wait = Duration::ZERO;
+        }
         if wait.is_zero() {
             seams::timeout(&*core.clock, limit, core.refresh_receipts(position)).await;
         }
@@ -81,19 +107,101 @@ impl EdgeCounter {
             _ = core.pause(wait) => (core.count_live(position, domain), core.connected_elsewhere()),
         };
 
+        let reply = self.show(core, position, live, &unheard)?;
+        if wait_ms == 0 || reply.is_everywhere() { Ok(reply) } else { Err(explain_unmet_wait(&reply).into()) }
+    }
+
+    fn show(
+        &self,
+        core: &Core,
+        position: Position,
+        live: Liveness,
+        unheard: &[NodeId],
+    ) -> Result<v1::WaitLiveReply, ApiError> {
+        let domain = self.domain.as_ref();
+        let away = AwayEdges::find(core, position, domain)?;
         let (behind, behind_relays) = if self.sees_names && !live.is_complete() {
             core.name_missing(position, domain, NAMES_MAX)
         } else {
             Default::default()
         };
-        v1::WaitLiveReply {
+
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let names_max = if self.sees_names { NAMES_MAX } else { 0 };
+        let name = |nodes: &[NodeId]| core.name_nodes(nodes.iter().copied().take(names_max));
+        Ok(v1::WaitLiveReply {
             position: Some(position.into()),
-            edges_live: u32::try_from(live.live).unwrap_or(u32::MAX),
-            edges_known: u32::try_from(live.of).unwrap_or(u32::MAX),
+            edges_live: count(live.live),
+            edges_known: count(live.of + away.lingering.len()),
             behind,
             behind_relays,
-            controls_unheard: u32::try_from(unheard.len()).unwrap_or(u32::MAX),
-            unheard: if self.sees_names { core.name_nodes(unheard.into_iter().take(NAMES_MAX)) } else { Vec::new() },
+            controls_unheard: count(unheard.len()),
+            unheard: name(unheard),
+            edges_away: count(away.others.len()),
+            away: name(&away.others),
+            edges_lingering: count(away.lingering.len()),
+            lingering: name(&away.lingering),
+            lingering_until_ms: away.lingering_until.map_or(0, UnixMillis::get),
+        })
+    }
+}
+
+fn explain_unmet_wait(reply: &v1::WaitLiveReply) -> PublicError {
+    let v1::WaitLiveReply { edges_live: live, edges_known: known, edges_lingering: lingering, .. } = *reply;
+    let behind = known.saturating_sub(live + lingering);
+
+    let mut problems = Vec::new();
+    if known == 0 {
+        problems.push("no edge is there to serve it".to_owned());
+    }
+    if behind > 0 {
+        let who = name_some(&reply.behind, behind, "edge");
+        problems.push(format!("live on only {live} of {known} edges; behind: {who}{}", describe_relays(reply, behind)));
+    }
+    if reply.controls_unheard > 0 {
+        let who = name_some(&reply.unheard, reply.controls_unheard, "control node");
+        problems.push(format!("this control node cannot reach {who}, so other edges may be behind"));
+    }
+
+    let is_final = problems.is_empty();
+    if lingering > 0 {
+        let who = name_some(&reply.lingering, lingering, "edge");
+        let until = match reply.lingering_until_ms {
+            0 => "for ever".to_owned(),
+            time => format!("until {}", runtime::date(time)),
+        };
+        let is = if lingering == 1 { "is" } else { "are" };
+        problems.push(format!("{who} {is} away, and may accept what this change withdraws {until}"));
+    }
+
+    let problem = problems.join("; ");
+    if is_final {
+        reply.reject(reason::COMMITTED_EDGE_AWAY, &problem).with_argument("until_ms", reply.lingering_until_ms)
+    } else {
+        reply.reject(reason::COMMITTED_NOT_LIVE, &problem)
+    }
+}
+
+fn describe_relays(reply: &v1::WaitLiveReply, behind: u32) -> String {
+    let describe = |relay: &v1::MissingBehindRelay| {
+        let silent = if relay.silent { ", which is silent or was removed" } else { "" };
+        format!("downstream of {}{silent}", relay.relay)
+    };
+    match &reply.behind_relays[..] {
+        [] => String::new(),
+        [only] if only.edges >= behind => format!(" ({})", describe(only)),
+        relays => {
+            let counted: Vec<_> = relays.iter().map(|relay| format!("{} {}", relay.edges, describe(relay))).collect();
+            format!(" ({})", join_first(&counted, RELAYS_SHOWN))
         }
+    }
+}
+
+/// A caller who may not see the names gets the number.
+fn name_some(names: &[String], total: u32, kind: &str) -> String {
+    match (names, total) {
+        ([], 1) => format!("1 {kind}"),
+        ([], _) => format!("{total} {kind}s"),
+        _ => join_first_of(names, NAMES_SHOWN, total as usize),
     }
 }

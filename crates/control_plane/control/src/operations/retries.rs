@@ -67,6 +67,8 @@ pub(crate) struct CountedRequest {
 pub(crate) enum Effect {
     /// The created store still exists (`None`), or the created secrets still exist in this store (`Some`).
     Created(Option<v1::StoreRef>),
+    /// The copy still exists, and this source has not changed since it was made.
+    Copied(v1::SecretRef),
     /// The store exists, and none of these secrets is in it. A secret that was created again under the same name does
     /// not count as deleted.
     Deleted(v1::StoreRef, Vec<String>),
@@ -86,6 +88,8 @@ pub(crate) enum Effect {
 enum Evidence {
     /// The store that must contain the created secrets, or `None` if it is gone.
     Created(Option<StoreId>),
+    /// The store that must contain the copy, and when its source last changed. `None` if the source is gone.
+    Copied(StoreId, Option<UnixMillis>),
     /// True if everything that the request deleted is still gone.
     Gone(bool),
     /// The current and previous versions of a secret, or `None` if it is gone.
@@ -161,6 +165,12 @@ impl Effect {
             Self::Created(Some(named)) => {
                 Evidence::Created(resolve::store(state, caller, &parse_store(named)?).ok().map(|store| store.id))
             }
+            Self::Copied(source) => {
+                let store = v1::StoreRef { account: source.account.clone(), store: source.store.clone() };
+                let source = resolve::secret(state, caller, &parse_required("source", Some(source.clone()))?).ok();
+                let changed = source.map(|source| source.record.modified);
+                Evidence::Copied(resolve::store(state, caller, &parse_store(&store)?)?.id, changed)
+            }
             Self::Deleted(named, secrets) => {
                 // Do not look up a list that is too long for one command, because the operation will reject it anyway.
                 if secrets.len() > ITEMS_MAX {
@@ -224,7 +234,8 @@ fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> R
     match (&reply.body, evidence) {
         (_, Evidence::Permanent) => Ok(true),
         (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => Ok(state.store(*store)?.is_some()),
-        (ReplyBody::SecretsCreated { secrets }, Evidence::Created(Some(store))) => {
+        (_, Evidence::Copied(_, changed)) if *changed > Some(reply.time) => Ok(false),
+        (ReplyBody::SecretsCreated { secrets }, Evidence::Created(Some(store)) | Evidence::Copied(store, _)) => {
             let Some((first, _)) = secrets.first() else { return Ok(false) };
             Ok(state.secret(*store, *first)?.is_some())
         }
@@ -241,7 +252,10 @@ fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> R
         (ReplyBody::ValueSet { version }, Evidence::Versions(now)) => {
             Ok(now.is_some_and(|(current, _)| current == *version))
         }
-        (ReplyBody::RolloutStarted { values, .. }, Evidence::Versions(Some((current, _)))) => {
+        (
+            ReplyBody::RolloutStarted { values, .. } | ReplyBody::ValuesSet { values, .. },
+            Evidence::Versions(Some((current, _))),
+        ) => {
             let Some((secret, version)) = values.first() else { return Ok(false) };
             Ok(current == version || is_staged(state, *secret, *version)?)
         }

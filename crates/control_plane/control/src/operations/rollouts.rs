@@ -224,7 +224,7 @@ async fn retry(
     let rollout = show_after_change(&core, account, id)
         .await?
         .or_else(|| Some(v1::Rollout { id: Some(id.into()), ..Default::default() }));
-    Ok(v1::RetryRolloutReply { rollout, receipt: Some(reply.position.into()) })
+    Ok(v1::RetryRolloutReply { rollout, receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) static SET_DEFAULT: Operation<v1::SetDefaultPlanRequest, v1::SetDefaultPlanReply> =

@@ -357,5 +357,5 @@ async fn move_pointer(
 
     let secret =
         outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), Some(current))?;
-    Ok(v1::MovePointerReply { secret, receipt: Some(reply.position.into()) })
+    Ok(v1::MovePointerReply { secret, receipt: Some(reply.position.into()), ..Default::default() })
 }

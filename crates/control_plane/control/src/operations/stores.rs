@@ -118,7 +118,7 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Res
     let (body, reply) = write::commit_request(&core, &call, &message, plan_edit).await?;
 
     let store = show_edited_store(&core, &call, body)?;
-    Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
+    Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) fn plan_edit(planning: Planning<'_>, message: v1::EditStoreRequest) -> Planned {
@@ -238,7 +238,7 @@ async fn delete(
 
     let state = core.consensus.local_state();
     let kept = state.deleted_store(store)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
-    Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept })
+    Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept, ..Default::default() })
 }
 
 pub(crate) fn plan_delete(planning: Planning<'_>, message: v1::DeleteStoreRequest) -> Planned {
@@ -367,7 +367,12 @@ async fn undelete(
 
     let shown =
         show_changed_store(&core, store)?.unwrap_or_else(|| v1::Store { id: store.to_string(), ..Default::default() });
-    Ok(v1::UndeleteStoreReply { store: Some(shown), receipt: Some(position.into()), secrets_lost })
+    Ok(v1::UndeleteStoreReply {
+        store: Some(shown),
+        receipt: Some(position.into()),
+        secrets_lost,
+        ..Default::default()
+    })
 }
 
 /// Finds a store that an earlier request has undeleted.
@@ -387,7 +392,7 @@ async fn undelete_secrets(
     if deletion.is_none() {
         let warning =
             "the store was deleted below feature level 11, so it is unknown whether all its secrets were kept";
-        call.lock_trace().warnings.push(warning.to_owned());
+        call.warn(wire::reason::REPLY_INCOMPLETE, warning);
     }
 
     let is_wanted = |secret: &DeletedRecord| match deletion {

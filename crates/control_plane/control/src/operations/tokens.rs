@@ -26,7 +26,6 @@ use crate::{
     error::{ApiError, wrong_reply},
     keys,
     operations::{
-        access::left_behind,
         operation::{Need, Operation},
         write,
     },
@@ -445,13 +444,13 @@ async fn revoke(
     call: Call,
     message: v1::RevokeTokenRequest,
 ) -> Result<v1::RevokeTokenReply, ApiError> {
-    let Some(token) = find_token(&core, &call, message.token_id).await? else { return Ok(v1::RevokeTokenReply {}) };
+    let Some(token) = find_token(&core, &call, message.token_id).await? else {
+        return Ok(v1::RevokeTokenReply::default());
+    };
     let plan = |state: &State, _: &Caller| {
         check_exists(state, token)?;
         Ok(CommandBody::RevokeOperatorToken { token })
     };
-    let before = core.consensus.local_state();
-    let (body, _) = write::commit_command(&core, &call, plan).await?;
-    left_behind::warn(&core, &call, before, body).await;
-    Ok(v1::RevokeTokenReply {})
+    write::commit_command(&core, &call, plan).await?;
+    Ok(v1::RevokeTokenReply::default())
 }

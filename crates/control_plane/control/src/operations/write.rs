@@ -4,7 +4,7 @@
 //! 1. If the request is a retry of one that was already applied, replay the first response ([`replay_if_retried`]).
 //! 2. `find` resolves the target and checks that the caller may change it ([`find_target`]).
 //! 3. `plan` builds the command, and seals any values.
-//! 4. [`Core::propose`] appends the command to the Raft log, and waits until it is applied.
+//! 4. [`Core::propose`] works out the command's warnings, appends it to the Raft log, and waits until it is applied.
 //!
 //! **Invariants**
 //! 1. A command never contains plaintext.
@@ -19,21 +19,20 @@
 use futures::future::BoxFuture;
 use state::{
     Command, CommandBody, Modifier, Principal, Reply, ReplyBody, RequestKey, State,
+    record::RequestRecord,
     target::{StoreEffect, Target},
 };
 use types::{KeyDomain, RequestId};
-use wire::ErrorKind;
+use wire::{ErrorKind, v1};
 
 use crate::{
-    cluster::{level, plan_faults},
+    cluster::level,
     core::Core,
     error::{self, ApiError, IntoApi, convert_check_result},
     keys,
     operations::{
-        apps::warnings::VariableChange,
-        deletions::Deletion,
+        consequences::Consequences,
         planning::{Planned, Planning},
-        secrets::ingredients::LinkedSecrets,
     },
     request::{
         call::{Call, IdempotentRequest, PlannedCommand, own_call},
@@ -261,16 +260,10 @@ pub(super) async fn dry_run(
     let mut after = state.clone();
     let (command, reply) = apply_to_copy(core, call, &mut after, principal, planned)?;
 
-    if let Some(change) = VariableChange::expect(state, &command.body) {
-        change.for_dry_run().report(core, call, after.clone()).await;
+    if let Some(consequences) = Consequences::expect(state, &command)? {
+        let warnings = consequences.for_dry_run().warn(core, call, state, Some((&reply, &after))).await?;
+        call.lock_trace().warnings.extend(warnings);
     }
-    if let Some(deletion) = Deletion::expect(state, &command.body) {
-        deletion.report(core, call).await;
-    }
-    if let Some(linked) = LinkedSecrets::find(state, &command) {
-        linked.report(core, call, &after);
-    }
-    plan_faults::warn_writer(core, call, &after, &reply);
     Ok((reply, after))
 }
 
@@ -289,9 +282,18 @@ pub(super) fn apply_to_copy(
     let level = copy.feature_level()?;
     let command =
         Command { level, principal, stamp: core.now(), request: None, origin: call.origin.clone(), modifiers, body };
-    let index = copy.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
-    let reply = convert_check_result(copy.apply(index, &command).map(|applied| applied.result))?;
+    let reply = apply_next(copy, &command)?;
     Ok((command, reply))
+}
+
+fn apply_next(copy: &mut State, command: &Command) -> Result<Reply, ApiError> {
+    let index = copy.applied_index().next().ok_or_else(|| error::broken("the log index overflowed"))?;
+    convert_check_result(copy.apply(index, command).map(|applied| applied.result))
+}
+
+/// Returns the modifier if the cluster's feature level knows it. Use it where the rule that it concerns is as new.
+pub(crate) fn if_supported(state: &State, modifier: Modifier) -> Result<Option<Modifier>, ApiError> {
+    Ok((modifier.level() <= state.feature_level()?).then_some(modifier))
 }
 
 impl Core {
@@ -308,20 +310,31 @@ impl Core {
             let mut modifiers = [call.modifiers.clone(), modifiers].concat();
             modifiers.extend(call.read_expected_effects()?);
             let state = self.state_at_level_for(principal, &body, &modifiers).await?;
-            let request = call.sent.as_ref().map(|sent| self.make_request_key(&state, sent));
-            let command = Command {
+            let mut command = Command {
                 level: state.feature_level()?,
                 principal,
                 stamp: self.clock.wall(),
-                request: request.transpose()?,
+                request: None,
                 origin: call.origin.clone(),
                 modifiers,
                 body,
             };
 
-            let change = VariableChange::expect(&state, &command.body);
-            let deletion = Deletion::expect(&state, &command.body);
-            let linked = LinkedSecrets::find(&state, &command);
+            let consequences = Consequences::expect(&state, &command)?;
+            let may_warn = consequences.is_some();
+            let warnings = match consequences {
+                Some(consequences) => Box::pin(self.foresee_warnings(call, &state, &command, consequences)).await?,
+                None => Vec::new(),
+            };
+            if let Some(sent) = &call.sent {
+                command.request = Some(self.make_request_key(&state, sent)?);
+                let all = [&call.lock_trace().warnings[..], &warnings].concat();
+                if !all.is_empty() {
+                    // `ExpectEffects` must stay the last modifier.
+                    let keep = if_supported(&state, Modifier::KeepWarnings(v1::Warnings::encode_list(all)))?;
+                    command.modifiers.splice(..0, keep);
+                }
+            }
             drop(state);
 
             let planned = first_planned_id(&command.body);
@@ -337,19 +350,43 @@ impl Core {
                 return Err(ApiError::new(ErrorKind::AlreadyExists, message));
             }
 
-            if let Some(change) = change {
-                change.report(self, call, self.consensus.local_state()).await;
+            call.lock_trace().warnings.extend(warnings);
+            // An earlier attempt may have been applied in the meantime.
+            if may_warn && let Some(id) = call.retried_request_id() {
+                let state = self.consensus.local_state();
+                if let Ok(caller) = Caller::identify(&state, call, self.now())
+                    && let Some(recorded) = state.request(caller.owner(), id)?
+                {
+                    repeat_warnings(call, &recorded);
+                }
             }
-            if let Some(deletion) = deletion {
-                Box::pin(deletion.report(self, call)).await;
-            }
-            let after = self.consensus.local_state();
-            if let Some(linked) = linked {
-                linked.report(self, call, &after);
-            }
-            plan_faults::warn_writer(self, call, &after, &reply);
             Ok(reply)
         })
+    }
+
+    /// Returns none for a command that will be rejected. It is proposed all the same, so that the audit log has it.
+    async fn foresee_warnings(
+        &self,
+        call: &Call,
+        local: &State,
+        command: &Command,
+        consequences: Box<Consequences>,
+    ) -> Result<Vec<v1::Warning>, ApiError> {
+        if !consequences.needs_result() {
+            return consequences.warn(self, call, local, None).await;
+        }
+        let mut after = local.clone();
+        if let Ok(reply) = apply_next(&mut after, command) {
+            return consequences.warn(self, call, local, Some((&reply, &after))).await;
+        }
+
+        // The local state may be stale.
+        let newest = self.newest_state().await?;
+        let mut after = newest.clone();
+        match (Consequences::expect(&newest, command)?, apply_next(&mut after, command)) {
+            (Some(consequences), Ok(reply)) => consequences.warn(self, call, &newest, Some((&reply, &after))).await,
+            _ => Ok(Vec::new()),
+        }
     }
 
     /// Returns a state whose feature level allows the command, or rejects the command.
@@ -397,6 +434,7 @@ impl Core {
                 ));
             }
 
+            repeat_warnings(call, &recorded);
             recorded.result.map(Some).map_err(error::from_rejection)
         })
     }
@@ -428,6 +466,12 @@ impl Core {
             (false, true) => self.ring.fingerprint(&KeyDomain::global(), epoch, &[&sent.content]).map(Some).into_api(),
             (true, true) | (false, false) => Ok(None),
         }
+    }
+}
+
+fn repeat_warnings(call: &Call, recorded: &RequestRecord) {
+    if let Some(encoded) = &recorded.extras.warnings {
+        call.lock_trace().warnings = v1::Warnings::read_from(encoded);
     }
 }
 

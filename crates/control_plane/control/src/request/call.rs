@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::{Peer, WaitPermit};
 use state::{CommandBody, Etag, GrantScope, Modifier, Origin, record::SessionStage};
 use types::{NodeId, RequestId, TokenId};
-use wire::{ErrorKind, parse::FieldError};
+use wire::{ErrorKind, parse::FieldError, v1};
 use zeroize::Zeroizing;
 
 use crate::{core::Core, error::ApiError, request::need::Need};
@@ -109,8 +109,8 @@ pub(crate) struct Trace {
     pub(crate) audited_elsewhere: bool,
     /// The operator token with which the call was authenticated.
     pub(crate) token: Option<TokenId>,
-    /// What the caller should know about a change that has succeeded, one sentence each.
-    pub(crate) warnings: Vec<String>,
+    /// What the caller should know about a change that has succeeded.
+    pub(crate) warnings: Vec<v1::Warning>,
     /// Counts a write among the concurrent ones. It is released before the write waits for edges.
     pub(crate) change_permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
@@ -232,6 +232,11 @@ impl Call {
 
     pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {
         self.trace.lock()
+    }
+
+    /// Adds a warning to the reply. A retry repeats it if it was added before the command was proposed.
+    pub(crate) fn warn(&self, reason: &str, message: impl Into<String>) {
+        self.lock_trace().warnings.push(v1::Warning::new(reason, message));
     }
 
     /// Counts a write against its token's rate limit. Skips a forwarded call, which the forwarding node has already

@@ -89,6 +89,15 @@ pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTar
     Ok(found)
 }
 
+pub(crate) fn visible_accounts(
+    state: &State,
+    caller: &Caller,
+) -> Result<Vec<(AccountId, state::record::AccountRecord)>, ApiError> {
+    state::read_all_pages(|after| state.accounts(after, state::limits::PAGE_MAX, |id| caller.sees_account(id)))
+        .collect::<Result<_, _>>()
+        .map_err(ApiError::from)
+}
+
 /// Finds the account with this name among those that the caller sees. Returns `None` if several have the name.
 ///
 /// If the caller's grants name accounts, only those are read, so the number of reads reveals nothing about other

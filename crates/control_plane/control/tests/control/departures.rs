@@ -5,10 +5,11 @@ mod support;
 
 use std::time::Duration;
 
+use client::Client;
 use wire::{ErrorKind, v1};
 
 use self::support::{MINUTE, advance_time, find_active_epoch, register_edges, remove, share_one_epoch};
-use crate::harness::{Cluster, rejected, until};
+use crate::harness::{Cluster, create, delete, item, rejected, set, until, with_store};
 
 /// Edges that leave within an hour cause only one rotation, even if the control node restarts meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,4 +74,48 @@ async fn unseen_edges_are_removed_in_batches() {
 
     node.stop().await;
     assert_eq!(cluster.state().await.count_members().unwrap(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn edge_that_is_away_fails_only_the_withdrawals_that_it_could_ignore() {
+    let cluster = Cluster::new(1).await;
+    register_edges(&cluster, 2).await;
+    let node = cluster.start(1).await;
+    node.ready().await;
+    with_store(&node.operator()).await;
+    node.operator().write_secrets(create(vec![item("HELD", "1")])).await.unwrap();
+
+    // After a restart, the edge may have been seen at any earlier time.
+    node.stop().await;
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let client = cluster.client(&[1]);
+
+    let wait = async |client: &Client, receipt: Option<v1::Receipt>| {
+        let position = receipt.unwrap().position.unwrap().into();
+        client.wait_live(position, Duration::from_secs(20)).await.map_err(|failed| failed.error)
+    };
+    let count = async |client: &Client, receipt: Option<v1::Receipt>| {
+        let live = client.wait_live(receipt.unwrap().position.unwrap().into(), Duration::ZERO).await.unwrap();
+        (live.lingering, live.away)
+    };
+    let (edge, none) = (vec!["edge-2".to_owned()], Vec::<String>::new());
+    advance_time(&cluster, MINUTE * 11, Duration::ZERO);
+
+    let replaced = client.write_secrets(set("HELD", "2")).await.unwrap().receipt;
+    assert_eq!(count(&client, replaced).await, (none.clone(), edge.clone()));
+
+    client.write_secrets(create(vec![item("LATER", "1")])).await.unwrap();
+    let never_held = client.write_secrets(delete(&["LATER"], false)).await.unwrap().receipt;
+    assert_eq!(count(&client, never_held).await, (none.clone(), edge.clone()));
+
+    let deleted = client.write_secrets(delete(&["HELD"], false)).await.unwrap().receipt;
+    let unmet = wait(&client, deleted).await.unwrap_err();
+    assert!(unmet.kind == ErrorKind::NotLive && unmet.message.contains("edge-2 is away"), "{unmet:?}");
+    assert!(!unmet.kind.retryable());
+
+    // It stops counting when it can no longer serve.
+    advance_time(&cluster, MINUTE * 60 * 24 * 7, MINUTE * 11);
+    assert_eq!(count(&client, deleted).await, (none.clone(), none));
+    node.stop().await;
 }

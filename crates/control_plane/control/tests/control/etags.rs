@@ -110,7 +110,7 @@ async fn promoting_a_named_version_never_promotes_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rest_obeys_if_match_and_warns_about_unknown_fields() {
+async fn rest_obeys_if_match_and_rejects_a_patch_without_known_fields() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -123,7 +123,7 @@ async fn rest_obeys_if_match_and_warns_about_unknown_fields() {
     let first = read_etag(&client).await;
     assert_eq!(rest.get(&path).await.header("etag"), Some(&*first));
     let misspelt = rest.patch(&path, &json!({"new_value": "2"})).await;
-    assert_eq!(misspelt.body["messages"].as_array().unwrap().len(), 1, "{}", misspelt.body);
+    assert_eq!(misspelt.status, 400, "{}", misspelt.body);
 
     let patched = send(Method::PATCH, &first, r#"{"value": "2"}"#).await;
     assert_eq!(send(Method::PATCH, &first, r#"{"value": "3"}"#).await.status, 412);

@@ -249,14 +249,12 @@ async fn receipt_stays_pending_until_an_edge_reports() {
         let position = receipt.position.unwrap();
 
         // A 0 ms wait returns immediately. A 50 ms wait returns on time, although no edge reports anything.
-        for deadline in [0, 50] {
-            let response = tokio::time::timeout(TIMEOUT / 4, wait_live(&node, position, deadline))
-                .await
-                .expect("within its deadline");
-            let reply = response.unwrap();
-            assert_eq!((reply.edges_live, reply.edges_known), (0, u32::from(with_edge)));
-            assert_eq!(reply.behind.len(), usize::from(with_edge), "{:?}", reply.behind);
-        }
+        let wait =
+            async |deadline| tokio::time::timeout(TIMEOUT / 4, wait_live(&node, position, deadline)).await.unwrap();
+        let reply = wait(0).await.unwrap();
+        assert_eq!((reply.edges_live, reply.edges_known), (0, u32::from(with_edge)));
+        assert_eq!(reply.behind.len(), usize::from(with_edge), "{:?}", reply.behind);
+        assert_eq!(wait(50).await.unwrap_err().kind, ErrorKind::NotLive);
 
         assert_eq!(show(&client, "A").await.unwrap().status(), v1::SecretStatus::Pending);
         let future = v1::Position { revision: position.revision + 1000, ..position };

@@ -160,6 +160,8 @@ fn workers(script: &str, upload: String, version: &str) -> Vec<(&'static str, St
         ("GET", "/zones/{account_id}/workers/routes".to_owned(), no_body.clone()),
         ("GET", format!("{WORKERS}/services/{{worker}}"), no_body.clone()),
         ("DELETE", script_path(""), no_body.clone()),
+        ("PUT", script_path(""), upload.clone().into()),
+        ("DELETE", format!("{WORKERS}/workers/{{worker}}"), no_body.clone()),
         ("PUT", script_path(""), upload.into()),
         ("DELETE", format!("{WORKERS}/services/{{worker}}"), no_body),
     ]

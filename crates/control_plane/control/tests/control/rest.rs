@@ -194,8 +194,7 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
     assert_eq!(created.result().get("comment"), None);
     let one = format!("{secrets}/{}", created.result()["id"].as_str().unwrap());
 
-    let nothing = rest.patch(&one, &json!({})).await;
-    assert_eq!((&nothing.result()["version"], &nothing.result()["scopes"]), (&json!(1), &json!(["workers"])));
+    assert_eq!(rest.patch(&one, &json!({})).await.status, 400);
     let all =
         rest.patch(&one, &json!({"value": "w", "scopes": ["workers", "access"], "comment": "c", "other": 1})).await;
     let shown = all.result();

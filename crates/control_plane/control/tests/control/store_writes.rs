@@ -45,8 +45,7 @@ async fn write_creates_updates_and_deletes_at_one_position() {
     with_store(&client).await;
     let first = client.write_secrets(write(&[("USER", "a"), ("SAME", "s"), ("OLD", "o")], &[])).await.unwrap();
 
-    let request =
-        v1::WriteSecretsRequest { wait_ms: 1000, ..write(&[("USER", "b"), ("NEW", "n"), ("SAME", "s")], &["OLD"]) };
+    let request = write(&[("USER", "b"), ("NEW", "n"), ("SAME", "s")], &["OLD"]);
     let rehearsed = client.write_secrets(dry(&request)).await.unwrap();
     assert_eq!((rehearsed.receipt, &rehearsed.secrets[0].etag), (None, &first.secrets[0].etag));
     rejected(show(&client, "NEW").await, ErrorKind::NotFound);
@@ -55,11 +54,15 @@ async fn write_creates_updates_and_deletes_at_one_position() {
     assert_eq!(list_versions(&second), [("USER", 2, false), ("NEW", 1, true), ("SAME", 1, false)]);
     let position = second.receipt.unwrap().position;
     assert_eq!(position.unwrap().revision, first.receipt.unwrap().position.unwrap().revision + 1);
-    assert_eq!(second.live.unwrap().position, position);
     rejected(show(&client, "OLD").await, ErrorKind::NotFound);
     for written in second.secrets {
         assert_eq!(show(&client, &written.name).await.unwrap().etag, written.etag);
     }
+
+    // This cluster has no edge, so a wait cannot be met.
+    let unmet = client.write_secrets(v1::WriteSecretsRequest { wait_ms: 10, ..write(&[("USER", "c")], &[]) }).await;
+    assert!(rejected(unmet, ErrorKind::NotLive).starts_with("committed at"));
+    assert_eq!(show(&client, "USER").await.unwrap().current_version, 3);
     node.stop().await;
 }
 
@@ -125,18 +128,8 @@ async fn plan_stages_updates_but_not_creations_and_excludes_deletions() {
         assert_eq!(error.reason, "deletion_beside_rollout");
     }
 
-    let send = async |message| {
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert("authorization", node.bearer().parse().unwrap());
-        let response = v1::secrets_client::SecretsClient::new(node.channel(None)).write(request).await.unwrap();
-        let warning = response.metadata().get(wire::WARNING_METADATA).unwrap().to_str().unwrap();
-        assert!(warning.contains("NEW is not part of the rollout"), "{warning}");
-        response.into_inner()
-    };
-    let split = write(&[("A", "2"), ("NEW", "1")], &[]);
-    send(dry(&split)).await;
-    let staged = send(split).await;
-    assert!(staged.rollout.is_some() && staged.secrets[0].staged && !staged.secrets[1].staged);
+    let staged = client.write_secrets(write(&[("A", "2"), ("NEW", "1")], &[])).await.unwrap();
+    assert!(staged.rollout.is_some() && staged.secrets.iter().all(|secret| secret.staged));
     assert_eq!(show(&client, "A").await.unwrap().current_version, 1);
     client.write_secrets(write(&[("NEWER", "1")], &["OLD"])).await.unwrap();
     node.stop().await;

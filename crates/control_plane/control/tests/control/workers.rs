@@ -10,7 +10,7 @@ use wire::{
 };
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Fixture, item, rejected, store, until, update, with_store, write_one},
+    harness::{ACCOUNT, Cluster, Fixture, create, delete, item, rejected, store, until, update, with_store, write_one},
     http::{HttpResponse, Rest},
 };
 
@@ -369,4 +369,37 @@ async fn access_review_finds_a_worker_by_its_name() {
     let request =
         v1::ListAccessRequest { target: Some(v1::list_access_request::Target::Consumer(consumer)), page: None };
     assert_eq!(node.operator().list_access(request).await.unwrap().stores, [format!("{ACCOUNT}/worker-secrets")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broken_binding_blocks_new_code_but_no_other_change() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let client = node.operator();
+    let store = with_store(&client).await;
+    client.write_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
+
+    let worker = format!("/accounts/{}/workers/scripts/web", store.account_id);
+    let rest = Rest::operator(&fixture, &node);
+    let bind = |name| json!({"type": "secrets_store_secret", "name": name, "store_id": store.id, "secret_name": name});
+    upload(&rest, &worker, json!({"bindings": [bind("A"), bind("B")]}), "export default {}").await.result();
+    client.write_secrets(delete(&["A", "B"], true)).await.unwrap();
+
+    put_secret(&rest, &worker, "LEAKED", "replaced").await.result();
+    let inherit = json!({"bindings": [{"type": "inherit", "name": "A"}]});
+    assert_eq!(upload(&rest, &worker, inherit, "export default { }").await.body["success"], false);
+
+    for name in ["A", "B"] {
+        let request = v1::UploadWorkerRequest {
+            worker: Some(v1::WorkerRef { account: ACCOUNT.into(), name: "web".into() }),
+            script: Some(v1::WorkerScript::default()),
+            patch: true,
+            removed_bindings: vec![name.into()],
+            deploy: true,
+            ..Default::default()
+        };
+        client.upload_worker(request).await.unwrap();
+    }
+    let settings = rest.get(&format!("{worker}/settings")).await;
+    assert_eq!(settings.result()["bindings"].as_array().unwrap().len(), 1);
 }

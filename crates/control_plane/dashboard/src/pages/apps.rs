@@ -91,7 +91,7 @@ fn render_status(status: v1::VariableStatus) -> Markup {
     let tone = match status {
         v1::VariableStatus::Passed => Tone::Good,
         v1::VariableStatus::Conflict => Tone::Bad,
-        v1::VariableStatus::Withheld => Tone::Warn,
+        v1::VariableStatus::Withheld | v1::VariableStatus::Denied => Tone::Warn,
         v1::VariableStatus::Unspecified => Tone::Plain,
     };
     ui::badge(tone, ui::capitalise(display::apps::name_status(status)))

@@ -69,10 +69,7 @@ fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
         before_ms: time("before")?,
         actions: display::non_empty(text("action")).map(find_action).into_iter().collect(),
         principal: text("principal"),
-        // Store names are unique only within an account. If the filter names a store without an account, use the
-        // account that the user last opened.
-        account: display::non_empty(text("account"))
-            .unwrap_or_else(|| if store.is_empty() { String::new() } else { request.last_account.clone() }),
+        account: text("account"),
         store,
         secret,
         outcome: text("outcome"),

@@ -175,15 +175,16 @@ pub(crate) async fn add(request: &PageRequest) -> PageResult {
     let secret = form.text(if creates { "name" } else { "secret" });
 
     // Creating the secret and binding it are separate writes. If the binding fails, the hidden field `created` records
-    // that the secret exists. Resubmitting the form then skips the creation.
-    let path = format!("{store}/{secret}");
-    let mut is_created = creates && form.text("created") == path;
+    // the secret's path and etag. Resubmitting the form then replaces its value, which may have been corrected.
+    let path = format!("{store}/{secret} ");
+    let mut etag = form.text("created").strip_prefix(&path).filter(|_| creates).map(str::to_owned);
     let steps = async {
         let variable = check_binding(request).await?;
-        if creates && !is_created {
+        if creates {
             let store_ref = v1::StoreRef { account: request.account_id(), store: store.clone() };
-            secret_forms::create_in(request, store_ref, vec![find_scope(request).to_owned()]).await?;
-            is_created = true;
+            let scopes = vec![find_scope(request).to_owned()];
+            let written = secret_forms::create_in(request, store_ref, scopes, etag.clone()).await?;
+            etag = written.secrets.into_iter().next().map(|secret| secret.etag);
         } else if secret.is_empty() && form.text("target") != "store" {
             return Err(Problem::invalid("secret", "Choose a secret."));
         }
@@ -199,13 +200,15 @@ pub(crate) async fn add(request: &PageRequest) -> PageResult {
         }
     };
 
-    match steps.await {
-        Err(problem) if is_created => {
+    match (steps.await, etag) {
+        (Err(problem), Some(etag)) => {
+            // An undecided request keeps its id, so it must be sent again as it was.
+            let created = if problem.is_undecided() { form.text("created") } else { path + &etag };
             let retry_hint =
-                html! { p { "Submit the form again to bind it." } input type="hidden" name="created" value=(path); };
+                html! { p { "Submit the form again to bind it." } input type="hidden" name="created" value=(created); };
             Err(problem.after("The secret was created, but binding it failed.").with_offer(retry_hint))
         }
-        response => response,
+        (response, _) => response,
     }
 }
 

@@ -13,7 +13,7 @@ use wire::{ErrorKind, v1};
 use self::plan::ImportPlan;
 use super::apps;
 use crate::{
-    problem::Problem,
+    problem::{Problem, keep_leave_outdated},
     request::{PageRequest, PageResult, finish},
     ui,
     ui::{
@@ -230,7 +230,10 @@ pub(super) async fn preview(
                 td {
                     @match existing.get(name) {
                         _ if is_unchanged(name) => (ui::badge(Tone::Plain, "Unchanged")),
-                        None => { (ui::badge(Tone::Good, "New")) (render_risk(name, creates_app)) }
+                        None => @match plan.as_ref().and_then(|plan| plan.describe_replacement(name)) {
+                            Some(replacement) => (ui::badge(Tone::Warn, replacement)),
+                            None => { (ui::badge(Tone::Good, "New")) (render_risk(name, creates_app)) }
+                        },
                         Some(secret) if updates =>
                             (ui::badge(Tone::Warn, format!("Replaces v{}", secret.version_to_replace()))),
                         Some(_) => (ui::badge(Tone::Plain, "Exists, skipped")),
@@ -263,6 +266,7 @@ pub(super) async fn preview(
                  cannot be changed later."
             }
             div.inset { (ui::table(&["~Line", "Name", "Plain", "Result"], rows)) }
+            (keep_leave_outdated(&request.form))
             input type="hidden" name="seen" value=(seen.join(" "));
             @match excess {
                 Some(excess) => (Problem::new(ErrorKind::QuotaExceeded, excess).render()),

@@ -4,8 +4,8 @@
 //! seventh tab would hang.
 
 use maud::{Markup, html};
-use types::{Position, join_first};
-use wire::v1;
+use types::{Position, join_first, join_first_of};
+use wire::{ErrorKind, v1};
 
 use crate::{
     problem::Problem,
@@ -33,11 +33,16 @@ pub(crate) async fn describe(
     deadline_ms: u64,
 ) -> Result<Markup, Problem> {
     let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
-    let reply = request.call(message).await?;
-    let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, .. } = reply;
-    let is_done = reply.is_everywhere() && edges_known > 0;
+    let reply = match request.api.call(message.clone()).await {
+        Err(error) if error.kind == ErrorKind::NotLive => {
+            request.call(v1::WaitLiveRequest { deadline_ms: 0, ..message }).await?
+        }
+        result => result?,
+    };
+    let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, edges_away, edges_lingering, .. } = reply;
+    let is_done = reply.is_everywhere();
 
-    let lagging = edges_known.saturating_sub(edges_live) as usize;
+    let lagging = edges_known.saturating_sub(edges_live + edges_lingering) as usize;
     let names = match reply.behind.len() {
         0 => String::new(),
         _ if lagging > NAMES_SHOWN => {
@@ -57,11 +62,11 @@ pub(crate) async fn describe(
             @if edges_known > 0 {
                 progress value=(edges_live) max=(edges_known) aria-label="Edges that have the change" {}
             }
-            span title="Edges that have been unreachable for 10 minutes are not counted." {
+            span {
                 @if edges_known == 0 {
                     "No edge has reported in the last 10 minutes."
                 } @else {
-                    "Live on " (ui::number(edges_live.into())) " of " (ui::count(edges_known.into(), "edge"))
+                    "Live on " (ui::number(edges_live.into())) " of " (ui::count((edges_known + edges_away).into(), "edge"))
                     @if !names.is_empty() {
                         "; " strong { (names) }
                         @if lagging == 1 { " is behind" } @else { " are behind" }
@@ -69,6 +74,8 @@ pub(crate) async fn describe(
                     @if !reply.behind_relays.is_empty() {
                         ": " (display::tree::describe_missing(&reply.behind_relays, NAMES_SHOWN))
                     }
+                    @if edges_away > 0 { "; " (display::tree::describe_away(&reply)) }
+                    @if edges_lingering > 0 { "; " strong { (describe_lingering(&reply)) } }
                     @if controls_unheard > 0 {
                         "; edges connected to " (ui::count(controls_unheard.into(), "control node")) " are not counted"
                     }
@@ -76,4 +83,15 @@ pub(crate) async fn describe(
             }
         }
     })
+}
+
+fn describe_lingering(reply: &v1::WaitLiveReply) -> String {
+    let who = match &reply.lingering[..] {
+        [] => "an edge that is away".to_owned(),
+        names => join_first_of(names, NAMES_SHOWN, reply.edges_lingering as usize),
+    };
+    match reply.lingering_until_ms {
+        0 => format!("{who} may still accept what was withdrawn"),
+        time => format!("{who} may accept what was withdrawn until {}", runtime::date(time)),
+    }
 }

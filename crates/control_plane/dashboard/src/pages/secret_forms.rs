@@ -6,7 +6,7 @@ use wire::{ErrorKind, parse::SCOPES_OF_STORE, v1, v1::secret_edit::Edit};
 use super::{services::link_consumer, variables};
 use crate::{
     fields::Fields,
-    problem::Problem,
+    problem::{LEAVE_OUTDATED, Problem},
     request::{PageRequest, PageResult, finish},
     ui,
     ui::{
@@ -56,12 +56,14 @@ pub(crate) async fn create_in(
     request: &PageRequest,
     store: v1::StoreRef,
     scopes: Vec<String>,
-) -> Result<Option<v1::Receipt>, Problem> {
+    replaced_etag: Option<String>,
+) -> Result<v1::WriteSecretsReply, Problem> {
     let form = &request.form;
     let put = v1::SecretPut {
         name: form.text("name"),
         value: read_value(form)?,
-        must_not_exist: true,
+        must_not_exist: replaced_etag.is_none(),
+        etag: replaced_etag.unwrap_or_default(),
         scopes: Some(v1::ScopeList { scopes }),
         comment: Some(form.text("comment")),
         plain: form.has("plain"),
@@ -71,7 +73,7 @@ pub(crate) async fn create_in(
     let message = v1::WriteSecretsRequest { store: Some(store), put: vec![put], request_id, ..Default::default() };
 
     match request.api.call(message).await {
-        Ok(reply) => Ok(reply.receipt),
+        Ok(reply) => Ok(reply),
         Err(error) if error.reason == "condition_failed" => {
             let message = format!("A secret named {} already exists in this store.", form.text("name"));
             Err(Problem::new(ErrorKind::AlreadyExists, message).at_field("name"))
@@ -82,7 +84,7 @@ pub(crate) async fn create_in(
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
     let notice = if request.form.has("plain") { "variable" } else { "created" };
-    let receipt = create_in(request, request.store(), read_scopes(&request.form)).await?;
+    let receipt = create_in(request, request.store(), read_scopes(&request.form), None).await?.receipt;
     if request.form.has("again") {
         return finish(&request.store_url("/new"), notice, receipt);
     }
@@ -154,6 +156,7 @@ pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
         put: vec![put],
         request_id: form.request_id(),
         plan: read_plan(form)?,
+        leave_outdated: form.has(LEAVE_OUTDATED),
         ..Default::default()
     };
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditEnd, AuditEntryLine, AuditLine};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
+use consensus::{AuditCut, CutSignature, ExportFormat, audit_head_signing_bytes};
 use serde_json::Value;
 use state::AuditEntry;
 use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, escape_invisible, from_hex, to_hex};
@@ -95,7 +95,9 @@ pub struct Checker {
     reworded: Findings,
     /// The number of lines that lack the `changes` in their stored bytes.
     without_changes: u64,
-    /// Whether any line has `changes`, so that the file's writer knew the field.
+    /// Whether the file's writer knew `changes` and `reason`, as its signature says.
+    knows_all_fields: bool,
+    /// Whether any line has `changes`.
     has_changes: bool,
     /// The number of rejections that lack the `reason` in their stored bytes.
     without_reason: u64,
@@ -124,6 +126,7 @@ impl Checker {
             faults: Findings::default(),
             reworded: Findings::default(),
             without_changes: 0,
+            knows_all_fields: false,
             has_changes: false,
             without_reason: 0,
             unknown_fields: BTreeSet::new(),
@@ -389,7 +392,6 @@ impl Checker {
 
         let mut checked = vec!["each entry against its stored bytes".to_owned(), "the hash chain".to_owned()];
         let mut not_checked = Vec::new();
-        self.report_missing_and_unknown_fields(&mut not_checked);
         if !self.reworded.shown.is_empty() {
             let more = if self.reworded.more > 0 { format!(" and {} more", self.reworded.more) } else { String::new() };
             not_checked.push(format!(
@@ -410,6 +412,7 @@ impl Checker {
             }
             Some(end) => self.check_end(&begin, &end, last, &mut checked, &mut not_checked),
         };
+        self.report_missing_and_unknown_fields(&mut not_checked);
         self.check_cut(&begin, &mut checked, &mut not_checked);
 
         let first = self.first.map_or(0, |first| first.sequence);
@@ -418,12 +421,14 @@ impl Checker {
     }
 
     fn report_missing_and_unknown_fields(&mut self, not_checked: &mut Vec<String>) {
-        if self.without_changes > 0 && self.has_changes {
+        if self.without_changes > 0 && (self.has_changes || self.knows_all_fields) {
             self.faults.push(format!("the `changes` of {} entries were removed", self.without_changes));
         } else if self.without_changes > 0 {
             not_checked.push(describe_missing_field("changes", self.without_changes));
         }
-        if self.without_reason > 0 {
+        if self.without_reason > 0 && self.knows_all_fields {
+            self.faults.push(format!("the `reason` of {} entries was removed", self.without_reason));
+        } else if self.without_reason > 0 {
             not_checked.push(describe_missing_field("reason", self.without_reason));
         }
 
@@ -506,12 +511,13 @@ impl Checker {
         let first = self.first.map_or((0, Hash::ZERO), |first| (first.sequence, first.previous));
         let node = NodeId::new(begin.node);
         let claimed_head = (end.sequence, end.hash.parse().unwrap_or(Hash::ZERO));
-        let signed_by = self.verify_signature(
-            begin,
-            node,
-            &audit_head_signing_bytes(cluster, node, first, claimed_head),
-            &signature,
-        );
+        let verify = |format| {
+            let bytes = audit_head_signing_bytes(format, cluster, node, first, claimed_head);
+            self.verify_signature(begin, node, &bytes, &signature)
+        };
+        let (newer, older) = (verify(ExportFormat::V2), verify(ExportFormat::V1));
+        self.knows_all_fields = newer.is_some();
+        let signed_by = newer.or(older);
         match &signed_by {
             None => self.faults.push(format!("the range of entries does not have a valid signature from node {node}")),
             Some(_) => checked.push(format!("the range of entries is signed by node {node}")),

@@ -3,7 +3,7 @@
 use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use consensus::{AuditCut, audit_head_signing_bytes};
+use consensus::{AuditCut, ExportFormat, audit_head_signing_bytes};
 use feed::SigningKey;
 use runtime::OsEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
@@ -96,6 +96,7 @@ impl Export {
         let first = &self.entries[0];
         let last = &self.entries[self.entries.len() - 1];
         let bytes = audit_head_signing_bytes(
+            ExportFormat::V1,
             CLUSTER,
             NODE,
             (first.sequence, first.previous.parse().unwrap()),

@@ -3,8 +3,10 @@
 //! These commands consist of ordinary steps, such as creating a store, each with its usual permission and rules. They
 //! share one change set, so a reader sees a new app together with its values, or not at all.
 
+pub(super) mod conflicts;
 pub(super) mod deletion;
 pub(super) mod guard;
+pub(super) mod rewiring;
 pub(super) mod store_orders;
 
 use types::{

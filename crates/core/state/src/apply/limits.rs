@@ -29,6 +29,7 @@ pub(crate) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
             AccountEdit::WorkerVersions(_) => return reject(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX }),
             AccountEdit::ScriptBytes(bytes) => view.put(key::ScriptQuota { account }, &bytes),
             AccountEdit::DefaultDomain(ref domain) => domains::assign(view, key::AccountDomain { account }, domain)?,
+            AccountEdit::Rename(ref name) => super::secrets::stores::rename_account(view, account, name)?,
         }
     }
 

@@ -12,11 +12,11 @@ use types::{mutation, mutation::Mutation};
 
 use super::{Halt, Identity, Verdict, View, reject};
 use crate::{
-    Command, CommandBody, Feature, Keyspace, Prefix, Reason, Rejection, RejectionKind, Reply, TypedKey, key,
+    Command, CommandBody, Feature, Keyspace, Modifier, Prefix, Reason, Rejection, RejectionKind, Reply, TypedKey, key,
     limits::{REQUEST_AGE, REQUEST_BYTES_MAX, REQUESTS_EVICTED_MAX, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
     properties::Retry,
-    record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretSummary},
+    record::{OutcomeRecord, RequestAgeRecord, RequestExtras, RequestRecord, SecretOutcome, SecretSummary},
     target::{Secrets, Target},
 };
 
@@ -53,7 +53,12 @@ pub(crate) fn remember_response(
     }
 
     let expires = view.time.plus(REQUEST_AGE);
-    let record = RequestRecord { fingerprint: request.fingerprint, expires, result: result.clone() };
+    let warnings = command.modifiers.iter().find_map(|modifier| match modifier {
+        Modifier::KeepWarnings(warnings) if result.is_ok() => Some(warnings.clone()),
+        _ => None,
+    });
+    let extras = RequestExtras { warnings };
+    let record = RequestRecord { fingerprint: request.fingerprint, expires, result: result.clone(), extras };
     view.put(key::Request { owner, request: request.id }, &record);
     view.put(key::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
 

@@ -11,11 +11,13 @@
 //! **Invariants**
 //! 1. A secret has such a record only while its rollout runs, and the record names the secret's candidate. The secrets
 //!    of a deleted store lose the record when the deletion job removes them.
-//! 2. The secrets of one rollout reach each stage in one change set, and are promoted or dropped in one.
+//! 2. The secrets of one rollout reach each stage in one change set, and are promoted or dropped in one. That
+//!    includes the [new secrets](provisional) of its write.
 //! 3. No write waits for a rollout. A write that moves a secret's pointers ends the rollout first. The limit on staged
 //!    secrets per store ensures that this always fits into the change set.
 
 pub(super) mod dropped;
+pub(super) mod provisional;
 
 use std::collections::BTreeSet;
 

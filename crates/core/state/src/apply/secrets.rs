@@ -34,11 +34,11 @@ use super::{
     Halt, Verdict, View, apps,
     keys::deks,
     reject,
-    rollouts::{self, dropped},
+    rollouts::{self, dropped, provisional},
 };
 use crate::{
-    Feature, Modifier, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput, SecretEdit,
-    Stage, key,
+    Feature, List, Modifier, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput,
+    SecretEdit, Stage, key,
     limits::ITEMS_MAX,
     record::{RolloutEnd, RolloutPlan, SecretExtras, SecretRecord, ValueRecord, VersionEntry},
 };
@@ -250,7 +250,14 @@ pub(crate) fn set_values(
 
     let has_own_plan = plan.is_some();
     let plan = rollouts::choose_plan(view, store, plan)?;
-    let repeated = rollouts::find_repeated(view, account, store, values, plan.as_ref())?;
+    let is_whole = plan.is_some() && view.supports(Feature::WholeRollouts)?;
+    if is_whole {
+        check_all_can_be_staged(view, store, values, has_own_plan)?;
+    }
+    let repeated = match is_whole && !create.is_empty() {
+        true => None,
+        false => rollouts::find_repeated(view, account, store, values, plan.as_ref())?,
+    };
 
     // An account that is over its quota may still change the secrets that it has.
     if !create.is_empty() {
@@ -272,7 +279,7 @@ pub(crate) fn set_values(
 
         let edits = SecretEdit::from_fields(new.scopes, new.comment.as_ref());
         let version = if let Some(same) = new.same_as
-            && (same == record.current || repeated.is_some())
+            && ((same == record.current && !record.is_provisional()) || repeated.is_some())
         {
             keep_value(view, at, record, new.expect, repeated.is_some())?;
             edits::edit(view, at, &edits)?;
@@ -293,12 +300,50 @@ pub(crate) fn set_values(
 
     // Create the new secrets, then start one rollout for all staged values.
     let created = insert_all(view, account, store, create)?;
+    if is_whole && !staged.is_empty() {
+        for &(secret, version) in &created {
+            provisional::mark(view, SecretRef { account, store, secret })?;
+            staged.push((secret, version));
+        }
+    }
     let rollout = match (repeated, plan) {
         (Some(running), _) => running,
         (None, Some(plan)) if !staged.is_empty() => rollouts::start(view, account, store, staged, plan)?,
         _ => return Ok(ReplyBody::ValuesSet { values: versions, created, modified }),
     };
     Ok(ReplyBody::RolloutStarted { rollout, values: versions, created, modified })
+}
+
+/// Rejects a write under a plan if a part of it would apply at once. An unchanged value counts too, or the result would
+/// tell whether a guess is right.
+fn check_all_can_be_staged(view: &View<'_>, store: StoreId, values: &[NewValue], has_own_plan: bool) -> Verdict<()> {
+    let is_exempt = |new: &&NewValue| !has_own_plan && view.state.is_plan_exempt(new.secret);
+    if values.iter().all(|new| is_exempt(&new)) {
+        return Ok(());
+    }
+
+    let mut exempt = Vec::new();
+    for new in values {
+        let Some(record) = view.live_secret(store, new.secret)? else { continue };
+        check_scopes_stay(view, &record, new.scopes)?;
+        if is_exempt(&new) {
+            exempt.push(record.name);
+        }
+    }
+    if exempt.is_empty() {
+        return Ok(());
+    }
+    let (secrets, more) = List::fit_names(&exempt);
+    reject(Reason::ExemptBesideRollout { secrets, more })
+}
+
+fn check_scopes_stay(view: &View<'_>, record: &SecretRecord, scopes: Option<SecretScopes>) -> Verdict<()> {
+    match scopes {
+        Some(scopes) if view.scopes_in(record.store, scopes)? != view.scopes_of(record)? => {
+            reject(Reason::ScopesBesideRollout { secret: record.name.clone() })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Handles a write of a value that the secret already has. `is_repeated` is set if the command repeats the write that
@@ -339,11 +384,25 @@ pub(crate) fn set_value_by_default_plan(
         && stage == Stage::Current
         && !view.state.is_plan_exempt(at.secret)
     {
+        for edit in edits {
+            if let SecretEdit::SetScopes(scopes) = edit
+                && view.supports(Feature::WholeRollouts)?
+            {
+                check_scopes_stay(view, &find_secret(view, at)?, Some(*scopes))?;
+            }
+        }
         json_objects::check_merge(view, at, expect, Some(&plan))?;
         let version = set_value(view, at, value, expect, Stage::Candidate, edits)?;
         let values = vec![(at.secret, version)];
         let rollout = rollouts::start(view, at.account, at.store, values.clone(), plan)?;
         return Ok(ReplyBody::RolloutStarted { rollout, values, created: Vec::new(), modified: true });
+    }
+
+    // A candidate without a plan would end the rollout, and so delete the secret that it is meant for.
+    if stage == Stage::Candidate
+        && let Some(record) = view.live_secret(at.store, at.secret)?.filter(SecretRecord::is_provisional)
+    {
+        return reject(Reason::SecretInRollout { secret: record.name });
     }
 
     json_objects::check_merge(view, at, expect, None)?;
@@ -382,12 +441,19 @@ pub(crate) fn set_value(
     record.newest = version;
     record.versions.push(VersionEntry { version, value_id: value.value_id, created: view.time });
 
+    let never_current = record.is_provisional().then_some(record.current);
     match stage {
         Stage::Current => set_current(&mut record, version),
         Stage::Candidate => {
             drop_candidate(view, at, &mut record)?;
             record.candidate = Some(version);
+            if record.is_provisional() {
+                record.current = version;
+            }
         }
+    }
+    if let Some(old) = never_current.filter(|old| !view.has(key::Dropped { secret: at.secret, version: *old })) {
+        versions::destroy(view, at.secret, &mut record, old)?;
     }
 
     versions::evict_after_write(view, at, &mut record, replaced)?;
@@ -401,6 +467,10 @@ pub(crate) fn set_value(
 /// mistake. It is hidden or deleted, so that consumers cannot read it by version number.
 pub(crate) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
+    if record.is_provisional() {
+        return dropped::retain(view, at, staged).map(drop);
+    }
+
     let was_live = staged == record.current || record.previous == Some(staged);
     if !view.supports(Feature::CandidateCleanup)? || was_live || dropped::retain(view, at, staged)? {
         return Ok(());
@@ -430,7 +500,9 @@ pub(crate) fn end_candidate(
 }
 
 fn set_current(record: &mut SecretRecord, version: Version) {
-    record.previous = Some(record.current);
+    if record.extras.provisional.take().is_none() {
+        record.previous = Some(record.current);
+    }
     record.current = version;
 }
 
@@ -461,7 +533,7 @@ pub(crate) fn move_pointer(
                 return reject(Reason::NoVersion { secret: record.name.clone(), version: to });
             }
             view.delete(key::Dropped { secret: at.secret, version: to });
-            if to != record.current {
+            if to != record.current || record.is_provisional() {
                 set_current(&mut record, to);
             }
             if record.candidate == Some(to) && view.supports(Feature::CandidateCleanup)? {

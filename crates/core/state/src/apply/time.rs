@@ -162,6 +162,7 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
         fix.clamp(record.replaced.iter_mut().chain([&mut record.first]))
     })?;
     batch.edit::<key::LastRevoked>(Keyspace::LastRevoked, |record| fix.clamp([&mut record.until]))?;
+    batch.edit::<key::Absence>(Keyspace::Absence, |record| fix.clamp([&mut record.last_contact]))?;
     batch.edit::<key::LastBackup>(Keyspace::LastBackup, |record| fix.clamp([&mut record.saved]))?;
     batch.edit::<key::Rollout>(Keyspace::Rollout, |record| fix.clamp([&mut record.began, &mut record.stage_began]))?;
     batch.edit::<key::WorkerServing>(Keyspace::WorkerServing, |record| {

@@ -4,7 +4,7 @@
 //! only a new variant instead of a new command.
 
 use serde::{Deserialize, Serialize};
-use types::KeyDomain;
+use types::{AccountName, KeyDomain};
 
 /// One change to an account's settings. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,7 @@ pub enum AccountEdit {
     ScriptBytes(u64),
     /// Sets the key domain of new stores. Existing stores stay where they are.
     DefaultDomain(KeyDomain),
+    Rename(AccountName),
 }
 
 /// Limits to change. `None` leaves a limit unchanged.

@@ -21,8 +21,8 @@ use crate::{
     AccessItem, CallNotes, Grant, GrantScope, IssuerEdit, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
-        BoundTo, Claims, ClientSecret, DomainSet, FileIdentity, FileObject, IssuerKeys, IssuerSettings, RolloutPlan,
-        RuleResult, StoreOptions, WorkerContent,
+        AbsenceRecord, BoundTo, Claims, ClientSecret, DomainSet, FileIdentity, FileObject, IssuerKeys, IssuerSettings,
+        RolloutPlan, RuleResult, StoreOptions, WorkerContent,
     },
 };
 
@@ -453,10 +453,13 @@ pub enum CommandBody {
     RecordFile { account: AccountId, file: FileIdentity, objects: Vec<FileObject>, take_from: Vec<String> },
     /// Reverts a change in a store's history, whose secrets are `secrets`. Since feature level 11.
     UndoChange { account: AccountId, store: StoreId, change: Position, secrets: Vec<SecretId> },
+    /// Records that edges are away, or with `None` that they are back. Since feature level 12.
+    NoteAbsences { edges: BTreeMap<NodeId, Option<AbsenceRecord>> },
 }
 
 impl CommandBody {
-    pub(crate) const fn rollout_plan(&self) -> Option<&RolloutPlan> {
+    /// The plan that the command names, as opposed to its store's default.
+    pub const fn rollout_plan(&self) -> Option<&RolloutPlan> {
         match self {
             Self::SetValuesByPlan { plan, .. } | Self::SetDefaultPlan { plan, .. } => Some(plan),
             Self::RetryRollout { plan, .. } | Self::WriteSecrets(StoreWrite { plan, .. }) => plan.as_ref(),

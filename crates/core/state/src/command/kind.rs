@@ -362,6 +362,8 @@ kinds! {
         audit Update [], retry Reply, issues Nothing, backup Valid, restore Report(Listing);
     UndoChange = 162, "undo-change", level 11, needs ManageSecrets on Target,
         audit Update [MovePointer], retry Reply, issues Nothing, backup Valid, restore Report(Write);
+    NoteAbsences = 163, "note-absences", level 12, needs Housekeep on Cluster,
+        audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
 }
 
 impl CommandKind {

@@ -43,6 +43,7 @@ impl AccountEdit {
             | Self::WorkerVersions(..)
             | Self::ScriptBytes(..)
             | Self::DefaultDomain(..) => ORIGINAL,
+            Self::Rename(..) => Feature::AccountNames.level(),
         }
     }
 }

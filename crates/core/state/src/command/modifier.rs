@@ -63,6 +63,10 @@ pub enum Modifier {
     BuiltFrom(BTreeMap<SecretId, BTreeSet<NewIngredient>>),
     /// The values of an atomic write are copies of these versions, which the app with this store gets.
     PromotedFrom(StoreId, BTreeMap<SecretId, VersionRef>),
+    /// The write may leave the values outdated that were built from its secrets.
+    LeaveOutdated,
+    /// The warnings for the caller, as the proposer has encoded them. They are kept for a retry.
+    KeepWarnings(Vec<u8>),
 }
 
 impl Modifier {
@@ -83,6 +87,8 @@ impl Modifier {
             Self::PromotedFrom(..) => Feature::StoreHistory.level(),
             Self::KeepTokenCopy(_) => Feature::TokenCopies.level(),
             Self::RecoveredFrom(..) => Feature::BackupRecovery.level(),
+            Self::LeaveOutdated => Feature::BuiltValueGuard.level(),
+            Self::KeepWarnings(_) => Feature::KeptWarnings.level(),
             Self::EditStorage(_) => Feature::ByteLimits.level(),
             Self::ExpectLostAccess(_) | Self::OnlyNewBindings | Self::Plain(_) | Self::JoinRules(_) => {
                 Feature::Modifiers.level()

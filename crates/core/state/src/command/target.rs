@@ -361,6 +361,7 @@ impl CommandBody {
             | Self::NoteReads { .. }
             | Self::NoteCredentialUses { .. }
             | Self::NoteKubernetesNodes { .. }
+            | Self::NoteAbsences { .. }
             | Self::NameCluster { .. }
             | Self::NoteBackup { .. }
             | Self::PutIssuer { .. }

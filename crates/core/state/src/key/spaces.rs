@@ -323,6 +323,10 @@ keyspaces! {
     0xc4 => Ingredients { store: StoreId, secret: SecretId }: record::IngredientsRecord,
     /// The `Ingredients` records, by each secret that they name.
     0xc5 => Dependant { ingredient: SecretId, store: StoreId, secret: SecretId }: (),
+    /// The recent changes that took access away.
+    0xc6 => Withdrawal { position: Position }: record::WithdrawalRecord,
+    /// The edges that are away.
+    0xc7 => Absence { node: NodeId }: record::AbsenceRecord,
     /// Dashboard sessions and sign-in codes, by hash.
     0xc8 => Session { hash: [u8; 32] }: record::SessionRecord,
     /// Hashes of an operator token's dashboard sessions and sign-in codes, by age.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{
-    BindingName, EnvironmentName, KeyDomain, LogIndex, ProjectName, ScopeSet, SecretId, StoreId, StoreName, UnixMillis,
-    Version,
+    BindingName, EnvironmentName, KeyDomain, LogIndex, Position, ProjectName, ScopeSet, SecretId, StoreId, StoreName,
+    UnixMillis, Version,
 };
 
 use super::BindingTarget;
@@ -32,13 +32,15 @@ optional_fields! {
         /// The variables that several shared stores have had, each with those stores in the order in which they got
         /// it. The first that has the name supplies it.
         1 => store_orders: BTreeMap<String, Vec<StoreId>>, level 11;
+        /// The last change to its bindings or allowed names. The histories of stores do not have such changes.
+        2 => rewired: Position, level 12;
     }
 }
 
 impl AppRecord {
     /// The record that is implied when a consumer is bound to the whole store of its own name.
     pub const fn migrated(store: StoreId) -> Self {
-        let extras = AppExtras { store_orders: None };
+        let extras = AppExtras { store_orders: None, rewired: None };
         Self { store, project: None, environment: None, allowed: BTreeSet::new(), is_strict: false, extras }
     }
 }

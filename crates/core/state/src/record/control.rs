@@ -7,7 +7,7 @@ use types::{
 };
 
 use super::RequestOwner;
-use crate::{Grant, Rejection, Reply, format::stored};
+use crate::{Grant, Rejection, Reply, format::stored, optional::optional_fields};
 
 /// The state's applied index, log time and hashes. This record is built only when the state is saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +68,17 @@ pub struct RequestRecord {
     /// The entry expires at this log time.
     pub expires: UnixMillis,
     pub result: Result<Reply, Rejection>,
+    #[serde(skip)]
+    pub extras: RequestExtras,
 }
-stored!(RequestRecord, "a request record");
+stored!(RequestRecord, "a request record", optional extras);
+
+optional_fields! {
+    RequestExtras {
+        /// See [`Modifier::KeepWarnings`](crate::Modifier::KeepWarnings).
+        1 => warnings: Vec<u8>, level 12;
+    }
+}
 
 /// The ids and versions that a response needs in addition to its [`Reply`]. They are stored so that a retry gets the
 /// same response, even if a name in the request has since been reused. Since feature level 9.

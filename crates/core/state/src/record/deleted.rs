@@ -46,8 +46,10 @@ pub struct StoreDeletionRecord {
 stored!(StoreDeletionRecord, "a store's deletion");
 
 impl StoreDeletionRecord {
+    /// A provisional secret is not included, because the deletion has stopped its rollout.
     pub fn includes(&self, secret: &DeletedRecord) -> bool {
-        secret.index >= self.deleted && self.undone.is_none_or(|undone| secret.index < undone)
+        let is_in_time = secret.index >= self.deleted && self.undone.is_none_or(|undone| secret.index < undone);
+        is_in_time && !secret.secret.is_provisional()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::{format::stored, optional::optional_fields};
 /// An account, stored under its id. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
-    /// A display name, which need not be unique.
+    /// Accounts that were created below feature level 12 may share a name.
     pub name: AccountName,
     /// Creation time, in log time.
     pub created: UnixMillis,
@@ -96,6 +96,8 @@ optional_fields! {
     SecretExtras {
         /// Absent if the secret has not changed since the cluster reached feature level 11.
         1 => changed: ChangeStamp, level 11;
+        /// See [`SecretRecord::is_provisional`].
+        2 => provisional: (), level 12;
     }
 }
 
@@ -110,6 +112,12 @@ pub struct ChangeStamp {
 impl SecretRecord {
     pub fn stamp(&self) -> ChangeStamp {
         self.extras.changed.unwrap_or_default()
+    }
+
+    /// Whether the secret exists only for the rollout of the write that created it. Its current version is then its
+    /// candidate too. Only the edges in the stages have it, and it is deleted unless the rollout is promoted.
+    pub const fn is_provisional(&self) -> bool {
+        self.extras.provisional.is_some()
     }
 
     /// Finds a retained version.

@@ -135,7 +135,7 @@ mod tests {
             previous: Some(Version::new(5)),
             candidate: Some(Version::new(80)),
             deleting: true,
-            extras: SecretExtras { changed: Some(ChangeStamp::default()) },
+            extras: SecretExtras { changed: Some(ChangeStamp::default()), provisional: None },
         };
 
         let stored = record.encode();

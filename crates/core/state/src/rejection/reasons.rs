@@ -13,9 +13,9 @@
 //!    force", "or replace it" and "unbind some", and ", the most that " for a limit that no quota raises.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId, NodeName,
-    Position, PrincipalName, Scope, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName,
-    WorkerVersionId,
+    AccountId, AccountName, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId,
+    NodeName, Position, PrincipalName, Scope, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version,
+    WorkerName, WorkerVersionId,
 };
 
 use super::{Arguments, Declaration, List, Optional, Rejection, RejectionKind};
@@ -142,6 +142,7 @@ reasons! {
         "the cluster would hold {bytes} of {max} bytes; delete secrets or old versions, or raise its limit";
     125 VersionLimitInvalid { min: usize, max: usize }: InvalidArgument,
         "a store must keep from {min} to {max} versions";
+    126 AccountNameTaken { account: AccountName }: AlreadyExists, "an account named {account} already exists";
 
     // Secrets.
     200 NoSecret { secret: SecretId }: NotFound, "no secret {secret} in this store";
@@ -252,6 +253,16 @@ reasons! {
         "{secret} is a secret in the source and a plain variable in the target, so copying it would reveal it";
     261 TooManyReferences { max: usize }: TooLarge,
         "the store's values would have more than {max} references to other secrets, directly or not";
+    262 ExemptBesideRollout { secrets: List, more: Optional<usize> }: Precondition,
+        "the store's rollout plan applies to this write, but not to {secrets}[ and {more} more], which would change \
+         at once; write them separately, or give the write a plan of its own or none";
+    263 ScopesBesideRollout { secret: SecretName }: Precondition,
+        "a rollout plan applies to this write, but the new scopes of {secret} would apply at once; change them \
+         separately, or skip the plan";
+    264 SecretInRollout { secret: SecretName }: Precondition,
+        "{secret} is being rolled out, so it differs between edges; promote or abort its rollout first";
+    265 BuiltValueOutdated { secrets: List, more: Optional<usize>, ingredient: SecretName }: Precondition,
+        "{secrets}[ and {more} more] would still contain the old value of {ingredient}, so nothing was changed";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";
@@ -297,6 +308,8 @@ reasons! {
         "the store of {consumer} was deleted separately, or its secrets have been destroyed";
     332 TooManyContestedNames { max: usize }: Precondition,
         "an app would have to remember the original store of more than {max} names; unbind a store that it shares";
+    333 VariableAmbiguous { variable: String, secrets: List }: Precondition,
+        "several secrets would supply an app's variable {variable}, so the app could not get it: {secrets}";
 
     // Operator tokens and members.
     400 NoToken { token: TokenId }: NotFound, "no token {token}";

@@ -128,6 +128,23 @@ impl State {
         Ok(self.has_secrets(store))
     }
 
+    /// The apps of an account that can be undeleted, by kind and name. Only those that `keep` accepts are returned.
+    pub fn deleted_apps(
+        &self,
+        account: AccountId,
+        now: UnixMillis,
+        after: Option<&Key>,
+        limit: usize,
+        keep: impl Fn(&AppRecord) -> bool,
+    ) -> Result<Page<(ConsumerRef, DeletedAppRecord)>, RecordError> {
+        page(self.scan_control_after(&Prefix::deleted_apps(account), after), limit, |key, _| match key.decode() {
+            Ok(TypedKey::DeletedApp { consumer }) if self.consumer(&consumer)?.is_none() => {
+                Ok(self.deleted_app(&consumer, now)?.filter(|deleted| keep(&deleted.app)).map(|app| (consumer, app)))
+            }
+            _ => Ok(None),
+        })
+    }
+
     /// Finds an app that can still be undeleted at the time `now`.
     pub fn deleted_app(
         &self,

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 
 pub use survey::{VariableSummary, VariableSurvey};
 use types::{
-    BindingName, ConsumerRef, SecretId, SecretName, StoreId,
-    variables::{self, Origin, Source, Variable, name_variable},
+    BindingName, ConsumerRef, NodeId, SecretId, SecretName, StoreId,
+    variables::{self, Origin, Source, Status, Variable, name_variable},
 };
 
 use super::{State, read_all_pages};
 use crate::{
-    Prefix, Propagated, RecordError, key,
+    Feature, Prefix, Propagated, RecordError, key,
     limits::PAGE_MAX,
     record::{AppRecord, BindingTarget, SecretRecord},
 };
@@ -31,10 +31,39 @@ pub struct BoundSecret {
 /// The variables to resolve. `None` stands for all.
 type Wanted<'a> = Option<&'a BTreeSet<String>>;
 
+/// For whom variables are decided. That matters only for [provisional](SecretRecord::is_provisional) secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Viewpoint {
+    /// Operators see every secret.
+    Operator,
+    /// Lookups on this edge.
+    Edge(NodeId),
+    /// Lookups on a node that no rollout reaches, such as a control node.
+    OutsideRollouts,
+}
+
+/// The secrets that a consumer's bindings lead to.
+struct Sources<T> {
+    readable: Vec<Source<T>>,
+    /// Those that lack the consumer's scope.
+    denied: Vec<Source<T>>,
+}
+
+impl<T> Sources<T> {
+    const fn new() -> Self {
+        Self { readable: Vec::new(), denied: Vec::new() }
+    }
+
+    fn append(&mut self, mut other: Self) {
+        self.readable.append(&mut other.readable);
+        self.denied.append(&mut other.denied);
+    }
+}
+
 impl Propagated {
     /// Decides all variables of a consumer, sorted by name.
     pub fn variables(&self, consumer: &ConsumerRef) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
-        self.resolve_variables(consumer, None)
+        self.variables_from(Viewpoint::Operator, consumer, None)
     }
 
     /// Decides some variables, without reading other secrets.
@@ -43,44 +72,78 @@ impl Propagated {
         consumer: &ConsumerRef,
         names: &BTreeSet<String>,
     ) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
-        self.resolve_variables(consumer, Some(names))
+        self.variables_from(Viewpoint::Operator, consumer, Some(names))
     }
 
     pub fn variable(&self, consumer: &ConsumerRef, name: &str) -> Result<Option<Variable<BoundSecret>>, RecordError> {
-        Ok(self.variables_named(consumer, &BTreeSet::from([name.to_owned()]))?.pop())
+        self.variable_from(Viewpoint::Operator, consumer, name)
     }
 
-    fn resolve_variables(
+    pub fn variable_from(
         &self,
+        viewpoint: Viewpoint,
+        consumer: &ConsumerRef,
+        name: &str,
+    ) -> Result<Option<Variable<BoundSecret>>, RecordError> {
+        Ok(self.variables_from(viewpoint, consumer, Some(&BTreeSet::from([name.to_owned()])))?.pop())
+    }
+
+    /// Decides the variables in `wanted`, or else all.
+    pub fn variables_from(
+        &self,
+        viewpoint: Viewpoint,
         consumer: &ConsumerRef,
         wanted: Wanted<'_>,
     ) -> Result<Vec<Variable<BoundSecret>>, RecordError> {
         let app = self.app(consumer)?;
-        let mut sources = Vec::new();
+        let mut sources = Sources::new();
         for (binding, target) in self.list_binding_targets(consumer)? {
             let origin = find_origin(&target, app.as_ref());
             let describe = |id, record| BoundSecret { binding: binding.clone(), id, record };
-            sources.append(&mut self.list_sources(consumer, (&binding, &target), origin, wanted, describe)?);
+            sources.append(self.list_sources(viewpoint, consumer, (&binding, &target), origin, wanted, describe)?);
         }
         Ok(decide(sources, app.as_ref(), |secret| secret.record.store))
     }
 
-    /// Lists the secrets that a consumer can read through one binding.
+    /// False for a provisional secret outside the stages of its rollout.
+    pub fn is_present(&self, viewpoint: Viewpoint, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
+        if !record.is_provisional() {
+            return Ok(true);
+        }
+        match (viewpoint, self.staged(id)?) {
+            (Viewpoint::Operator, _) => Ok(true),
+            (Viewpoint::Edge(edge), Some(staged)) => self.is_reached(staged.rollout, &staged.reach, edge),
+            _ => Ok(false),
+        }
+    }
+
+    /// Lists the secrets that one binding leads to.
     fn list_sources<T>(
         &self,
+        viewpoint: Viewpoint,
         consumer: &ConsumerRef,
         (binding, target): (&BindingName, &BindingTarget),
         origin: Origin,
         wanted: Wanted<'_>,
         describe: impl Fn(SecretId, SecretRecord) -> T,
-    ) -> Result<Vec<Source<T>>, RecordError> {
-        let mut sources = Vec::new();
+    ) -> Result<Sources<T>, RecordError> {
+        let mut sources = Sources::new();
         for (id, record) in self.list_bound_secrets(binding, target, wanted)? {
-            if record.account == consumer.account && self.scopes_of(&record)?.admits(consumer.kind) {
-                let name = if origin == Origin::Binding { binding.to_string() } else { record.name.to_string() };
-                let tag = record.current_entry().map_or(0, |entry| entry.value_id.tag());
-                sources.push(Source { name, origin, tag, secret: describe(id, record) });
+            if record.account != consumer.account || !self.is_present(viewpoint, id, &record)? {
+                continue;
             }
+
+            let is_readable = self.scopes_of(&record)?.admits(consumer.kind);
+            let name = if origin == Origin::Binding { binding.to_string() } else { record.name.to_string() };
+            let tag = record.current_entry().map_or(0, |entry| entry.value_id.tag());
+            let list = if is_readable { &mut sources.readable } else { &mut sources.denied };
+            list.push(Source { name, origin, tag, secret: describe(id, record) });
+        }
+
+        if !sources.denied.is_empty()
+            && !self.settings()?.is_some_and(|settings| settings.supports(Feature::PrecedenceBeforeScope))
+        {
+            sources.denied.clear();
         }
         Ok(sources)
     }
@@ -174,13 +237,27 @@ fn find_origin(target: &BindingTarget, app: Option<&AppRecord>) -> Origin {
     }
 }
 
-/// Decides among the sources, by the names that the app allows and the stores that it prefers.
-fn decide<T>(sources: Vec<Source<T>>, app: Option<&AppRecord>, store_of: fn(&T) -> StoreId) -> Vec<Variable<T>> {
-    let Some(app) = app else { return variables::resolve(sources, &BTreeSet::new()) };
-    let mut variables = variables::resolve(sources, &app.allowed);
-    for variable in &mut variables {
-        if let Some(order) = app.extras.store_orders.as_ref().and_then(|orders| orders.get(&variable.name)) {
-            variable.prefer(|source| order.iter().position(|store| *store == store_of(&source.secret)));
+/// Decides among the sources, by the names that the app allows and the stores that it prefers. A secret without the
+/// consumer's scope supplies nothing, but still hides what it takes precedence over.
+fn decide<T>(sources: Sources<T>, app: Option<&AppRecord>, store_of: fn(&T) -> StoreId) -> Vec<Variable<T>> {
+    let orders = app.and_then(|app| app.extras.store_orders.as_ref());
+    let rank =
+        |name: &str, source: &Source<T>| orders?.get(name)?.iter().position(|store| *store == store_of(&source.secret));
+
+    let mut variables = variables::resolve(sources.readable, app.map_or(&BTreeSet::new(), |app| &app.allowed));
+    for variable in variables.iter_mut().filter(|variable| variable.status == Status::Conflict) {
+        let name = variable.name.clone();
+        variable.prefer(|source| rank(&name, source));
+    }
+
+    for denied in sources.denied {
+        let name = name_variable(&denied.name);
+        let Ok(index) = variables.binary_search_by(|variable| variable.name.cmp(&name)) else { continue };
+        let Variable { source, .. } = &variables[index];
+
+        let is_original_store = source.origin == Origin::SharedStore && rank(&name, &denied) == Some(0);
+        if denied.origin < source.origin || (is_original_store && rank(&name, source) != Some(0)) {
+            variables[index].deny(denied);
         }
     }
     variables

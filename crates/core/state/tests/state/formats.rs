@@ -205,6 +205,8 @@ prop_compose! {
             Keyspace::JsonObject => TypedKey::JsonObject { store, secret },
             Keyspace::JoinTokenRemoval => TypedKey::JoinTokenRemoval { token },
             Keyspace::AutoRemoval => TypedKey::AutoRemoval { node: NodeId::new(large) },
+            Keyspace::Withdrawal => TypedKey::Withdrawal { position: rollout },
+            Keyspace::Absence => TypedKey::Absence { node: NodeId::new(large) },
             Keyspace::RotatorDetails => TypedKey::RotatorDetails { secret },
             Keyspace::ReadToken => TypedKey::ReadToken { hash },
             Keyspace::MemberToken => TypedKey::MemberToken { member, token },

@@ -87,7 +87,8 @@ impl App {
     fn find_source(&self) -> &'static str {
         match self.fixture.follower.variable(&self.consumer, "DSN").unwrap() {
             None => "none",
-            Some(variable) if variable.status != Status::Passed => "conflict",
+            Some(variable) if variable.status == Status::Denied => "none",
+            Some(variable) if variable.status == Status::Conflict => "conflict",
             Some(variable) => {
                 SHARED.into_iter().find(|name| store(name) == variable.source.secret.record.store).unwrap()
             }
@@ -104,7 +105,7 @@ fn original_store_wins_whenever_it_has_the_name() {
         ("create", 2, "b"),
         ("delete", 1, "a"),
         ("create", 1, "b"),
-        ("hide", 1, "a"),
+        ("hide", 1, "none"),
         ("show", 1, "b"),
         ("unbind", 1, "a"),
         ("bind", 1, "a"),
@@ -159,7 +160,7 @@ proptest! {
 
             prop_assert_ne!(after, "conflict");
             let is_displaced = before != "none" && before != after && before != SHARED[index];
-            prop_assert!(!is_displaced || after == "a", "{} displaced {}", after, before);
+            prop_assert!(!is_displaced || index == 0, "{} displaced {}", after, before);
         }
     }
 }

@@ -372,7 +372,8 @@ fn assert_consistent(state: &State) {
             }
             TypedKey::Due { .. } => reminders -= 1,
             TypedKey::Readers { store, secret } => {
-                assert!(state.secret(store, secret).unwrap().is_some(), "readers of a secret that is gone");
+                let is_kept = state.deleted_secret(store, secret).unwrap().is_some();
+                assert!(is_kept || state.secret(store, secret).unwrap().is_some(), "readers of a secret that is gone");
             }
             TypedKey::Binding { consumer, name } => {
                 let target = state.binding(&consumer, &name).unwrap().unwrap().target;

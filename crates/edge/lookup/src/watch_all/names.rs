@@ -78,6 +78,8 @@ pub(super) struct NameSet {
     bindings: Bindings,
     pub(super) entries: BTreeMap<Name, Entry>,
     variables_by_secret: BTreeSet<(SecretId, String)>,
+    /// The secrets that have no entry because they lack the consumer's scope, but hide the others of their variable.
+    denied: BTreeMap<String, SecretId>,
     pub(super) digest: Digest,
     /// The names that the reader has yet to hear of. Those without an entry were removed.
     pub(super) unsent: BTreeSet<Name>,
@@ -91,6 +93,7 @@ impl NameSet {
             bindings: Bindings::default(),
             entries: BTreeMap::new(),
             variables_by_secret: BTreeSet::new(),
+            denied: BTreeMap::new(),
             digest: Digest::default(),
             unsent: BTreeSet::new(),
         }
@@ -105,11 +108,9 @@ impl NameSet {
         let mut have_stages_changed = false;
         for key in changes.iter().flat_map(|keys| keys.iter()) {
             match *key {
-                TypedKey::Secret { store, secret } => {
-                    variables.extend(self.list_variables(secret));
-                    if self.bindings.stores.get(&store).is_some_and(|whole| !whole.is_empty()) {
-                        variables.extend(view.state.secret(store, secret)?.map(|new| name_variable(new.name.as_str())));
-                    }
+                TypedKey::Secret { store, secret } => self.add_variables(view, store, secret, &mut variables)?,
+                TypedKey::Staged { secret } if let Some(staged) = view.state.staged(secret)? => {
+                    self.add_variables(view, staged.store, secret, &mut variables)?;
                 }
                 TypedKey::Value { secret, .. }
                 | TypedKey::Staged { secret }
@@ -124,9 +125,26 @@ impl NameSet {
         }
 
         if have_stages_changed {
-            variables.extend(view.state.all_staged()?.into_iter().flat_map(|(secret, _)| self.list_variables(secret)));
+            for (secret, staged) in view.state.all_staged()? {
+                self.add_variables(view, staged.store, secret, &mut variables)?;
+            }
         }
         Ok(Affected::Variables(variables))
+    }
+
+    /// Adds the variables that a secret has supplied, and the one that it may supply now.
+    fn add_variables(
+        &self,
+        view: &View,
+        store: StoreId,
+        secret: SecretId,
+        variables: &mut BTreeSet<String>,
+    ) -> Result<(), LookupError> {
+        variables.extend(self.list_variables(secret));
+        if self.bindings.stores.get(&store).is_some_and(|whole| !whole.is_empty()) {
+            variables.extend(view.state.secret(store, secret)?.map(|new| name_variable(new.name.as_str())));
+        }
+        Ok(())
     }
 
     /// A keyspace that is missing here only costs time.
@@ -156,7 +174,9 @@ impl NameSet {
 
     fn list_variables(&self, secret: SecretId) -> impl Iterator<Item = String> {
         let from = self.variables_by_secret.range((secret, String::new())..);
-        from.take_while(move |(other, _)| *other == secret).map(|(_, variable)| variable.clone())
+        let supplied = from.take_while(move |(other, _)| *other == secret).map(|(_, variable)| variable);
+        let hidden = self.denied.iter().filter(move |(_, other)| **other == secret).map(|(variable, _)| variable);
+        supplied.chain(hidden).cloned()
     }
 
     /// Moves to `view`, and adds the names that look different there to `unsent`.
@@ -165,7 +185,8 @@ impl NameSet {
             Affected::All => self.update_all(view)?,
             Affected::Variables(names) => {
                 for name in names {
-                    self.update_group(view, &name, view.state.variable(&self.consumer, &name)?.as_ref())?;
+                    let variable = view.state.variable_from(view.viewpoint(), &self.consumer, &name)?;
+                    self.update_group(view, &name, variable.as_ref())?;
                 }
             }
         }
@@ -195,7 +216,7 @@ impl NameSet {
 
         let known = self.entries.keys().map(|name| &name.variable).chain(self.bindings.singles.keys());
         let mut without_source: BTreeSet<String> = known.cloned().collect();
-        for variable in view.state.variables(&self.consumer)? {
+        for variable in view.state.variables_from(view.viewpoint(), &self.consumer, None)? {
             without_source.remove(&variable.name);
             self.update_group(view, &variable.name, Some(&variable))?;
         }
@@ -229,6 +250,10 @@ impl NameSet {
         }
 
         let mut before = self.take_group(variable);
+        match sources.filter(|sources| sources.status == Status::Denied) {
+            Some(denied) => self.denied.insert(variable.to_owned(), denied.source.secret.id),
+            None => self.denied.remove(variable),
+        };
         for (name, entry) in group {
             if !before.remove(&name).is_some_and(|old| old.looks_like(&entry)) {
                 self.unsent.insert(name.clone());
@@ -276,7 +301,9 @@ impl NameSet {
             return Ok(None);
         }
         if let Some(newer) = &view.unstored
-            && newer.variable(&self.consumer, &variable.name)?.is_none_or(|newer| newer.status != Status::Passed)
+            && newer
+                .variable_from(view.viewpoint(), &self.consumer, &variable.name)?
+                .is_none_or(|newer| newer.status != Status::Passed)
         {
             return Ok(None);
         }

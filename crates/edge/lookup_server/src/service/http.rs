@@ -144,9 +144,12 @@ impl Service {
         let Some(wanted) = &target.wanted else { return self.list_names(&credential, &target).await };
         let caller = self.find_http_caller(&credential, &target).await?;
 
-        // Long poll: wait while the caller already has the current value.
+        // Long poll: wait while the caller already has the current value, or while a missing secret stays missing.
+        let query = Query { caller: &caller, wanted, freshness: target.freshness };
+        let was_missing =
+            target.wait.is_some() && self.lookup.resolve_version(&query).await.is_err_and(|error| is_missing(&error));
         if let Some(wait) = target.wait
-            && headers.contains_key(header::IF_NONE_MATCH)
+            && (was_missing || headers.contains_key(header::IF_NONE_MATCH))
         {
             // Shorten the long poll, so that waiting for `min_position` and reading the value also fit in the time
             // limit.
@@ -160,14 +163,13 @@ impl Service {
             let _permit = self.watches.take(|| PermitOwner::Consumer(reader), 1)?;
             let _waiting = self.begin_wait(&credential)?;
 
-            let query = Query { caller: &caller, wanted, freshness: target.freshness };
             let is_unchanged = || async {
                 self.confirm_caller(&caller)?;
-                self.lookup
-                    .resolve_version(&query)
-                    .await
-                    .map(|resolved| matches_etag(headers, resolved.tag))
-                    .map_err(deny)
+                match self.lookup.resolve_version(&query).await {
+                    Ok(resolved) => Ok(!was_missing && matches_etag(headers, resolved.tag)),
+                    Err(error) if was_missing && is_missing(&error) => Ok(true),
+                    Err(error) => Err(deny(error)),
+                }
             };
             self.wait_while(wait, POLL_INTERVAL, is_unchanged).await?;
         }
@@ -379,6 +381,10 @@ fn parse_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
 /// Whether the caller accepts only JSON. Many libraries list JSON first, but accept anything.
 pub(super) fn wants_json(accept: &[u8]) -> bool {
     accept.starts_with(b"application/json") && !accept.windows(3).any(|part| part == b"*/*")
+}
+
+fn is_missing(error: &LookupError) -> bool {
+    matches!(error.kind(), ErrorKind::Absent | ErrorKind::NotBound)
 }
 
 /// Whether the caller already has the value with this tag.

@@ -15,9 +15,9 @@ async fn overlapping_patterns_prune_only_what_each_file_has_listed() {
     fixture.apply(0, "--prune --dry-run --exit-code", &shop).await;
 
     fixture.operate("-a acme app create shop-by-hand").await;
-    let run = fixture.apply(0, "--prune", &shop).await;
+    let run = fixture.apply(8, "--prune", &shop).await;
     assert_has(&run.stdout, &["consumer shop-by-hand is not in the file, but stays because no file has listed it"]);
-    assert_has(&run.stderr, &["warning: objects that stay"]);
+    assert_has(&run.stderr, &["--prune has kept these", "shop-by-hand"]);
     fixture.apply(8, "--prune --dry-run --exit-code", &shop).await;
     assert_has(&fixture.export().await, &["apps.shop-admin-prod", "members.shop-admin-ops", "apps.shop-by-hand"]);
 }
@@ -50,7 +50,7 @@ async fn copy_that_has_kept_the_name_prunes_nothing() {
     let original = name_file("shop", "shop-admin-*", "[apps.shop-admin-prod]");
     fixture.apply(0, "", &original).await;
 
-    fixture.apply(0, "--prune", &name_file("shop", "shop-*", "[apps.shop-prod]")).await;
+    fixture.apply(8, "--prune", &name_file("shop", "shop-*", "[apps.shop-prod]")).await;
     fixture.apply(0, "--prune --dry-run --exit-code", &original).await;
 }
 
@@ -60,7 +60,7 @@ async fn recreated_object_belongs_to_no_file() {
     fixture.apply(0, "", &file_owning("shop*", "[apps.shop]")).await;
     fixture.operate("-a acme app delete shop --yes\n-a acme app create shop").await;
 
-    fixture.apply(0, "--prune", &file_owning("shop*", "")).await;
+    fixture.apply(8, "--prune", &file_owning("shop*", "")).await;
     fixture.apply(0, "--prune --dry-run --exit-code", &file_owning("*", "[apps.shop]")).await;
 }
 
@@ -120,4 +120,23 @@ async fn restore_reports_a_lost_move() {
     fixture.apply(0, "--take-from old", &name_file("new", "shop*", "[apps.shop]")).await;
 
     assert_has(&fixture.lose_and_restore().await, &["moved between access files"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn administrator_who_was_dropped_from_an_export_is_never_kept_silently() {
+    let fixture = Fixture::start().await;
+    fixture.operate("-a acme store create web\n-a acme role grant ana super-administrator\n-a acme role grant bo admin@acme/web").await;
+    let without_ana = "[members.bo]\n[stores.web]\nroles.bo = \"admin\"";
+    assert_has(&fixture.apply(8, "--prune", &file_owning("*", without_ana)).await.stderr, &["ana"]);
+
+    // The file lists her for one run, and then gets a name.
+    let with_ana = format!("[members.ana]\nroles = [\"super-administrator\"]\n{without_ana}");
+    fixture.apply(0, "--prune", &file_owning("*", &with_ana)).await;
+    let named = name_file("shop", "*", without_ana);
+    assert_has(&fixture.apply(8, "--prune --take-from *", &named).await.stderr, &["ana"]);
+    fixture.apply(8, "--prune --dry-run --exit-code", &named).await;
+
+    fixture.apply(0, "", &named.replace("admin", "reporter")).await;
+    let roles = fixture.operate("-a acme role list bo").await;
+    assert!(roles.contains("reporter") && !roles.contains("admin"), "{roles}");
 }

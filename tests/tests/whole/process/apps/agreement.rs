@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::{collection, prelude::*, sample, strategy::ValueTree, test_runner::TestRunner};
-use tests::{clients::Pages, support::apps::SharedCluster};
+use tests::{clients::Pages, support::apps::AppCluster};
 
 const CASES: usize = 12;
 /// Two spellings of one variable, a digit in front, and risky names of each class.
@@ -29,7 +29,7 @@ fn any_case() -> impl Strategy<Value = Case> {
     (stores, bindings).prop_map(|(stores, bindings)| Case { stores, bindings })
 }
 
-async fn set_up(cluster: &SharedCluster, app: &str, case: &Case) {
+async fn set_up(cluster: &AppCluster, app: &str, case: &Case) {
     let stores = [app.to_owned(), format!("{app}one"), format!("{app}two")];
     let make_file = |index: usize| -> String {
         case.stores[index].iter().map(|name| format!("{name}=from:{}/{name}\n", stores[index])).collect()
@@ -51,7 +51,7 @@ async fn set_up(cluster: &SharedCluster, app: &str, case: &Case) {
 }
 
 /// Returns the passed variables, and the names that conflict.
-async fn read_show(cluster: &SharedCluster, app: &str) -> (Sources, BTreeSet<String>) {
+async fn read_show(cluster: &AppCluster, app: &str) -> (Sources, BTreeSet<String>) {
     let shown = cluster.json(&format!("app show {app}")).await;
     let mut passed = Sources::new();
     let mut conflicts = BTreeSet::new();
@@ -70,14 +70,14 @@ async fn read_show(cluster: &SharedCluster, app: &str) -> (Sources, BTreeSet<Str
 }
 
 /// The list counts variables without resolving each of them.
-async fn check_list(cluster: &SharedCluster, app: &str, passed: usize) {
+async fn check_list(cluster: &AppCluster, app: &str, passed: usize) {
     let shown = cluster.json(&format!("app show {app}")).await["variables"].as_array().unwrap().len();
     let listed = cluster.json("app list").await;
     let row = listed.as_array().unwrap().iter().find(|row| row["store"] == app).unwrap();
     assert_eq!([&row["passed"], &row["not_passed"]], [passed, shown - passed], "{row}");
 }
 
-async fn read_page(cluster: &SharedCluster, pages: &Pages, app: &str) -> (Sources, BTreeSet<String>) {
+async fn read_page(cluster: &AppCluster, pages: &Pages, app: &str) -> (Sources, BTreeSet<String>) {
     let page = pages.get(&format!("/accounts/{}/apps/worker/{app}", cluster.account)).await.text();
     let mut passed = Sources::new();
     let mut conflicts = BTreeSet::new();
@@ -99,7 +99,7 @@ fn parse_environment(text: &str) -> Sources {
     pairs.map(|(name, path)| (name.to_owned(), path.to_owned())).collect()
 }
 
-async fn check_readers(cluster: &SharedCluster, app: &str, expected: &Sources) {
+async fn check_readers(cluster: &AppCluster, app: &str, expected: &Sources) {
     let reader = cluster.as_reader(app);
     assert_eq!(&parse_environment(&cluster.print_variables(app, "", "").await.stdout), expected, "exec {app}");
 
@@ -116,7 +116,8 @@ async fn check_readers(cluster: &SharedCluster, app: &str, expected: &Sources) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn show_exec_export_get_and_dashboard_agree_on_names_and_sources() {
-    let cluster = SharedCluster::join().await;
+    // From level 12 on, no write can create the conflicts.
+    let cluster = AppCluster::start_at_level(11, 1).await;
     let pages = cluster.sign_in().await;
     let mut runner = TestRunner::deterministic();
     let mut conflicts_seen = 0;

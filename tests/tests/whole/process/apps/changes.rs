@@ -69,7 +69,11 @@ async fn any_change_does_what_its_plan_names_and_its_rollback_restores_the_envir
             let plain = name == "V_PLAIN";
             match value {
                 Some(value) => {
+                    // The condition says that going back to an older value is deliberate.
+                    let shown = cluster.pipe("", &format!("--format json secret show shop/{name}")).await;
+                    let etag = (shown.code == 0).then(|| shown.json()["etag"].to_string());
                     write.put.push(v1::SecretPut {
+                        etag: etag.unwrap_or_default(),
                         name: name.into(),
                         value: value.into(),
                         plain,
@@ -189,7 +193,7 @@ async fn importing_an_export_changes_only_what_was_edited() {
     let edited: String =
         export.lines().filter(|line| !line.starts_with("GONE=")).map(|line| format!("{line}\n")).collect();
     let rejected = ana.expect(5, &edited, "secret import shop - --update --prune --yes").await;
-    assert_contains(&rejected, &["changed since the file was exported: DB"]);
+    assert_contains(&rejected, &["older value of DB"]);
 
     ana.expect(0, &edited.replace("DB='old'", "DB='rotated'"), "secret import shop - --update --prune --wait").await;
     let names = Vec::from_iter(list_versions(&cluster).await.into_keys());
@@ -239,7 +243,7 @@ async fn each_form_of_export_imports_as_the_same_values() {
     cluster.expect(0, "3001", "secret set shop/PORT").await;
     assert_contains(
         &cluster.expect(5, &export, "secret import shop - --update --as export").await,
-        &["exported: PORT"],
+        &["older value of PORT"],
     );
     assert_contains(&cluster.ok(&format!("app export shop --as docker {reader}")).await, &["\nRATE=1.50\n"]);
 }

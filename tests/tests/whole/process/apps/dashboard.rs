@@ -164,7 +164,7 @@ async fn pasted_export_changes_nothing_and_names_what_it_would_undo() {
     assert_contains(&without_update.text(), &["This is an export of this app"]);
 
     cluster.expect(0, "rotated", "secret set shop/DB").await;
-    assert_contains(&preview().await, &["the import would undo that: DB."]);
+    assert_contains(&preview().await, &["older value of DB"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,4 +180,65 @@ async fn review_names_each_secret_of_a_rollout_that_saving_would_end() {
     let review =
         pages.post(&format!("{path}/values"), &[("store", "shop"), (&find_field(&page, "A"), "3")]).await.text();
     assert_contains(&review, &["A</code> is in a rollout", "B</code> is in a rollout", "Overwrite and save"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn corrected_binding_form_serves_the_corrected_value() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "A=1\n", "").await;
+    cluster.create_store("keys", "OLD=old\n").await;
+    cluster.ok("consumer bind shop TAKEN=keys/OLD").await;
+
+    let path = account_path(&cluster, "/consumers/worker/shop/bind");
+    let form = [("target", "new"), ("store", "keys"), ("name", "KEY")];
+    let failed = pages.post(&path, &[&form[..], &[("variable", "TAKEN"), ("value", "first")]].concat()).await.text();
+    let created = failed.split("name=\"created\" value=\"").nth(1).expect(&failed).split('"').next().unwrap();
+    let created = created.replace("&quot;", "\"");
+
+    let corrected = [("variable", "FREE"), ("value", "second"), ("created", &created)];
+    let bound = pages.post(&path, &[&form[..], &corrected].concat()).await;
+    assert!(bound.header("location").is_some(), "{}", bound.text());
+    cluster.until_prints(&format!("get shop FREE {}", cluster.as_reader("shop")), "second").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_preview_names_the_secret_that_another_spelling_replaces() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "A=1\n", "").await;
+    cluster.expect(0, "one", "secret create shop/smtp-pass").await;
+
+    let form = [("value", "smtp_pass=other\n"), ("update", "yes")];
+    let preview = pages.post(&account_path(&cluster, "/stores/shop/import"), &form).await.text();
+    assert!(preview.contains("Replaces smtp-pass v1") && !preview.contains(">New<"), "{preview}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audit_filter_finds_a_secret_in_every_account_that_has_it() {
+    let (first, second) = (SharedCluster::join().await, SharedCluster::join().await);
+    let store = format!("s{}", first.account);
+    first.create_store(&store, "KEY=1\n").await;
+    second.create_store(&store, "KEY=1\n").await;
+    first.expect(0, "2", &format!("secret set {store}/KEY")).await;
+
+    let pages = first.sign_in().await;
+    pages.get(&account_path(&second, "/stores")).await;
+    let export = pages.get(&format!("/audit/export?secret={store}/KEY")).await.text();
+    let count = |cluster: &SharedCluster| {
+        export.lines().filter(|line| line.contains(&format!("\"{}\"", cluster.account))).count()
+    };
+    assert_eq!((count(&first), count(&second)), (2, 1), "{export}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_value_form_offers_to_leave_a_built_value_outdated() {
+    let cluster = SharedCluster::join().await;
+    let pages = cluster.sign_in().await;
+    cluster.create_app("shop", "PW=old\nURL=u:${PW}@db\n", "--references expand").await;
+
+    let path = account_path(&cluster, "/stores/shop/secrets/PW/value");
+    assert_contains(&pages.post(&path, &[("value", "new")]).await.text(), &["URL would still", "leave_outdated"]);
+    let written = pages.post(&path, &[("value", "new"), ("leave_outdated", "yes")]).await;
+    assert_contains(&written.text(), &["Saved with warnings", "still contains version 1"]);
 }

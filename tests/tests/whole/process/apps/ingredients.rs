@@ -1,6 +1,7 @@
 //! A value that was built from another secret keeps that secret's old version in use.
 
 use tests::support::apps::{SharedCluster, assert_contains};
+use wire::v1;
 
 use super::until_logs;
 
@@ -14,7 +15,9 @@ async fn rotated_password_counts_as_in_use_until_its_dependants_are_rewritten() 
     let program = cluster.start_program("shop", "--on-change restart --spread 0s", script);
     until_logs(&program, "started old").await;
 
-    let written = cluster.expect(0, "new", "secret set shop/PW --wait").await;
+    let rejected = cluster.expect(5, "new", "secret set shop/PW --wait").await;
+    assert_contains(&rejected, &["DATABASE_URL", "LOGIN", "--leave-outdated"]);
+    let written = cluster.expect(0, "new", "secret set shop/PW --wait --leave-outdated").await;
     assert_contains(&written, &["DATABASE_URL", "LOGIN"]);
     until_logs(&program, "started new postgres://u:old@").await;
 
@@ -34,13 +37,13 @@ async fn rotated_password_counts_as_in_use_until_its_dependants_are_rewritten() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_warns_about_a_secret_in_a_plain_variable_and_a_default_that_hides_a_variable() {
+async fn import_warns_about_a_secret_in_a_plain_variable_and_rejects_a_default_that_hides_a_variable() {
     let cluster = SharedCluster::join().await;
     let created = cluster.create_app("shop", FILE, "--references expand --plain DATABASE_URL").await;
     assert_contains(&created, &["warning", "plain", "PW"]);
 
-    let imported = cluster.expect(0, "OTHER=${PW:-none}\n", "secret import shop - --references expand").await;
-    assert_contains(&imported, &["a default is used", "PW in OTHER"]);
+    let imported = cluster.expect(5, "OTHER=${PW:-none}\n", "secret import shop - --references expand").await;
+    assert_contains(&imported, &["a default would be used", "PW in OTHER"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,12 +53,18 @@ async fn link_outlives_an_edit_by_somebody_who_may_not_read_the_password() {
     let admin = cluster.add_person("ana", &["admin/shop"]).await;
 
     admin.expect(0, "u:old@other", "secret set shop/URL").await;
-    assert_contains(&admin.expect(0, "new", "secret set shop/PW").await, &["shop/URL still contains version 1"]);
+    assert_contains(
+        &admin.expect(0, "new", "secret set shop/PW --leave-outdated").await,
+        &["shop/URL still contains version 1"],
+    );
     assert_contains(&admin.expect(0, "u:old@other", "secret set shop/URL").await, &["still contains version 1"]);
 
     admin.expect(0, "u:new@other", "secret set shop/URL").await;
     assert!(!cluster.ok("app show shop").await.contains("still contains"));
-    assert_contains(&admin.expect(0, "newer", "secret set shop/PW").await, &["shop/URL still contains version 2"]);
+    assert_contains(
+        &admin.expect(0, "newer", "secret set shop/PW --leave-outdated").await,
+        &["shop/URL still contains version 2"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,9 +72,12 @@ async fn no_link_ends_or_is_guessed_in_silence() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "PW=old\nONE=1:${PW}\nTWO=2:${PW}\n", "--references expand").await;
 
-    let again = cluster.expect(0, "PW=other\nTHREE=3:${PW}\n", "app create shop --from - --references expand").await;
+    let create = "app create shop --from - --references expand";
+    let rejected = cluster.expect(5, "PW=other\nTHREE=3:${PW}\n", create).await;
+    assert!(rejected.contains("other values: PW") && !rejected.contains("warning"), "{rejected}");
+    let again = cluster.expect(0, "PW=old\nTHREE=3:${PW}\n", create).await;
     assert_contains(&again, &["THREE gets the file's value of PW"]);
-    assert_contains(&cluster.expect(0, "1:next", "secret set shop/ONE").await, &["shop/ONE was built from shop/PW"]);
+    assert_contains(&cluster.expect(0, "elsewhere", "secret set shop/ONE").await, &["shop/ONE was built from shop/PW"]);
     assert_contains(&cluster.ok("secret delete shop/PW --yes").await, &["shop/TWO was built from shop/PW"]);
 }
 
@@ -79,4 +91,39 @@ async fn links_of_a_store_are_limited() {
     let file = format!("{parts}ALL={all}\n{dependants}");
     let run = cluster.pipe(&file, "app create shop --from - --references expand").await;
     assert_contains(&run.stderr, &["more than 5000 references"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tool_that_writes_one_value_at_a_time_starts_with_the_built_one() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "PW=old-pw\nURL=u:${PW}@db\n", "--references expand").await;
+
+    let ana = cluster.add_person("ana", &["admin/shop"]).await;
+
+    ana.expect(0, "u:new-pw@db", "secret set shop/URL").await;
+    assert!(!ana.expect(0, "new-pw", "secret set shop/PW").await.contains("still contain"));
+
+    // The link also survives for somebody who may read both.
+    cluster.expect(0, "u:newer-pw@db", "secret set shop/URL").await;
+    assert!(!cluster.expect(0, "newer-pw", "secret set shop/PW").await.contains("still contain"));
+    cluster.expect(5, "newest-pw", "secret set shop/PW").await;
+    cluster.ok("secret rollback shop/PW 1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_repeats_the_typed_warnings() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "PW=old\nURL=u:${PW}@db\n", "--references expand").await;
+    let request = v1::WriteSecretsRequest {
+        store: Some(v1::StoreRef { account: cluster.account.clone(), store: "shop".into() }),
+        put: vec![v1::SecretPut { name: "PW".into(), value: "new".into(), ..Default::default() }],
+        leave_outdated: true,
+        request_id: cluster.account.clone(),
+        ..Default::default()
+    };
+
+    let client = cluster.fleet.operator().client;
+    let first = client.write_secrets(request.clone()).await.unwrap().warnings;
+    assert_eq!(Vec::from_iter(first.iter().map(|warning| &warning.reason)), ["built_value_left"]);
+    assert_eq!(client.write_secrets(request).await.unwrap().warnings, first);
 }

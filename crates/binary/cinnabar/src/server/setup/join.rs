@@ -10,11 +10,12 @@ use runtime::{
     RealClock,
     config::{ControlConfig, EdgeConfig, HostPort},
     telemetry,
+    tls::PeerCertificate,
 };
 use seal::JoinToken;
 use startup::joining;
 use state::record::SignerSetRecord;
-use wire::internal::DescribeJoinReply;
+use wire::{ErrorKind, internal::DescribeJoinReply};
 
 use super::{
     config_file::{ConfigFile, print_dry_run},
@@ -231,7 +232,8 @@ impl<'a> Join<'a> {
     /// earlier run has used the token, or may have.
     async fn fetch_terms(&mut self, earlier: Option<Layout>) -> Result<Option<DescribeJoinReply>, Failure> {
         if let Some(layout) = earlier.as_ref().filter(|layout| layout.is_enrolled()) {
-            if layout.certificate().map_err(failed)?.identity.cluster() != self.token.cluster() {
+            let certificate = layout.certificate().map_err(failed)?;
+            if certificate.identity.cluster() != self.token.cluster() {
                 return Err(Failure::usage("this machine's node belongs to another cluster, so nothing was changed"));
             }
 
@@ -249,17 +251,17 @@ impl<'a> Join<'a> {
                 )));
             }
 
-            self.machine.out.warn(&format!(
-                "this node has already joined, so the token was not used. If the node was removed since, stop it, \
-                 delete {data}, and join again"
-            ));
+            self.check_still_member(&certificate, &data).await?;
+            self.machine.out.say("this node has already joined, so the token was not used");
             return Ok(None);
         }
 
         self.machine.out.say(&format!("contacting {}", self.upstreams[0]));
         let sent_ms = RealClock::wall_millis();
         let (upstream, terms) =
-            match enrol::describe_token(&self.token, &self.upstreams, &RealClock::new(), self.machine.timeout).await {
+            match enrol::describe_token(&self.token, None, &self.upstreams, &RealClock::new(), self.machine.timeout)
+                .await
+            {
                 Err(EnrolError::Rejected { .. }) if earlier.is_some() && !self.machine.arguments.dry_run => {
                     return Ok(None);
                 }
@@ -276,6 +278,22 @@ impl<'a> Join<'a> {
 
         self.upstreams.sort_by_key(|other| *other != upstream);
         Ok(Some(terms))
+    }
+
+    /// A node that was removed while it was stopped does not know that.
+    async fn check_still_member(&self, certificate: &PeerCertificate, data: &str) -> Result<(), Failure> {
+        let (clock, timeout) = (RealClock::new(), self.machine.timeout);
+        match enrol::describe_token(&self.token, Some(certificate), &self.upstreams, &clock, timeout).await {
+            Ok((_, reply)) if !reply.node_removed => Ok(()),
+            Ok(_) => Err(reject_removed(data)),
+            Err(EnrolError::Rejected { .. }) => Err(Failure::failed(
+                "the cluster accepts neither this token nor this node's key, so nothing was changed: use a new token",
+            )),
+            Err(error) => Err(Failure::with_kind(
+                ErrorKind::Unavailable,
+                format!("cannot tell whether this node is still a member: {}", types::with_causes(&error)),
+            )),
+        }
     }
 
     /// Warns about control node addresses that the edge does not know. An edge that was offline while the cluster grew
@@ -329,10 +347,13 @@ impl<'a> Join<'a> {
 fn check_not_revoked(config: &EdgeConfig) -> Result<(), Failure> {
     let data = &config.node.data_dir;
     if data.join(enrol::REVOKED_FILE).exists() {
-        return Err(Failure::usage(format!(
-            "this node was removed or revoked, so nothing was changed: stop it, delete {}, and join again",
-            data.display()
-        )));
+        return Err(reject_removed(&data.display().to_string()));
     }
     Ok(())
+}
+
+fn reject_removed(data: &str) -> Failure {
+    Failure::usage(format!(
+        "this node was removed or revoked, so nothing was changed: stop it, delete {data}, and join again"
+    ))
 }

@@ -22,6 +22,8 @@ use crate::{
 /// make the command slow, or fail it.
 const REPLICATION_WAIT: Duration = Duration::from_secs(2);
 
+const NAMES_SHOWN: usize = 20;
+
 /// An `app create` that has passed its checks.
 struct Creation<'a> {
     session: &'a Session,
@@ -75,6 +77,7 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     // Only missing secrets are imported, and they must fit the quota.
     let (existing, mut new): (Vec<Entry>, Vec<_>) =
         entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
+    check_existing_are_equal(session, &store, &existing, &secrets).await?;
     unlink_from_skipped(session, &mut new, &existing);
     let max_value_len = new.iter().map(|entry| entry.value.len()).max().unwrap_or(0);
     let size = display::ImportSize::new(new.iter().map(import_file::Entry::measure), max_value_len);
@@ -121,6 +124,51 @@ fn check_scope(store: &v1::Store, scope: Scope) -> Result<(), Failure> {
     }
     let name = &store.name;
     let message = format!("the store {name} exists without the scope {scope}: add it with `cinnabar store edit`");
+    Err(Failure::with_kind(ErrorKind::AlreadyExists, message))
+}
+
+/// Fails if the cluster can tell that a line has another value than its secret, because that line would be ignored.
+async fn check_existing_are_equal(
+    session: &Session,
+    store: &v1::StoreRef,
+    existing: &[Entry],
+    secrets: &[v1::Secret],
+) -> Result<(), Failure> {
+    let make_put = |entry: &Entry| {
+        let secret = secrets.iter().find(|known| known.name == entry.name && !entry.value.is_empty())?;
+        let (name, etag) = (secret.name.clone(), secret.etag.clone());
+        Some(v1::SecretPut { name, etag, value: entry.value.to_vec(), plain: secret.plain, ..Default::default() })
+    };
+    let put: Vec<_> = existing[..imports::count_first_call(existing)].iter().filter_map(make_put).collect();
+    if put.is_empty() {
+        return Ok(());
+    }
+
+    let request = v1::WriteSecretsRequest {
+        store: Some(store.clone()),
+        put,
+        dry_run: true,
+        skip_unchanged: true,
+        leave_outdated: true,
+        plan: Some(v1::RolloutPlan::default()),
+        ..Default::default()
+    };
+    let rows = match session.control_without_warnings()?.write_secrets(request).await {
+        Err(error) if error.kind() == ErrorKind::Denied => Vec::new(),
+        reply => reply?.plan.unwrap_or_default().changes,
+    };
+    let different = rows.into_iter().filter(|row| row.action() == v1::ChangeAction::Changed);
+    let names: Vec<_> = different.map(|row| row.name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "nothing was changed, because these exist with other values: {}\n  To overwrite them: `cinnabar secret import \
+         {} FILE --update`",
+        types::join_first(&names, NAMES_SHOWN),
+        store.store
+    );
     Err(Failure::with_kind(ErrorKind::AlreadyExists, message))
 }
 
@@ -309,11 +357,11 @@ impl Creation<'_> {
 pub(super) async fn wait_briefly(session: &Session, client: &Client, app: &str, receipt: Option<v1::Receipt>) {
     let Some(position) = receipt.and_then(|receipt| receipt.position).map(Position::from) else { return };
     match client.wait_live(position, REPLICATION_WAIT).await {
-        Ok(reply) if reply.edges_live >= reply.edges_known => {}
-        Ok(reply) => session.out.say(&format!(
-            "the change to {app} has reached {} of {} edges so far: see `cinnabar status`",
-            reply.edges_live, reply.edges_known
-        )),
+        Ok(_) => {}
+        Err(error) if error.error.argument("edges_known") == Some("0") => {}
+        Err(error) if error.error.kind == ErrorKind::NotLive => {
+            session.out.say(&format!("the change to {app} was {}: see `cinnabar status`", error.error.message));
+        }
         Err(error) => session.out.say(&format!("cannot tell which edges have the change to {app}: {error}")),
     }
 }

@@ -39,7 +39,7 @@ impl From<v1::VariableSource> for SideRow {
 }
 
 pub(super) async fn run(session: &Session, arguments: &AppPromote) -> Result<(), Failure> {
-    let AppPromote { source, target, variables, review } = arguments;
+    let AppPromote { source, target, variables, leave_outdated, review } = arguments;
     let client = session.control()?;
     if variables.is_empty() {
         return compare(session, &client, source, target).await;
@@ -54,6 +54,7 @@ pub(super) async fn run(session: &Session, arguments: &AppPromote) -> Result<(),
         source: Some(session.consumer(source)?),
         target: Some(session.consumer(target)?),
         variables: variables.clone(),
+        leave_outdated: *leave_outdated,
         ..Default::default()
     };
     let plan = match client.promote_app(v1::PromoteAppRequest { dry_run: true, ..request.clone() }).await {

@@ -24,6 +24,8 @@ struct AppRow {
     allowed: Vec<String>,
     passed: u32,
     not_passed: u32,
+    deleted: Option<String>,
+    undelete_until: Option<String>,
 }
 
 impl From<v1::App> for AppRow {
@@ -38,6 +40,8 @@ impl From<v1::App> for AppRow {
             allowed: app.allowed,
             passed: app.passed,
             not_passed: app.not_passed,
+            deleted: display::time_or_none(app.deleted_ms),
+            undelete_until: display::time_or_none(app.undelete_until_ms),
         }
     }
 }
@@ -93,16 +97,22 @@ struct OutdatedRow {
     instance: Option<String>,
 }
 
-pub(super) async fn list(session: &Session) -> Result<(), Failure> {
+pub(super) async fn list(session: &Session, deleted: bool) -> Result<(), Failure> {
     let client = session.control()?;
     let account = session.account()?;
     let apps = fetch_all_pages(|page| {
-        let request = v1::ListAppsRequest { account: account.clone(), page: Some(page) };
+        let request = v1::ListAppsRequest { account: account.clone(), page: Some(page), deleted };
         async { client.list_apps(request).await.map(|reply| (reply.apps, reply.next_page)) }
     });
 
     let mut rows: Vec<AppRow> = apps.await?.into_iter().map(AppRow::from).collect();
     rows.sort_by_key(|row| (row.project.is_none(), row.project.clone()));
+    if deleted {
+        return session.out.rows(&["app", "project", "environment", "deleted", "undelete until"], &rows, |row| {
+            let details = [&row.project, &row.environment, &row.deleted, &row.undelete_until];
+            [row.name.clone()].into_iter().chain(details.map(|detail| some_or_dash(detail.as_ref()))).collect()
+        });
+    }
     session.out.rows(&["app", "project", "environment", "variables", "note"], &rows, |row| {
         let note = match row.not_passed {
             _ if row.store.is_none() => "store deleted".to_owned(),

@@ -1,14 +1,14 @@
 //! Imports a file by the plan of an atomic write: it asks for the plan, checks it, and sends the write with its base.
 //!
-//! A file from `app export` says which values it had. Importing it never undoes a later change, and `--prune`
-//! deletes only the lines that were removed from it.
+//! A file from `app export` says which values it had. Importing it applies only the edits since then, so `--prune`
+//! deletes only the lines that were removed from it. For other files, the server rejects an older value.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use cli_core::{Failure, ImportArgs, Session};
+use cli_core::{Failure, FileForm, ImportArgs, Session};
 use client::{Client, ClientError};
 use display::{ImportSize, changes::REWRITE_NOTE};
 use import_file::{Entry, ExportMark};
@@ -46,19 +46,19 @@ struct Draft {
     entries: Vec<Entry>,
     deletions: Vec<String>,
     unchanged: Vec<String>,
+    /// The etags of the secrets that still have their exported values. An edit to those is deliberate.
+    etags: BTreeMap<String, String>,
 }
 
 impl Draft {
+    fn new(entries: &[Entry]) -> Self {
+        Self { entries: entries.to_vec(), deletions: Vec::new(), unchanged: Vec::new(), etags: BTreeMap::new() }
+    }
+
     fn is_too_large(&self) -> bool {
         count_first_call(&self.entries) < self.entries.len()
             || self.entries.len() + self.deletions.len() > write::CALL_SECRETS_MAX
     }
-}
-
-/// Whether a file has lines as `app export` writes them for this store.
-fn has_source_comments(file: &[u8], store: &str) -> bool {
-    let comment = format!("' # {store}/");
-    file.windows(comment.len()).any(|part| part == comment.as_bytes())
 }
 
 impl Import<'_> {
@@ -68,7 +68,7 @@ impl Import<'_> {
             return Ok(());
         }
 
-        let draft = Draft { entries: entries.to_vec(), deletions: Vec::new(), unchanged: Vec::new() };
+        let draft = Draft::new(entries);
         match self.fetch_plan(&draft).await {
             Err(error) if !self.cannot_plan(&error).await => Err(self.explain_rejection(error, entries).await),
             _ => Ok(()),
@@ -80,31 +80,26 @@ impl Import<'_> {
         let store = fetch::store(self.client, self.store.clone()).await?;
         let mark = file.and_then(|file| import_file::find_export_mark(file, &store.id));
         let mut draft = self.make_draft(entries, mark.as_ref()).await?;
-        if mark.is_none() && file.is_some_and(|file| has_source_comments(file, &store.name)) {
-            self.session.out.warn("warning: this export lacks its last comment, so it may undo later changes");
-        }
-        if draft.is_too_large() && mark.is_some() {
-            self.drop_unedited(&mut draft, &store.name).await;
+        if let Some(mark) = mark.as_ref().filter(|_| draft.is_too_large()) {
+            self.drop_unedited(&mut draft, &store.name, mark).await;
         }
         if draft.is_too_large() {
             return self.give_up_plan(mark.as_ref(), "the file is too large for one change");
         }
 
         let mut plan = self.fetch_plan(&draft).await;
-        if mark.is_some()
-            && plan.as_ref().ok().is_none_or(may_rewrite_unedited)
-            && self.drop_unedited(&mut draft, &store.name).await
+        if let Some(mark) = &mark
+            && plan.as_ref().ok().is_none_or(|plan| may_rewrite_unedited(plan, mark))
+            && self.drop_unedited(&mut draft, &store.name, mark).await
         {
+            plan = self.fetch_plan(&draft).await;
+        }
+        if mark.is_none() && plan.as_ref().is_ok_and(|plan| self.keep_unlistable(&mut draft, plan)) {
             plan = self.fetch_plan(&draft).await;
         }
         let plan = match plan {
             Ok(plan) => plan,
-            Err(error) if self.cannot_plan(&error).await => {
-                if mark.is_some() {
-                    self.session.out.warn("warning: there is no plan, so this export may undo later changes");
-                }
-                return self.give_up_plan(None, &error.error.message);
-            }
+            Err(error) if self.cannot_plan(&error).await => return self.give_up_plan(None, &error.error.message),
             Err(error) => return Err(self.explain_rejection(error, &draft.entries).await),
         };
 
@@ -130,9 +125,14 @@ impl Import<'_> {
     }
 
     async fn make_draft(&self, entries: &[Entry], mark: Option<&ExportMark>) -> Result<Draft, Failure> {
-        let mut draft = Draft { entries: entries.to_vec(), deletions: Vec::new(), unchanged: Vec::new() };
+        let mut draft = Draft::new(entries);
         if !self.arguments.reading.force_empty {
             draft.entries.retain(|entry| !self.keeps_value(entry));
+        }
+        for (name, secret) in self.stored {
+            if mark.is_some_and(|mark| mark.had_value(&name_variable(name), secret.tag)) {
+                draft.etags.insert(name.clone(), secret.etag.clone());
+            }
         }
         if !self.arguments.prune {
             return Ok(draft);
@@ -152,29 +152,66 @@ impl Import<'_> {
         entry.value.is_empty() && self.stored.contains_key(&entry.name)
     }
 
-    /// The cluster compares only for those whom it knows as readers, and with the candidate during a rollout. But
-    /// whoever made an export can ask the same edge again. Returns whether that has shortened the draft.
-    async fn drop_unedited(&self, draft: &mut Draft, app: &str) -> bool {
-        let Ok(consumer) = self.session.consumer(app) else { return false };
-        let read = tokio::time::timeout(EDGE_TIMEOUT, Box::pin(agent::read_variables(self.session, consumer)));
-        let Ok(Ok(served)) = read.await else { return false };
-
-        // An edge may be behind, and then its value says nothing about the current one.
-        let is_unedited = |entry: &mut Entry| {
-            let is_current =
-                |tag| self.stored.get(&entry.name).is_none_or(|own| own.tag == tag || own.staged_version > 0);
-            entry.built_from.is_empty()
-                && served.get(&entry.name).is_some_and(|found| found.value == entry.value && is_current(found.tag))
+    /// A secret is missing from a file on purpose only if the file could have had it. Returns whether any is kept.
+    fn keep_unlistable(&self, draft: &mut Draft, plan: &v1::ChangePlan) -> bool {
+        let names_scopes =
+            !self.arguments.scopes.is_empty() || draft.entries.iter().any(|entry| entry.scopes.is_some());
+        let is_unlistable = |row: &&v1::SecretChange| match row.unlistable() {
+            v1::Unlistable::NotText => true,
+            v1::Unlistable::OutOfScope => !names_scopes,
+            v1::Unlistable::SeveralLines => self.arguments.reading.form == Some(FileForm::Docker),
+            v1::Unlistable::Unspecified => false,
         };
+        let kept: Vec<_> = plan.changes.iter().filter(is_unlistable).map(|row| row.name.clone()).collect();
+        if kept.is_empty() {
+            return false;
+        }
+
+        draft.deletions.retain(|name| !kept.contains(name));
+        self.session.out.say(&format!(
+            "--prune keeps these, because this file could not list them or the app does not get them: {}",
+            join_first(&kept, NAMES_SHOWN)
+        ));
+        true
+    }
+
+    /// Whoever made an export can ask the same edge for its values again. The cluster cannot do that: it compares only
+    /// with the newest values, and only for those whom it knows as readers. Returns whether the draft is shorter.
+    async fn drop_unedited(&self, draft: &mut Draft, app: &str, mark: &ExportMark) -> bool {
+        let Ok(consumer) = self.session.consumer(app) else { return false };
+        let is_exported = |name: &str, tag| mark.had_value(name, tag);
+        let shown = self.client.show_app(v1::ShowAppRequest { consumer: Some(consumer.clone()) }).await;
+        let variables = shown.unwrap_or_default().variables;
+        let find_version = async |name: &str| {
+            let variable = variables.iter().find(|variable| variable.name == name)?;
+            let source = variable.sources.first().filter(|_| mark.list_variables().any(|listed| listed == name))?;
+            let secret = v1::SecretRef {
+                account: self.store.account.clone(),
+                store: source.store_name.clone(),
+                secret: source.secret_id.clone(),
+            };
+            let versions = self.client.list_versions(v1::ListVersionsRequest { secret: Some(secret) }).await.ok()?;
+            versions.versions.iter().find(|version| is_exported(name, version.tag)).map(|version| version.version)
+        };
+        let read = Box::pin(agent::read_exported(self.session, consumer, is_exported, find_version));
+        let Ok(Ok(exported)) = tokio::time::timeout(EDGE_TIMEOUT, read).await else { return false };
+
+        let is_unedited =
+            |entry: &mut Entry| entry.built_from.is_empty() && exported.get(&entry.name) == Some(&entry.value);
         draft.unchanged.extend(draft.entries.extract_if(.., is_unedited).map(|entry| entry.name));
         !draft.unchanged.is_empty()
     }
 
     fn make_request(&self, draft: &Draft) -> v1::WriteSecretsRequest {
         let delete = draft.deletions.iter().map(|name| v1::SecretDeletion { name: name.clone(), ..Default::default() });
+        let make_put = |entry: &Entry| v1::SecretPut {
+            etag: draft.etags.get(&entry.name).cloned().unwrap_or_default(),
+            ..self.make_put(entry)
+        };
         v1::WriteSecretsRequest {
             store: Some(self.store.clone()),
-            put: draft.entries.iter().map(|entry| self.make_put(entry)).collect(),
+            put: draft.entries.iter().map(make_put).collect(),
+            leave_outdated: self.arguments.leave_outdated,
             delete: delete.collect(),
             plan: rollouts::choose_plan(&self.arguments.staging),
             skip_unchanged: self.arguments.update,
@@ -299,7 +336,7 @@ impl Import<'_> {
             ErrorKind::Precondition,
             format!(
                 "nothing was written, because these have changed since the file was exported: {}\n  See `cinnabar app \
-                 history {}`. Export again after any rollout. To overwrite them, remove the `# cinnabar-export` lines",
+                 history {}`. Export again after any rollout, and repeat your edits",
                 join_first(&overtaken, NAMES_SHOWN),
                 self.arguments.store
             ),
@@ -402,11 +439,13 @@ impl Import<'_> {
 }
 
 /// Whether a plan could be writing lines that nobody has edited.
-fn may_rewrite_unedited(plan: &v1::ChangePlan) -> bool {
+fn may_rewrite_unedited(plan: &v1::ChangePlan, mark: &ExportMark) -> bool {
     plan.changes.iter().any(|row| match row.action() {
         ChangeAction::Rewritten | ChangeAction::Set => true,
         ChangeAction::Added => row.shared,
-        ChangeAction::Changed => row.new_version < row.old_version,
+        ChangeAction::Changed => {
+            row.new_version < row.old_version || !mark.had_value(&name_variable(&row.name), row.old_tag)
+        }
         ChangeAction::Removed | ChangeAction::Unchanged | ChangeAction::Unspecified => false,
     })
 }

@@ -36,6 +36,7 @@ pub(super) fn split_into_calls(
             store: Some(store.clone()),
             put,
             plan: if has_update { plan.clone() } else { None },
+            leave_outdated: arguments.leave_outdated,
             protect_shared: creates_empty && !arguments.reading.force_empty,
             ..Default::default()
         }

@@ -25,6 +25,12 @@ const ADVICE: &[(&str, &str)] = &[
          `--secrets-file`",
     ),
     ("secret_in_use", "In Terraform, set `create_before_destroy` on the secret, so that its Workers are updated first"),
+    (
+        "built_value_outdated",
+        "Update each of those secrets first, so that it contains the new value, and then update this one again. To \
+         leave them as they are, send `\"leave_outdated\": true`",
+    ),
+    ("scopes_beside_rollout", "Update the scopes and the value in two requests"),
     ("route_taken", "If it is that Worker's last route, an operator must remove it"),
     ("script_too_large", "An operator can raise the account's Worker limits"),
 ];

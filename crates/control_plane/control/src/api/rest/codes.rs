@@ -42,8 +42,10 @@ pub(super) struct Detail {
 
 impl ErrorEntry {
     /// Builds an entry of `messages`. Cloudflare's schema requires a code of at least 1000.
-    pub(super) fn from_warning(message: String) -> Self {
-        Self { code: 1000, message, error_chain: Vec::new(), reason: String::new(), arguments: BTreeMap::new() }
+    pub(super) fn from_warning(warning: wire::v1::Warning) -> Self {
+        let wire::v1::Warning { reason, message, secret } = warning;
+        let arguments = BTreeMap::from_iter((!secret.is_empty()).then(|| ("secret".to_owned(), secret)));
+        Self { code: 1000, message, error_chain: Vec::new(), reason, arguments }
     }
 
     /// Builds the `errors` list of a response. Every entry gets the error code from `row`.
@@ -226,6 +228,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
             K::Reseal | K::NotLeader | K::Unavailable | K::Locked | K::DeadlineExceeded | K::NotSynced | K::TooStale,
             _,
         ) => RestCode::new(503, 1105, "service_unavailable"),
+        (K::NotLive, _) => RestCode::unnamed(424, 1003),
         (K::Internal, _) => RestCode::new(500, 1104, "internal_error"),
     }
 }

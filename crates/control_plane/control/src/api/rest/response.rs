@@ -163,7 +163,7 @@ impl<T: Serialize> IntoResponse for RestResponse<T> {
 }
 
 /// Puts warnings into the `messages` of a finished response. Few responses have any, so handlers need not pass them on.
-pub(super) async fn add_messages(response: Response<Body>, warnings: Vec<String>) -> Response<Body> {
+pub(super) async fn add_messages(response: Response<Body>, warnings: Vec<wire::v1::Warning>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     // The whole body is in memory already, so reading it cannot fail.
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();

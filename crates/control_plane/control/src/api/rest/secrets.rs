@@ -27,8 +27,7 @@ use crate::{
 };
 
 /// The unknown fields are not named, because a misplaced value may be among them.
-const NOTHING_CHANGED: &str = "nothing was changed: the body has none of the fields `value`, `comment`, `scopes`, \
-     `expires` and `rotate_every_ms`";
+const NOTHING_TO_CHANGE: &str = "has none of the fields `value`, `comment`, `scopes`, `expires` and `rotate_every_ms`";
 
 /// A secret's value, as text. It is wiped on drop and cannot be printed.
 struct PlaintextValue(Zeroizing<String>);
@@ -75,6 +74,9 @@ pub(super) struct Edits {
     /// If true, the value skips the store's default rollout plan and takes effect everywhere immediately. Not in
     /// Cloudflare's API.
     now: Option<bool>,
+    /// If true, the value is replaced even if another secret of the store was built from it, and keeps the old one. Not in
+    /// Cloudflare's API.
+    leave_outdated: Option<bool>,
     /// An expiry reminder, as a date or an RFC 3339 timestamp. An empty string removes it. Cannot be combined with
     /// `value`. Not in Cloudflare's API.
     pub(super) expires: Option<String>,
@@ -261,7 +263,7 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, F
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
-    let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } =
+    let Edits { value, expect_version, now, leave_outdated, expires, rotate_every_ms, scopes, comment, name, store_id } =
         body::json(&request.body)?;
     let etag = request.take_etag(write::EDIT).await?;
     reject_moves(&request, name, store_id).await?;
@@ -294,7 +296,7 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
             let plan = (now == Some(true)).then(v1::RolloutPlan::default);
             let value = value.into_bytes();
             let wanted = fingerprint::SetValue { secret, value, expect_version, comment, scopes, plan, etag };
-            write::set_value(&mut request, wanted).await?
+            write::set_value(&mut request, wanted, leave_outdated == Some(true)).await?
         }
         None if expect_version.is_some() => {
             return Err(FieldError::new("expect_version", "can only be sent with a new value").into());
@@ -311,13 +313,12 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
                 rotate_every_ms.map(Edit::RotateEveryMs),
             ];
             let edits: Vec<_> = edits.into_iter().flatten().map(Into::into).collect();
-            let is_empty = edits.is_empty();
+            if edits.is_empty() {
+                return Err(FieldError::new("body", NOTHING_TO_CHANGE).into());
+            }
 
             let message = v1::ChangeSecretRequest { secret, edits, etag, ..Default::default() };
             let reply = request.run(&operations::secrets::CHANGE, message).await?;
-            if is_empty {
-                request.call.lock_trace().warnings.push(NOTHING_CHANGED.to_owned());
-            }
             (reply.secret, reply.receipt)
         }
     };
@@ -382,7 +383,7 @@ pub(super) async fn duplicate(mut request: RestRequest) -> Result<RestResponse<S
     let scopes = scope_names(scopes);
     let comment = comment.unwrap_or_default();
 
-    let effect = Effect::Created(Some(request.store()));
+    let effect = Effect::Copied(request.secret());
     request.recognise_secret_retry(operations::secrets::DUPLICATE.name(), std::slice::from_ref(&name), effect).await?;
 
     let message =

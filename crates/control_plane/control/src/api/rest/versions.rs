@@ -69,8 +69,10 @@ pub(super) struct Arrival {
     live: bool,
     /// Number of edges that have the change.
     edges_live: u32,
-    /// Number of edges expected to receive the change.
+    /// Number of edges that must have the change.
     edges_known: u32,
+    /// Number of further edges that lack it. They are away, and the change withdraws nothing that they have.
+    edges_away: u32,
 }
 
 /// Lists a secret's versions, newest first.
@@ -115,7 +117,7 @@ pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Se
     Ok(RestResponse::from_secret(reply.secret.unwrap_or_default()).with_receipt(reply.receipt))
 }
 
-/// Returns how many edges have a change, optionally waiting until all do.
+/// Returns how many edges have a change, optionally waiting until all do. An unmet wait fails with 424.
 #[utoipa::path(
     get, path = "/receipts/{position}", tag = "beyond Cloudflare",
     params(
@@ -147,6 +149,6 @@ pub(super) async fn receipt(request: RestRequest) -> Result<RestResponse<Arrival
     let reply = request.run(&operations::receipts::WAIT_LIVE, message).await?;
 
     let live = reply.is_everywhere();
-    let v1::WaitLiveReply { edges_live, edges_known, .. } = reply;
-    Ok(RestResponse::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))
+    let v1::WaitLiveReply { edges_live, edges_known, edges_away, .. } = reply;
+    Ok(RestResponse::new(Arrival { position: position.to_string(), live, edges_live, edges_known, edges_away }))
 }

@@ -48,7 +48,7 @@ impl ToSchema for Free {}
 pub(super) fn build_routes() -> OpenApiRouter<Arc<Core>> {
     OpenApiRouter::new()
         .routes(routes!(show_service, delete))
-        .routes(routes!(triggers::show_worker))
+        .routes(routes!(triggers::show_worker, delete_resource))
         .routes(routes!(secrets::patch_latest))
         .routes(routes!(list_scripts))
         .routes(routes!(upload::download, upload::upload, delete_by_name))
@@ -166,8 +166,17 @@ async fn delete(request: RestRequest) -> Result<RestResponse<Nothing>, Failure> 
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))
 }
 
-/// Deletes a Worker with all its versions and its own secrets. Cloudflare's SDKs use this path; wrangler uses the
-/// `services` path.
+/// Deletes a Worker with all its versions and its own secrets. Newer versions of wrangler use this path.
+#[utoipa::path(
+    delete, path = "/accounts/{account_id}/workers/workers/{worker}", tag = "workers",
+    params(("force" = Option<bool>, Query, description = "Delete the Worker even if other Workers call it")),
+    responses((status = 200, body = Envelope<Nothing>)),
+)]
+async fn delete_resource(request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    delete(request).await
+}
+
+/// Deletes a Worker with all its versions and its own secrets. Cloudflare's SDKs use this path.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
     params(("force" = Option<bool>, Query, description = "Delete the Worker even if other Workers call it")),

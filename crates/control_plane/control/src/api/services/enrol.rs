@@ -81,7 +81,7 @@ async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> 
         None => join_limiter.enter(call.address, now)?,
     };
 
-    enrol::describe::describe(&core, token.ok_or_else(invalid_join_token)?).await
+    enrol::describe::describe(&core, token.ok_or_else(invalid_join_token)?, &message).await
 }
 
 static BECOME_MEMBER: Operation<FromPeer<BecomeMemberRequest>, BecomeMemberReply> =

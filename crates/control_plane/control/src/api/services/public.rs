@@ -96,12 +96,24 @@ async fn run_operation(
     let (metadata, extensions, message) = request.into_parts();
     let call = take_call(core, &metadata, extensions);
     let labels = Labels::prepare(core, &call);
+    let trace = call.trace.clone();
 
     // gRPC prescribes `INTERNAL` for a request that does not decode.
     let running = operation.run_encoded(core, call, message).map_err(|error| Status::internal(error.to_string()))?;
     let replies = match running.await? {
-        EncodedReply::Unary(reply) => Either::Left(tokio_stream::once(Ok(reply))),
+        EncodedReply::Unary(reply) => {
+            let warnings = std::mem::take(&mut trace.lock().warnings);
+            Either::Left(tokio_stream::once(Ok(append_warnings(reply, warnings))))
+        }
         EncodedReply::Stream(parts) => Either::Right(parts),
     };
     Ok(Response::from_parts(labels.into_metadata(core), replies, Extensions::new()))
+}
+
+/// Every reply has its warnings under the same field number, and protobuf merges concatenated messages.
+fn append_warnings(reply: Bytes, warnings: Vec<wire::v1::Warning>) -> Bytes {
+    if warnings.is_empty() {
+        return reply;
+    }
+    [&reply[..], &wire::v1::Warnings::encode_list(warnings)].concat().into()
 }

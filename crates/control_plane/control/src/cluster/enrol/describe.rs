@@ -2,7 +2,8 @@
 //! settings returned by `Describe`.
 
 use state::record::NodeRole;
-use wire::internal::DescribeJoinReply;
+use types::NodeId;
+use wire::internal::{DescribeJoinReply, DescribeJoinRequest};
 
 use super::{join::role_name, terms::invalid_join_token};
 use crate::{core::Core, error::ApiError, keys};
@@ -15,8 +16,19 @@ pub(crate) fn format_hints(core: &Core, role: NodeRole) -> String {
     voters.iter().fold(format!("@{}", role_name(role)), |hints, (_, address)| format!("{hints}@{address}"))
 }
 
-pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, ApiError> {
+/// Only a usable token, or knowledge of a node's key, gets an answer.
+pub(crate) async fn describe(
+    core: &Core,
+    token: [u8; 32],
+    message: &DescribeJoinRequest,
+) -> Result<DescribeJoinReply, ApiError> {
     let state = core.newest_state().await?;
+    let node = state.node(NodeId::new(message.node_id))?;
+    let node_removed = message.node_id != 0 && node.as_ref().is_none_or(|node| node.revoked.is_some());
+    if node.is_some_and(|node| node.public_key == message.node_key) {
+        return Ok(DescribeJoinReply { node_removed, ..Default::default() });
+    }
+
     let token = state
         .join_token(token)?
         .filter(|token| token.is_usable(keys::now(core, &state)))
@@ -26,5 +38,6 @@ pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoi
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),
         settings: if token.role == NodeRole::Control { core.enrolment.shared_settings.clone() } else { String::new() },
         now_ms: core.now().get(),
+        node_removed,
     })
 }

@@ -8,7 +8,6 @@ use state::{
 use types::join_first;
 use wire::v1::FindingKind;
 
-/// Warnings travel in a response header, whose size gRPC clients limit.
 const NAMED_MAX: usize = 3;
 
 pub(crate) fn describe_overlap(overlaps: &RuleOverlaps, rule: &RuleRef) -> Option<String> {

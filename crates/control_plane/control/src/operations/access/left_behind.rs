@@ -6,19 +6,14 @@ use state::{
     review::{AccessEntry, Person, Relation},
 };
 use types::{PrincipalName, TokenId, UnixMillis, join_first};
+use wire::{reason, v1::Warning};
 
 use super::{may_list_entry, person::concerns_caller, show};
-use crate::{
-    core::Core,
-    error::{ApiError, internal},
-    keys,
-    request::{call::Call, caller::Caller},
-};
+use crate::{core::Core, error::ApiError, keys, request::caller::Caller};
 
-/// Warnings travel in a response header, whose size gRPC clients limit.
 const NAMED_MAX: usize = 5;
 
-pub(super) enum Removed {
+pub(crate) enum Removed {
     Person(PrincipalName),
     /// The id under which a token appears among the creators of others.
     Token(TokenId),
@@ -26,7 +21,7 @@ pub(super) enum Removed {
 
 impl Removed {
     /// `before` is the state before the command.
-    pub(super) fn find(before: &State, body: &CommandBody) -> Result<Option<Self>, RecordError> {
+    pub(crate) fn find(before: &State, body: &CommandBody) -> Result<Option<Self>, RecordError> {
         Ok(match body {
             CommandBody::DeleteMember { member } => Some(Self::Person(member.name.clone())),
             CommandBody::RevokeLogins { user } => Some(Self::Person(user.clone())),
@@ -94,31 +89,22 @@ fn name_entry(entry: &AccessEntry) -> String {
         AccessItem::ReadGrant(consumer, member) => format!("on {consumer} for {}", member.name),
         _ => entry.name.clone(),
     };
-    // A header holds only ASCII.
-    format!("{kind} {}", name.escape_default())
+    format!("{kind} {}", types::escape_invisible(&name))
 }
 
-/// Adds the warning to the call. The command has been applied, so a failure here must not fail the call.
-pub(crate) async fn warn(core: &Core, call: &Call, before: State, body: Option<CommandBody>) {
-    let Some(body) = body else { return };
-    let warning = describe(core, call, before, body)
-        .await
-        .unwrap_or_else(|_| Some("cannot list the access that stays: see `cinnabar access list --person`".to_owned()));
-    call.lock_trace().warnings.extend(warning);
-}
-
-async fn describe(core: &Core, call: &Call, before: State, body: CommandBody) -> Result<Option<String>, ApiError> {
-    let after = core.consensus.local_state();
+pub(crate) async fn warn(core: &Core, caller: Caller, removed: Removed, after: State) -> Option<Warning> {
     let now = keys::now(core, &after);
-    // The caller may have revoked its own token.
-    let caller = Caller::identify(&after, call, core.now()).or_else(|_| Caller::identify(&before, call, core.now()))?;
-    let Some(removed) = Removed::find(&before, &body)? else { return Ok(None) };
-    drop(before);
-
     let permit = core.reviews.clone().acquire_owned().await;
     let work = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         removed.describe_remains(&after, &after.list_access(now)?, &caller, now)
     });
-    work.await.map_err(|error| internal("the access review did not finish", &error))?
+
+    match work.await {
+        Ok(Ok(remains)) => Some(Warning::new(reason::ACCESS_REMAINS, remains?)),
+        _ => {
+            let message = "cannot list the access that stays: see `cinnabar access list --person`";
+            Some(Warning::new(reason::REPLY_INCOMPLETE, message))
+        }
+    }
 }

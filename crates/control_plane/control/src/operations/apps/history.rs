@@ -11,10 +11,10 @@ use std::{
 use state::{
     CommandBody, CommandKind, Principal, Reason, Right, State,
     limits::ITEMS_MAX,
-    record::{BindingTarget, ChangeCause, ChangeRecord, ChangedSecret},
+    record::{BindingTarget, ChangeCause, ChangeRecord, ChangedSecret, Served},
 };
-use types::{Position, SecretId, StoreId};
-use wire::{ErrorKind, parse::ConsumerTarget, v1};
+use types::{Position, SecretId, StoreId, join_first};
+use wire::{ErrorKind, parse::ConsumerTarget, reason, v1};
 
 use crate::request::resolve::ResolvedApp;
 use crate::{
@@ -32,11 +32,13 @@ use crate::{
     request::{
         call::{Call, PlannedCommand},
         caller::Caller,
+        names::name_app,
         resolve::{self, parse_required},
     },
 };
 
 const CHANGES_SHOWN: usize = 50;
+const NAMED_MAX: usize = 5;
 
 pub(crate) static HISTORY: Operation<v1::ListAppHistoryRequest, v1::ListAppHistoryReply> =
     Operation::read("apps.history", Need::Of(Right::ReadMetadata), &list);
@@ -70,9 +72,18 @@ struct AppHistory<'a> {
 
 impl<'a> AppHistory<'a> {
     fn new(state: &'a State, caller: &'a Caller, app: &'a ResolvedApp) -> Result<Self, ApiError> {
+        Self::of_stores(state, caller, app, |store| caller.sees_store(app.consumer.account, store))
+    }
+
+    fn of_stores(
+        state: &'a State,
+        caller: &'a Caller,
+        app: &'a ResolvedApp,
+        is_wanted: impl Fn(StoreId) -> bool,
+    ) -> Result<Self, ApiError> {
         let mut stores = BTreeMap::new();
         for (_, target) in state.list_binding_targets(&app.consumer)? {
-            if !caller.sees_store(app.consumer.account, target.store()) {
+            if !is_wanted(target.store()) {
                 continue;
             }
 
@@ -130,14 +141,24 @@ impl<'a> AppHistory<'a> {
             return Ok(Some(change));
         }
 
-        let of_store = self.state.scopes_of_store(store)?;
-        let concerns_app = |secret: &ChangedSecret| {
-            let is_bound = !matches!(self.stores.get(&store), Some(Reads::Only(ids)) if !ids.contains(&secret.id));
-            let mut scopes = secret.before.iter().chain(&secret.after).map(|served| served.scopes.within(of_store));
-            is_bound && !hidden.contains(&secret.id) && scopes.any(|scopes| scopes.admits(self.app.consumer.kind))
-        };
-        change.secrets.retain(concerns_app);
+        for secret in std::mem::take(&mut change.secrets) {
+            if self.concerns_app(store, &secret, hidden)? {
+                change.secrets.push(secret);
+            }
+        }
         Ok(if change.secrets.is_empty() { None } else { Some(change) })
+    }
+
+    fn concerns_app(
+        &self,
+        store: StoreId,
+        secret: &ChangedSecret,
+        hidden: &BTreeSet<SecretId>,
+    ) -> Result<bool, ApiError> {
+        let of_store = self.state.scopes_of_store(store)?;
+        let is_bound = !matches!(self.stores.get(&store), Some(Reads::Only(ids)) if !ids.contains(&secret.id));
+        let mut scopes = secret.before.iter().chain(&secret.after).map(|served| served.scopes.within(of_store));
+        Ok(is_bound && !hidden.contains(&secret.id) && scopes.any(|scopes| scopes.admits(self.app.consumer.kind)))
     }
 
     fn show_change(
@@ -178,25 +199,92 @@ impl<'a> AppHistory<'a> {
         Ok(self.state.store(store)?.map_or_else(|| "(deleted)".to_owned(), |store| store.name.into()))
     }
 
-    /// Finds a change to the app's own store: the one at `position`, or else the newest.
+    /// Finds a change to the app's own store: the one at `position`, or else the newest that altered what the app gets.
     fn find_own_change(&self, position: Option<Position>) -> Result<(Position, ChangeRecord), ApiError> {
         let own = self.app.find_store(self.state)?.id;
-        let Some(position) = position.or_else(|| self.state.list_changes(own).pop()) else {
-            let message = format!("{} has no recorded change to its own store", self.app.consumer);
-            return Err(ApiError::new(ErrorKind::Precondition, message));
+        let position = match position {
+            Some(position) => position,
+            None => self.find_newest_alteration()?,
         };
         if let Some(change) = self.state.change(own, position)? {
             return Ok((position, change));
         }
 
         for &store in self.stores.keys() {
-            if self.state.change(store, position)?.is_some() {
-                let store = self.name_store(store)?;
-                let message = format!("{position} changed the store {store}, which other apps may read too");
-                return Err(ApiError::new(ErrorKind::Precondition, message).with_reason(wire::reason::CHANGE_IS_SHARED));
+            if let Some(change) = self.state.change(store, position)? {
+                return Err(self.reject_shared_change(store, position, &change)?);
             }
         }
         Err(from_rejection(Reason::NoChange { change: position }.into()))
+    }
+
+    fn reject_shared_change(
+        &self,
+        store: StoreId,
+        position: Position,
+        change: &ChangeRecord,
+    ) -> Result<ApiError, ApiError> {
+        let mut names = Vec::new();
+        for secret in &change.secrets {
+            names.extend(self.state.secret_even_deleted(store, secret.id)?.map(|record| record.name.to_string()));
+        }
+        let secrets = join_first(&names, NAMED_MAX);
+        let name = self.name_store(store)?;
+
+        let message = format!("{position} changed {secrets} in the store {name}, which other apps may read too");
+        let error = ApiError::new(ErrorKind::Precondition, message).with_reason(reason::CHANGE_IS_SHARED);
+        Ok(error.with_argument("change", position).with_argument("store", name).with_argument("secrets", secrets))
+    }
+
+    /// Looks at every store that the app reads, even one that the caller may not see. An older change must never be
+    /// taken for the newest.
+    fn find_newest_alteration(&self) -> Result<Position, ApiError> {
+        let app = &self.app.consumer;
+        let whole = Self::of_stores(self.state, self.caller, self.app, |_| true)?;
+        let hidden = whole.list_hidden()?;
+
+        let mut newest = None;
+        for &store in whole.stores.keys() {
+            newest = newest.max(whole.find_newest_in(store, &hidden)?.map(|position| (position, store)));
+        }
+
+        let precondition = |message| ApiError::new(ErrorKind::Precondition, message);
+        match newest {
+            None => Err(precondition(format!("{app} has no recorded change that altered what it gets"))),
+            Some((position, _)) if self.app.record.extras.rewired > Some(position) => {
+                let error = precondition(format!("the newest change to {app} was to its bindings or allowed names"));
+                let error = error.with_reason(reason::APP_REWIRED);
+                Err(error.with_argument("app", name_app(app)).with_argument("change", position))
+            }
+            Some((_, store)) if !self.stores.contains_key(&store) => {
+                Err(precondition(format!("the newest change to {app} was in a store that this token may not see")))
+            }
+            Some((position, _)) => Ok(position),
+        }
+    }
+
+    /// A rollout that was stopped altered nothing, so neither its write nor its end counts.
+    fn find_newest_in(&self, store: StoreId, hidden: &BTreeSet<SecretId>) -> Result<Option<Position>, ApiError> {
+        let mut stopped = BTreeSet::new();
+        for position in self.state.list_changes(store).into_iter().rev() {
+            let Some(change) = self.state.change(store, position)? else { continue };
+            for secret in &change.secrets {
+                let id = secret.id;
+                let is_dropped = |served: &Served| matches!(self.state.dropped(id, served.version), Ok(Some(_)));
+
+                if let Some(old) = secret.before.filter(|old| change.cause == ChangeCause::Rollout || is_dropped(old)) {
+                    stopped.insert((id, old.version));
+                    continue;
+                }
+                let was_stopped = |new: Served| stopped.contains(&(id, new.version)) || is_dropped(&new);
+                if !(secret.is_staged && secret.after.is_some_and(was_stopped))
+                    && self.concerns_app(store, secret, hidden)?
+                {
+                    return Ok(Some(position));
+                }
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -106,6 +106,7 @@ impl AppView<'_> {
             Status::Passed => v1::VariableStatus::Passed,
             Status::Conflict => v1::VariableStatus::Conflict,
             Status::Withheld(_) => v1::VariableStatus::Withheld,
+            Status::Denied => v1::VariableStatus::Denied,
         };
         Ok(v1::AppVariable {
             name: variable.name.clone(),

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use state::{GrantScope, RecordError, Right, State, VariableSurvey, record::AppRecord};
+use state::{
+    GrantScope, RecordError, Right, State, VariableSurvey,
+    record::{AppRecord, DeletedAppRecord},
+};
 use types::{AccountId, ConsumerRef};
 use wire::{
     internal::{self, find_apps_request::By},
@@ -43,9 +46,17 @@ async fn open_account(core: &Core, call: &Call, account: String) -> Result<(Call
 async fn list(core: Arc<Core>, call: Call, message: v1::ListAppsRequest) -> Result<v1::ListAppsReply, ApiError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state, account) = open_account(&core, &call, message.account).await?;
+    let now = core.now();
 
     let list = move || {
-        let found = state.apps(account, after.as_ref(), size, |app| caller.sees_store(account, app.store))?;
+        let is_visible = |app: &AppRecord| caller.sees_store(account, app.store);
+        if message.deleted {
+            let found = state.deleted_apps(account, now, after.as_ref(), size, is_visible)?;
+            let apps = found.items.iter().map(|(consumer, deleted)| show_deleted(&state, consumer, deleted));
+            return Ok(v1::ListAppsReply { apps: apps.collect::<Result<_, _>>()?, next_page: page_token(found.next) });
+        }
+
+        let found = state.apps(account, after.as_ref(), size, is_visible)?;
         let mut survey = VariableSurvey::new(&state);
         let apps = found.items.iter().map(|(consumer, app)| show_counted(&state, &mut survey, consumer, app));
         Ok(v1::ListAppsReply { apps: apps.collect::<Result<_, _>>()?, next_page: page_token(found.next) })
@@ -130,6 +141,12 @@ fn show_counted(
     let summary = survey.summarise(consumer, app)?;
     let uncounted = show_uncounted(state, consumer, app)?;
     Ok(v1::App { passed: summary.passed as u32, not_passed: summary.not_passed as u32, ..uncounted })
+}
+
+fn show_deleted(state: &State, consumer: &ConsumerRef, deleted: &DeletedAppRecord) -> Result<v1::App, RecordError> {
+    let deleted_ms = deleted.deleted.get();
+    let undelete_until_ms = deleted_ms.saturating_add(state.limits(consumer.account)?.undelete_window_ms);
+    Ok(v1::App { deleted_ms, undelete_until_ms, ..show_uncounted(state, consumer, &deleted.app)? })
 }
 
 pub(super) fn show_uncounted(state: &State, consumer: &ConsumerRef, app: &AppRecord) -> Result<v1::App, RecordError> {

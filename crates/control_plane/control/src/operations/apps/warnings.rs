@@ -1,8 +1,7 @@
 //! Warns when a change hides, replaces, withholds or removes a variable of an app or a plain consumer.
 //!
 //! The write path compares the variables before and after each command, so every operation and every front end reports
-//! the same warnings. They are advice: a command that is applied at the same moment can show up in them, and a retry
-//! gets none.
+//! the same warnings.
 
 mod changed_names;
 
@@ -17,13 +16,11 @@ use types::{
     ConsumerRef, SecretId, StoreId, join_first,
     variables::{NameRisk, Origin, Source, Status, Variable},
 };
+use wire::{reason, v1::Warning};
 
 use self::changed_names::{Candidates, ChangedNames};
 use super::view::SourceView;
-use crate::{
-    core::Core,
-    request::{call::Call, caller::Caller, names::name_app},
-};
+use crate::request::{caller::Caller, names::name_app};
 
 /// Bounds the work for a store that very many consumers read.
 const CONSUMERS_MAX: usize = 1000;
@@ -33,7 +30,7 @@ const FEW_CONSUMERS: usize = 10;
 const FEW_SECRETS: usize = 64;
 /// A warning names at most this many apps or variables.
 const NAMED_MAX: usize = 5;
-/// The warnings travel in a response header, whose size gRPC clients limit.
+/// The warnings are kept for a retry, so they count against the cache of requests.
 const BYTES_MAX: usize = 3000;
 
 /// What a command may change about variables.
@@ -117,9 +114,12 @@ impl VariableChange {
         Self { limit_for_new_values: CONSUMERS_MAX, ..self }
     }
 
-    /// Adds the warnings to the call. The command has been applied, so a failure here must not fail the call.
-    pub(crate) async fn report(self, core: &Core, call: &Call, after: State) {
-        let Ok(caller) = Caller::identify(&after, call, core.now()) else { return };
+    /// If not, [`Self::warn`] can be given the state before the command.
+    pub(crate) const fn needs_result(&self) -> bool {
+        self.before.is_some()
+    }
+
+    pub(crate) async fn warn(self, caller: Caller, after: State) -> Vec<Warning> {
         let Self { before, subject, limit_for_new_values } = self;
         let change = AppliedChange { before: before.unwrap_or_else(|| after.clone()), subject, limit_for_new_values };
 
@@ -129,9 +129,8 @@ impl VariableChange {
         let describe = move || change.describe(&after, &caller, planned.unwrap_or_else(|| change.plan_check(&after))?);
 
         match if is_quick { Ok(describe()) } else { tokio::task::spawn_blocking(describe).await } {
-            Ok(Ok(warnings)) => call.lock_trace().warnings.extend(warnings),
-            Ok(Err(error)) => tracing::warn!(%error, "cannot check how a change affects the variables of apps"),
-            Err(_shutting_down) => {}
+            Ok(Ok(lines)) => lines.into_iter().map(|line| Warning::new(reason::VARIABLE_AFFECTED, line)).collect(),
+            _ => vec![Warning::new(reason::REPLY_INCOMPLETE, "the variables of apps could not be checked")],
         }
     }
 }
@@ -339,6 +338,9 @@ impl Comparison<'_> {
                     "Pass it with `exec --map`".to_owned()
                 };
                 format!("{name} is withheld from {APPS}, because it changes how programs run. {advice}")
+            }
+            (Status::Denied, ..) if is_relevant => {
+                format!("{APPS} will not get {name}, because {source} lacks its scope and hides the other secrets")
             }
             (Status::Passed, Some(old), _) => {
                 format!("{APPS} will get {name} from {source} instead of {}", name_source(&self.before, old)?)

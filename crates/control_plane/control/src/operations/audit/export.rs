@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
+use consensus::{AuditCut, AuditLog, ExportFormat, audit_head_signing_bytes};
 use feed::SigningKey;
 use keeper::KeyName;
 use state::{AuditEntry, Right, record::AuditHeadRecord};
@@ -266,9 +266,11 @@ fn send_all(
     let first = first.unwrap_or((0, Hash::ZERO));
     let last = last.map_or((0, Hash::ZERO), |(sequence, stored)| (sequence, AuditEntry::hash_of(&stored)));
     let last = if resumed_at == end { (head.sequence, head.hash) } else { last };
-    let signature = audit.signer.sign(&audit_head_signing_bytes(core.cluster, core.node, first, last));
+    let [signature, full_signature] = [ExportFormat::V1, ExportFormat::V2].map(|format| {
+        to_hex(&audit.signer.sign(&audit_head_signing_bytes(format, core.cluster, core.node, first, last)))
+    });
     let head = v1::AuditHead { sequence: last.0, hash: last.1.to_string() };
-    emit(Part::End(v1::AuditEnd { head: Some(head), signature: to_hex(&signature), entries: sent }))
+    emit(Part::End(v1::AuditEnd { head: Some(head), signature, full_signature, entries: sent }))
 }
 
 /// Finds the first entry to export. `end` is the sequence number after the newest entry.

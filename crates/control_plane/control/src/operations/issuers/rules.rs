@@ -6,7 +6,6 @@ use oidc::Purpose;
 use state::{
     CommandBody, CommandKind, GrantScope, Modifier, Reason, Right, RuleRef, State,
     record::{Claims, DomainSet, LoginTerms, RuleRecord, RuleResult, claim_display_name},
-    review::RuleOverlaps,
 };
 use types::{IssuerName, KeyDomain};
 use wire::{
@@ -17,7 +16,7 @@ use wire::{
 };
 
 use crate::{
-    cluster::issuers::{overlaps::describe_overlap, verify_with_newest_keys},
+    cluster::issuers::verify_with_newest_keys,
     core::Core,
     error::{ApiError, from_rejection},
     operations::{
@@ -149,13 +148,11 @@ async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest
     let state = core.consensus.local_state();
     let shown = match body {
         Some(CommandBody::CreateRule { rule, .. }) => {
-            let overlap = describe_overlap(&RuleOverlaps::read(&state, &rule.issuer)?, &rule);
-            call.lock_trace().warnings.extend(overlap);
             state.rule(&rule)?.map(|record| show_rule(&state, &rule, record)).transpose()?
         }
         _ => None,
     };
-    Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()) })
+    Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) fn plan_create_rule(planning: Planning<'_>, message: v1::CreateRuleRequest) -> Planned {

@@ -36,7 +36,11 @@ pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> 
 async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> Result<v1::RemoveNodeReply, ApiError> {
     let target = IdOrName::parse("node", message.node)?;
     // Wait for the newest state. In a stale one, the name may still refer to a node that has since been replaced.
-    let survey = HolderSurvey::take(&core, &core.require_everywhere(&call).await?.1)?;
+    let (_, state) = core.require_everywhere(&call).await?;
+    if let Ok((node, _)) = find_node(&state, &target) {
+        warn_about_holders(&core, &call, &state, &[node])?;
+    }
+    drop(state);
 
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
@@ -44,7 +48,6 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::NodeRemoved { node } = reply.body else { return Err(wrong_reply()) };
-    call.lock_trace().warnings.extend(survey.describe_removal(&[node]));
 
     let state = core.consensus.local_state();
     let record = state.node_even_former(node)?.ok_or_else(|| broken("a node's record is missing"))?;
@@ -53,7 +56,15 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
         node: Some(show_node(&state, node, record)?),
         receipt: Some(reply.position.into()),
         new_keys_ms,
+        ..Default::default()
     })
+}
+
+fn warn_about_holders(core: &Core, call: &Call, state: &State, removed: &[NodeId]) -> Result<(), ApiError> {
+    if let Some(warning) = HolderSurvey::take(core, state)?.describe_removal(removed) {
+        call.warn(wire::reason::HOLDERS_FORGOTTEN, warning);
+    }
+    Ok(())
 }
 
 /// Returns the time by which the leader will have started rotating every key epoch that a departed node held. Returns 0
@@ -95,8 +106,7 @@ async fn remove_unseen(
     let remaining = unseen.len().saturating_sub(REMOVALS_PER_CALL_MAX) as u64;
     unseen.truncate(REMOVALS_PER_CALL_MAX);
     if !message.dry_run {
-        let warning = HolderSurvey::take(&core, &state)?.describe_removal(&unseen);
-        call.lock_trace().warnings.extend(warning);
+        warn_about_holders(&core, &call, &state, &unseen)?;
     }
     drop(state);
 
@@ -112,7 +122,11 @@ async fn remove_unseen(
     let show = |node| {
         show_node(&state, node, state.node_even_former(node)?.ok_or_else(|| broken("a node's record is missing"))?)
     };
-    Ok(v1::RemoveUnseenNodesReply { nodes: unseen.into_iter().map(show).collect::<Result<_, _>>()?, remaining })
+    Ok(v1::RemoveUnseenNodesReply {
+        nodes: unseen.into_iter().map(show).collect::<Result<_, _>>()?,
+        remaining,
+        ..Default::default()
+    })
 }
 
 fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<NodeId>, ApiError> {

@@ -17,7 +17,8 @@ use state::{
     CommandKind, GrantScope, NewIngredient, Principal, Right, State,
     record::{BindingTarget, SecretRecord, VersionRef},
 };
-use types::{ConsumerKind, ConsumerRef, ScopeSet, SecretId, Version};
+use types::{ConsumerKind, ConsumerRef, ScopeSet, SecretId, StoreId, Version};
+use wire::v1::Unlistable;
 
 use super::value_ids;
 use crate::{core::Core, keys, request::caller::Caller};
@@ -103,6 +104,60 @@ impl<'a> Comparer<'a> {
         std::iter::once(record.current).chain(staged).find(has_value)
     }
 
+    /// Says whether a value is one line of text. A writer may know that much, or its import would delete a value that no
+    /// file can hold.
+    pub(super) fn find_shape(&self, id: SecretId, record: &SecretRecord) -> Unlistable {
+        let Some(value) = self.open_unchecked(id, record, record.current) else { return Unlistable::Unspecified };
+        match str::from_utf8(value.expose()) {
+            Ok(text) if text.contains('\0') => Unlistable::NotText,
+            Ok(text) if text.contains(['\n', '\r']) => Unlistable::SeveralLines,
+            Ok(_) => Unlistable::Unspecified,
+            Err(_) => Unlistable::NotText,
+        }
+    }
+
+    /// Whether importing `value` would put back a retained version that the caller may read. It may, if its own import
+    /// wrote the current one: the change is then in the caller's file, as after a revert in Git.
+    pub(super) fn would_undo_change(&self, id: SecretId, record: &SecretRecord, value: &[u8]) -> bool {
+        let writer = self.caller.principal();
+        let served = self.state.served_version(id, record).ok().and_then(|served| record.version(served));
+        if served.is_some_and(|entry| value_ids::is_imported_by(self.state, entry.value_id, id, writer)) {
+            return false;
+        }
+
+        let was_current = |version: &Version| {
+            record.candidate != Some(*version) && matches!(self.state.dropped(id, *version), Ok(None))
+        };
+        let mut versions = record.versions.iter().map(|entry| entry.version).filter(was_current);
+        self.may_read(id, record)
+            && versions.any(|version| self.open_unchecked(id, record, version).is_some_and(|old| old.expose() == value))
+    }
+
+    /// If a built value already contains new values for its ingredients, returns the ingredients that it has after their
+    /// write. The caller must know the built value, so the result tells it nothing.
+    pub(super) fn find_prepared_ingredients<'v>(
+        &self,
+        store: StoreId,
+        built: SecretId,
+        new_values: impl Iterator<Item = (SecretId, &'v [u8])> + Clone,
+    ) -> Option<Vec<NewIngredient>> {
+        let record = self.state.secret(store, built).ok()??;
+        let served = self.state.served_version(built, &record).ok()?;
+        if !self.has_written(built, &record, served) && !self.may_read(built, &record) {
+            return None;
+        }
+
+        let value = self.open_unchecked(built, &record, served)?;
+        let advance = |VersionRef { store, secret, version }| {
+            let mut parts = new_values.clone().filter(|(id, _)| *id == secret);
+            let is_contained = parts.any(|(_, part)| super::ingredients::contains(value.expose(), part));
+            NewIngredient { store, secret, version: (!is_contained).then_some(version) }
+        };
+        let ingredients: Vec<_> =
+            super::ingredients::list_present(self.state, built, &record).into_iter().map(advance).collect();
+        ingredients.iter().any(|part| part.version.is_none()).then_some(ingredients)
+    }
+
     /// Lists the ingredients of a secret's present value that its new value may still contain. A URL that somebody has
     /// edited by hand thus keeps its link to the password. `same_as` is the version that already has the value.
     pub(super) fn find_kept_ingredients(
@@ -113,10 +168,31 @@ impl<'a> Comparer<'a> {
         same_as: Option<Version>,
     ) -> Vec<NewIngredient> {
         let keep = |former: VersionRef| {
-            let version = self.find_contained_version(former, value, same_as.is_some())?;
+            let version = self.find_contained_version(former, value, same_as.is_some());
+            let version =
+                version.or_else(|| self.replaces_only(former, id, record, value).then_some(former.version))?;
             Some(NewIngredient { store: former.store, secret: former.secret, version: Some(version) })
         };
         super::ingredients::list_present(self.state, id, record).into_iter().filter_map(keep).collect()
+    }
+
+    /// Whether `value` differs from a built value only in the place of this ingredient. Its writer is then preparing it
+    /// for the ingredient's next value, so the link must stay.
+    fn replaces_only(&self, ingredient: VersionRef, id: SecretId, record: &SecretRecord, value: &[u8]) -> bool {
+        let compare = || {
+            let VersionRef { store, secret, version } = ingredient;
+            let part = self.open(secret, &self.state.secret(store, secret).ok()??, version)?;
+            let built = self.open(id, record, self.state.served_version(id, record).ok()?)?;
+
+            let [part, built, value] = [part.expose(), built.expose(), value].map(|text| str::from_utf8(text).ok());
+            let (part, built, value) = (part.filter(|part| !part.is_empty())?, built?, value?);
+            let is_replaced = |(at, _)| {
+                let (before, after) = (&built[..at], &built[at + part.len()..]);
+                built != part && value.strip_prefix(before).is_some_and(|rest| rest.ends_with(after))
+            };
+            Some(built.match_indices(part).any(is_replaced))
+        };
+        compare() == Some(true)
     }
 
     fn find_contained_version(&self, former: VersionRef, value: &[u8], is_unchanged: bool) -> Option<Version> {

@@ -101,14 +101,18 @@ async fn duplicate(
     };
 
     if let Some(mut secrets) = outcome::recall_secrets(&core, &call, &reply)? {
-        return Ok(v1::DuplicateSecretReply { secret: secrets.pop(), receipt: Some(reply.position.into()) });
+        return Ok(v1::DuplicateSecretReply {
+            secret: secrets.pop(),
+            receipt: Some(reply.position.into()),
+            ..Default::default()
+        });
     }
 
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(wrong_reply()) };
     let (copy, _) = *secrets.first().ok_or_else(|| broken("the reply to a copy has no secret"))?;
     let copy = show::RequestedSecret { id: copy, name: &name, scopes, comment: &comment, version: Version::new(1) };
     let secret = source.map(|source| show::created(&core, source.store.id, &copy, reply.position)).transpose()?;
-    Ok(v1::DuplicateSecretReply { secret, receipt: Some(reply.position.into()) })
+    Ok(v1::DuplicateSecretReply { secret, receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) static COPY_ACROSS: Operation<v1::CopySecretsRequest, v1::CreateSecretsReply> =
@@ -167,7 +171,7 @@ async fn copy_across(
             .collect::<Result<_, _>>()?,
         (recalled, ..) => recalled.unwrap_or_default(),
     };
-    Ok(v1::CreateSecretsReply { secrets, receipt: Some(reply.position.into()) })
+    Ok(v1::CreateSecretsReply { secrets, receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 /// The stores and source secrets of a copy across stores.

@@ -92,7 +92,7 @@ async fn undelete(
 
     let state::ReplyBody::SecretUndeleted { current } = reply.body else { return Err(wrong_reply()) };
     let secret = outcome::show_secret(&core, &call, &reply, restored, Some(current))?;
-    Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()) })
+    Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 /// Undeletes the secrets of a store that `is_wanted` accepts. Returns the state after that.

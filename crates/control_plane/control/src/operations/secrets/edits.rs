@@ -71,7 +71,7 @@ async fn change(
     let (secret, reply) = commit(&core, &call, find, plan).await?;
 
     let secret = outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), None)?;
-    Ok(v1::EditSecretReply { secret, receipt: Some(reply.position.into()) })
+    Ok(v1::EditSecretReply { secret, receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) fn parse_edits(messages: Vec<v1::SecretEdit>) -> Result<Vec<SecretEdit>, FieldError> {

@@ -9,18 +9,15 @@ use state::{
     target::{SecretEffect, Target},
 };
 use types::{SecretId, StoreId};
+use wire::{reason, v1::Warning};
 
-use crate::{
-    core::Core,
-    request::{
-        call::Call,
-        caller::Caller,
-        names::{name_secret, show_outdated},
-    },
+use crate::request::{
+    caller::Caller,
+    names::{name_secret, show_outdated},
 };
 
-/// Warnings travel in a response header, whose size gRPC clients limit.
-const WARNINGS_MAX: usize = 4;
+/// The warnings are kept for a retry, so they count against the cache of requests.
+const WARNINGS_MAX: usize = 20;
 
 /// Lists the ingredients of the value that a secret serves. If they cannot be read, a new value just has no links.
 pub(super) fn list_present(state: &State, id: SecretId, record: &SecretRecord) -> Vec<VersionRef> {
@@ -94,35 +91,32 @@ impl LinkedSecrets {
         Some(Self { store, secrets, links })
     }
 
-    /// Adds the warnings to the call. The command has been applied, so a failure here must not fail the call.
-    pub(crate) fn report(self, core: &Core, call: &Call, after: &State) {
-        let Ok(caller) = Caller::identify(after, call, core.now()) else { return };
-        let mut warnings = match self.describe(after, &caller) {
-            Ok(warnings) => warnings,
-            Err(error) => vec![format!("the values that are built from others could not be checked: {error}")],
-        };
+    pub(crate) fn warn(&self, caller: &Caller, after: &State) -> Result<Vec<Warning>, RecordError> {
+        let mut outdated = BTreeSet::new();
+        for &secret in &self.secrets {
+            outdated.extend(after.list_outdated_by(secret)?);
+            outdated.extend(after.list_outdated_in(self.store, secret)?);
+        }
+
+        let mut warnings = Vec::new();
+        for found in outdated {
+            let shown = show_outdated(after, Some(caller), found)?;
+            let message = format!("{}: write it again too", shown.describe());
+            warnings.push(Warning { secret: shown.secret, ..Warning::new(reason::BUILT_VALUE_LEFT, message) });
+        }
+        for &secret in &self.secrets {
+            let messages = self.describe_exposure(after, caller, secret)?.into_iter();
+            warnings.extend(messages.map(|message| Warning::new(reason::VALUE_CONTAINS_SECRET, message)));
+        }
+        for link in &self.links {
+            let message = Self::describe_lost_link(after, caller, link)?;
+            warnings.extend(message.map(|message| Warning::new(reason::BUILT_VALUE_UNLINKED, message)));
+        }
 
         if warnings.len() > WARNINGS_MAX {
             let more = warnings.drain(WARNINGS_MAX - 1..).count();
-            warnings.push(format!("{more} more warnings about values that contain others: see `cinnabar app show`"));
-        }
-        call.lock_trace().warnings.extend(warnings);
-    }
-
-    fn describe(&self, state: &State, caller: &Caller) -> Result<Vec<String>, RecordError> {
-        let mut warnings = Vec::new();
-        let mut outdated = BTreeSet::new();
-        for &secret in &self.secrets {
-            warnings.extend(self.describe_exposure(state, caller, secret)?);
-            outdated.extend(state.list_outdated_by(secret)?);
-            outdated.extend(state.list_outdated_in(self.store, secret)?);
-        }
-
-        for found in outdated {
-            warnings.push(format!("{}: write it again too", show_outdated(state, Some(caller), found)?.describe()));
-        }
-        for link in &self.links {
-            warnings.extend(Self::describe_lost_link(state, caller, link)?);
+            let message = format!("{more} more warnings about values that contain others: see `cinnabar app show`");
+            warnings.push(Warning::new(reason::REPLY_INCOMPLETE, message));
         }
         Ok(warnings)
     }

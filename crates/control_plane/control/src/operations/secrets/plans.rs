@@ -10,7 +10,7 @@ use state::{
     Modifier, Reason, Reply, State,
     record::{ChangeStamp, SecretRecord},
 };
-use types::{AccountId, SecretId, StoreId};
+use types::{AccountId, Revision, SecretId, StoreId};
 use wire::v1::{self, ChangeAction};
 
 use super::changes::ChangeView;
@@ -37,6 +37,10 @@ impl Base {
         let etag = found.map(|(id, record)| state.compute_etag(id, record.stamp()).to_text()).unwrap_or_default();
         self.hash.update(format!("{name}={etag};"));
         self.seen.extend(found.map(|(id, record)| (record.store, id, record.stamp())));
+    }
+
+    pub(crate) fn find_last_change(&self) -> Revision {
+        self.seen.iter().map(|(.., stamp)| stamp.revision).max().unwrap_or_default()
     }
 
     fn to_text(&self) -> String {
@@ -115,6 +119,7 @@ pub(crate) async fn rehearse(
         if let Some(note) = by_name.get(&row.name) {
             row.old_tag = note.old_tag;
             row.shared = note.shared;
+            row.unlistable = note.unlistable;
             let is_uncompared = matches!(note.action(), ChangeAction::Rewritten | ChangeAction::Set);
             if is_uncompared && row.action() == ChangeAction::Changed {
                 row.action = note.action;

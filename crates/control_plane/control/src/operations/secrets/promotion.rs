@@ -11,13 +11,13 @@ use std::{
 };
 
 use state::{
-    BoundSecret, CommandBody, CommandKind, GrantScope, Modifier, Principal, Reason, Reply, ReplyBody, Right, State,
+    BoundSecret, CommandBody, CommandKind, GrantScope, Modifier, Principal, Reason, ReplyBody, Right, State,
     StoreWrite,
     record::{SecretRecord, VersionRef},
 };
 use types::{
     ConsumerRef, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId,
-    variables::{Origin, Source, Variable, name_variable},
+    variables::{Origin, Source, Status, Variable, name_variable},
 };
 use wire::{
     ErrorKind,
@@ -28,9 +28,8 @@ use zeroize::Zeroizing;
 
 use super::{
     Comparer, NewItem, check_count, copies,
-    plans::{self, Base, Draft, Rehearsed, describe_target},
+    plans::{self, Base, Draft, describe_target},
     sealing::{FoundSecret, RequestedValue, SealedBatch, seal_batch},
-    store_write::{name_by_id, warn_about_unstaged},
 };
 use crate::{
     core::Core,
@@ -39,7 +38,8 @@ use crate::{
     operations::{
         apps::view::resolve_pair,
         operation::{KeyUse, Need, Operation},
-        write::commit_confirmed,
+        receipts::skip_withdrawals,
+        write::{commit_confirmed, if_supported},
     },
     request::{
         call::{Call, PlannedCommand},
@@ -60,6 +60,7 @@ async fn promote(core: Arc<Core>, call: Call, message: v1::PromoteAppRequest) ->
         target: parse_required("target", message.target)?,
         variables: message.variables.into_iter().map(parse_name).collect::<Result<_, _>>()?,
         base: message.base,
+        leaves_outdated: message.leave_outdated,
     };
 
     if message.dry_run {
@@ -69,8 +70,7 @@ async fn promote(core: Arc<Core>, call: Call, message: v1::PromoteAppRequest) ->
         let Promotion { store, base, notes, .. } = promotion;
 
         let draft = Draft { account: store.account, store: store.id, command, base: &base, notes };
-        let Rehearsed { reply, after, plan } = plans::rehearse(&core, &call, &caller, &state, draft).await?;
-        report_rollout(&call, &after, Some(store.id), &reply)?;
+        let plan = plans::rehearse(&core, &call, &caller, &state, draft).await?.plan;
         return Ok(v1::AppWriteReply { plan: Some(plan), ..Default::default() });
     }
 
@@ -78,24 +78,14 @@ async fn promote(core: Arc<Core>, call: Call, message: v1::PromoteAppRequest) ->
     let find = |state: &State, caller: &Caller| request.resolve(&core, state, caller);
     let plan = |state: &State, _: Principal, promotion: &Promotion| promotion.plan(&core, state);
     let (promotion, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
+    let position = match promotion.filter(|promotion| promotion.items.is_empty()) {
+        Some(idle) => skip_withdrawals(&core.consensus.local_state(), reply.position, idle.base.find_last_change()),
+        None => reply.position,
+    };
 
-    let store = promotion.map(|promotion| promotion.store.id);
-    let rollout = report_rollout(&call, &core.consensus.local_state(), store, &reply)?;
-    Ok(v1::AppWriteReply { receipt: Some(reply.position.into()), rollout, ..Default::default() })
-}
-
-/// Returns the rollout that the write has started, and warns about the values that are not a part of it.
-fn report_rollout(
-    call: &Call,
-    after: &State,
-    store: Option<StoreId>,
-    reply: &Reply,
-) -> Result<Option<v1::Position>, ApiError> {
-    let ReplyBody::SecretsWritten { secrets, rollout, .. } = &reply.body else { return Err(wrong_reply()) };
-    if rollout.is_some() {
-        call.lock_trace().warnings.extend(warn_about_unstaged(&name_by_id(after, store, secrets)?, reply));
-    }
-    Ok(rollout.map(Into::into))
+    let ReplyBody::SecretsWritten { rollout, .. } = reply.body else { return Err(wrong_reply()) };
+    let rollout = rollout.map(Into::into);
+    Ok(v1::AppWriteReply { receipt: Some(position.into()), rollout, ..Default::default() })
 }
 
 struct Request {
@@ -103,6 +93,7 @@ struct Request {
     target: ConsumerTarget,
     variables: BTreeSet<String>,
     base: String,
+    leaves_outdated: bool,
 }
 
 struct Promotion {
@@ -115,6 +106,7 @@ struct Promotion {
     equal: BTreeMap<VersionRef, (StoreId, SecretId)>,
     base: Base,
     notes: Vec<v1::SecretChange>,
+    leaves_outdated: bool,
 }
 
 struct Item {
@@ -147,6 +139,7 @@ impl Request {
             equal: BTreeMap::new(),
             base: Base::default(),
             notes: Vec::new(),
+            leaves_outdated: self.leaves_outdated,
         };
         let comparer = Comparer::new(core, state, caller);
         for name in &self.variables {
@@ -177,7 +170,21 @@ impl Promotion {
         variable: &str,
         source: Source<BoundSecret>,
     ) -> Result<(), ApiError> {
-        let present = state.variable(&self.target, variable)?.map(|found| found.source);
+        // `apply` checks only what is copied, but the target may already have the value that is being replaced.
+        if state.staged(source.secret.id)?.is_some() {
+            return Err(from_rejection(Reason::SecretInRollout { secret: source.secret.record.name }.into()));
+        }
+
+        let present = state.variable(&self.target, variable)?;
+        if present.as_ref().is_some_and(|found| found.status == Status::Denied) {
+            let scope = Scope::of_kind(self.target.kind);
+            let message = format!(
+                "{} gets no {variable}, because its secret lacks the scope {scope}: add that first",
+                self.target
+            );
+            return Err(ApiError::new(ErrorKind::Precondition, message));
+        }
+        let present = present.map(|found| found.source);
         let supplier = present.as_ref().map(|found| (found.secret.id, &found.secret.record));
         let own = supplier.filter(|(_, record)| record.store == self.store.id);
         let name = match own {
@@ -281,6 +288,9 @@ impl Promotion {
             Modifier::PromotedFrom(self.from, sources),
             self.base.to_modifier(),
         ]);
+        if self.leaves_outdated {
+            planned.modifiers.extend(if_supported(state, Modifier::LeaveOutdated)?);
+        }
         Ok(planned)
     }
 

@@ -87,10 +87,10 @@ fn prepare(
 }
 
 fn warn_about_rollout(call: &Call, reply: &Reply) {
-    let warnings = &mut call.lock_trace().warnings;
-    if matches!(reply.body, ReplyBody::SecretsWritten { rollout: Some(_), .. }) && warnings.is_empty() {
-        warnings
-            .push("the store's default plan rolls the values out in stages: see `cinnabar rollout list`".to_owned());
+    let has_warned = !call.lock_trace().warnings.is_empty();
+    if matches!(reply.body, ReplyBody::SecretsWritten { rollout: Some(_), .. }) && !has_warned {
+        let message = "the store's default plan rolls the values out in stages: see `cinnabar rollout list`";
+        call.warn(wire::reason::ROLLOUT_AFFECTED, message);
     }
 }
 
@@ -108,12 +108,6 @@ async fn commit(
             result => result,
         };
         receipt = Some(result?.position.into());
-        // The warnings of many batches would not fit into the response's header.
-        let warnings = &mut call.lock_trace().warnings;
-        if warnings.len() > 5 {
-            warnings.truncate(5);
-            warnings.push("further warnings are not shown: see `cinnabar app show`".to_owned());
-        }
     }
     Ok(receipt)
 }

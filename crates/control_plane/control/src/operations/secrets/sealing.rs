@@ -30,6 +30,7 @@ pub(crate) struct RequestedValue {
     /// The requested number of the new version, or 0.
     pub(super) version: u32,
     pub(super) built_from: Vec<SecretName>,
+    pub(super) is_import: bool,
 }
 
 /// The secret that a [`RequestedValue`] is for.
@@ -92,6 +93,7 @@ impl RequestedValue {
             comment: None,
             version: 0,
             built_from: Vec::new(),
+            is_import: false,
         }
     }
 
@@ -105,7 +107,8 @@ impl RequestedValue {
         writer: Principal,
     ) -> Result<NewValue, ApiError> {
         let location = SecretLocation { store, secret: found.id, name: &found.name };
-        let value_id = value_ids::generate(core, state, found.id, writer);
+        let generate = if self.is_import { value_ids::generate_for_import } else { value_ids::generate };
+        let value_id = generate(core, state, found.id, writer);
 
         Ok(NewValue {
             secret: found.id,

@@ -18,7 +18,6 @@ use state::{CommandKind, List, Principal, Reason, State};
 use types::SecretName;
 use wire::{requirement::Requirement, v1};
 
-pub(super) use self::response::{name_by_id, warn_about_unstaged};
 use self::{
     request::{Address, Request},
     resolve::Resolved,
@@ -116,27 +115,24 @@ impl Request {
                 || resolved.is_bound
                 || resolved.updates.iter().any(|update| update.found.is_json_object)
         };
-        let (mut resolved, reply) = commit_confirmed(core, call, find, needs_newest, plan).await?;
+        let (resolved, reply) = commit_confirmed(core, call, find, needs_newest, plan).await?;
         drop(turn);
 
-        if let Some(resolved) = &mut resolved {
-            call.lock_trace().warnings.append(&mut resolved.warnings);
-        }
         let mut response = self.build_response(core, call, resolved.as_ref(), &reply)?;
-        if waiting.is_some()
-            && let Ok(counter) = self.prepare_counter(core, call)
-        {
+        if waiting.is_some() {
             call.lock_trace().change_permit = None;
-            response.live = Some(Box::pin(counter.wait(core, call, reply.position, self.wait_ms)).await);
+            let counter = self.prepare_counter(core, call);
+            response.live = Some(Box::pin(counter.wait(core, call, reply.position, self.wait_ms)).await?);
         }
         Ok(response)
     }
 
-    fn prepare_counter(&self, core: &Core, call: &Call) -> Result<EdgeCounter, ApiError> {
+    /// The caller may have lost access since the write, and must still learn whether it is live.
+    fn prepare_counter(&self, core: &Core, call: &Call) -> EdgeCounter {
         let state = core.consensus.local_state();
-        let caller = Caller::identify(&state, call, core.now())?;
+        let Ok(caller) = Caller::identify(&state, call, core.now()) else { return EdgeCounter::default() };
         let store = find_writable_store(&state, &caller, &self.store).ok();
-        Ok(EdgeCounter::new(&state, &caller, store.map(|store| store.id)))
+        EdgeCounter::new(&state, &caller, store.map(|store| store.id))
     }
 
     async fn rehearse(&self, core: &Core, call: &Call) -> Result<v1::WriteSecretsReply, ApiError> {
@@ -149,10 +145,9 @@ impl Request {
         let notes = std::mem::take(&mut resolved.notes);
         let draft = Draft { account: resolved.store.account, store, command, base, notes };
         let Rehearsed { reply, after, plan } = plans::rehearse(core, call, &caller, &state, draft).await?;
-        call.lock_trace().warnings.extend(resolved.warnings);
 
         // The new ids and etags exist only in the copy of the state.
-        let mut secrets = self.list_rehearsed(call, &after, store, &reply)?;
+        let mut secrets = self.list_rehearsed(&after, store, &reply)?;
         for shown in &mut secrets {
             let name = shown.name.parse().map_err(|_| wrong_reply())?;
             (shown.id, shown.etag) = match state.secret_by_name(store, &name)? {

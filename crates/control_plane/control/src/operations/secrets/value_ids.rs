@@ -13,6 +13,8 @@
 //!                SHA-256 of the writer's token
 //! ```
 //!
+//! A value from an import has "cinnabar import v1" in its hash instead.
+//!
 //! For a login, a hash of the log index and time of its rule's creation replaces the token's hash. A rolled token keeps
 //! the hash that it first had.
 //!
@@ -25,21 +27,37 @@ use types::{SecretId, ValueId};
 
 use crate::core::Core;
 
+const WRITTEN: &str = "cinnabar writer v1";
+const IMPORTED: &str = "cinnabar import v1";
+
 /// Generates an id for a value that `writer` sets.
 pub(crate) fn generate(core: &Core, state: &State, secret: SecretId, writer: Principal) -> ValueId {
+    generate_marked(core, WRITTEN, secret, identify_writer(state, writer))
+}
+
+pub(crate) fn generate_for_import(core: &Core, state: &State, secret: SecretId, writer: Principal) -> ValueId {
+    generate_marked(core, IMPORTED, secret, identify_writer(state, writer))
+}
+
+fn generate_marked(core: &Core, how: &str, secret: SecretId, writer: Principal) -> ValueId {
     let mut id = core.entropy.id();
-    if let Some(mark) = compute_mark(id, secret, identify_writer(state, writer)) {
+    if let Some(mark) = compute_mark(id, how, secret, writer) {
         id[8..].copy_from_slice(&mark);
     }
     ValueId::from_bytes(id)
 }
 
 pub(crate) fn is_written_by(state: &State, id: ValueId, secret: SecretId, writer: Principal) -> bool {
-    has_mark_of(id, secret, identify_writer(state, writer))
+    let writer = identify_writer(state, writer);
+    [WRITTEN, IMPORTED].into_iter().any(|how| has_mark_of(id, how, secret, writer))
 }
 
-fn has_mark_of(id: ValueId, secret: SecretId, writer: Principal) -> bool {
-    compute_mark(*id.as_bytes(), secret, writer).is_some_and(|mark| id.as_bytes()[8..] == mark)
+pub(crate) fn is_imported_by(state: &State, id: ValueId, secret: SecretId, writer: Principal) -> bool {
+    has_mark_of(id, IMPORTED, secret, identify_writer(state, writer))
+}
+
+fn has_mark_of(id: ValueId, how: &str, secret: SecretId, writer: Principal) -> bool {
+    compute_mark(*id.as_bytes(), how, secret, writer).is_some_and(|mark| id.as_bytes()[8..] == mark)
 }
 
 /// Maps all logins of one issuer rule to the same writer, and a rolled token to its first. Read errors are ignored,
@@ -55,13 +73,10 @@ fn identify_writer(state: &State, writer: Principal) -> Principal {
 
 /// Computes the second half of a value id, which identifies the writer. Returns `None` if the writer is not an
 /// operator.
-fn compute_mark(id: [u8; 16], secret: SecretId, writer: Principal) -> Option<[u8; 8]> {
+fn compute_mark(id: [u8; 16], how: &str, secret: SecretId, writer: Principal) -> Option<[u8; 8]> {
     let Principal::Operator { token } = writer else { return None };
-    let hash = Sha256::new()
-        .chain_update(b"cinnabar writer v1")
-        .chain_update(&id[..8])
-        .chain_update(secret.as_bytes())
-        .chain_update(token);
+    let hash =
+        Sha256::new().chain_update(how).chain_update(&id[..8]).chain_update(secret.as_bytes()).chain_update(token);
     hash.finalize().first_chunk().copied()
 }
 
@@ -77,13 +92,14 @@ mod tests {
         let other_writer = Principal::Operator { token: [4; 32] };
 
         let mut id = [9; 16];
-        let mark = compute_mark(id, secret, writer).unwrap();
+        let mark = compute_mark(id, WRITTEN, secret, writer).unwrap();
         id[8..].copy_from_slice(&mark);
         let id = ValueId::from_bytes(id);
 
-        assert!(has_mark_of(id, secret, writer));
-        assert!(!has_mark_of(id, secret, other_writer));
-        assert!(!has_mark_of(id, other_secret, writer));
-        assert!(!has_mark_of(id, secret, Principal::System));
+        assert!(has_mark_of(id, WRITTEN, secret, writer));
+        assert!(!has_mark_of(id, WRITTEN, secret, other_writer));
+        assert!(!has_mark_of(id, IMPORTED, secret, writer));
+        assert!(!has_mark_of(id, WRITTEN, other_secret, writer));
+        assert!(!has_mark_of(id, WRITTEN, secret, Principal::System));
     }
 }

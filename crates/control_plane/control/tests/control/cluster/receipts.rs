@@ -255,8 +255,8 @@ async fn receipts_agree_across_nodes_despite_crashes_and_partitions() {
     assert_eq!((reply.edges_live, reply.edges_known, reply.unheard.clone()), (2, 2, vec!["control-3".to_owned()]));
     assert!(!reply.is_everywhere());
     assert_eq!(status(&all[0], "THIRD").await, v1::SecretStatus::Pending);
-    let waits = all[0].wait_live(third, Duration::from_secs(1)).await.unwrap();
-    assert!(!waits.is_everywhere() && waits.unheard == ["control-3"], "{waits:?}");
+    let waits = all[0].wait_live(third, Duration::from_secs(1)).await.unwrap_err().error;
+    assert!(waits.reason == "committed_not_live" && waits.message.contains("control-3"), "{waits:?}");
 
     // Once no node can reach node 3, it delays no receipt, and a waiting caller gets its response.
     let waiting = all[0].wait_live(third, TIMEOUT);

@@ -23,7 +23,7 @@ fn new_token() -> v1::CreateTokenRequest {
 async fn error_kinds(client: &Client, request_id: &str) -> Vec<Option<ErrorKind>> {
     let kind = |error: client::ClientError| error.kind();
     let stored = v1::CreateAccountRequest {
-        name: "repeated".to_owned(),
+        name: format!("a{request_id}"),
         request_id: request_id.to_owned(),
         ..Default::default()
     };

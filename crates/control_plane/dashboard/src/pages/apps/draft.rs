@@ -19,7 +19,7 @@ use super::{make_url, review};
 use crate::{
     fields::Fields,
     pages::consumers,
-    problem::Problem,
+    problem::{LEAVE_OUTDATED, Problem},
     request::{PageRequest, PageResult, finish},
     ui::{self, value::check_is_readable},
 };
@@ -39,7 +39,8 @@ impl Draft {
     fn read(request: &PageRequest) -> Result<Self, Problem> {
         let form = &request.form;
         let store = Some(request.store_named(&form.text("store")));
-        let write = v1::WriteSecretsRequest { store, skip_unchanged: true, ..Default::default() };
+        let leave_outdated = form.has(LEAVE_OUTDATED);
+        let write = v1::WriteSecretsRequest { store, skip_unchanged: true, leave_outdated, ..Default::default() };
         let mut draft = Self { write, seen: BTreeMap::new() };
 
         for field in form.names() {

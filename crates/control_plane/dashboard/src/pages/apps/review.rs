@@ -8,7 +8,7 @@ use wire::{
 };
 
 use crate::{
-    problem::Problem,
+    problem::{Problem, keep_leave_outdated},
     request::{PageRequest, PageResult},
     ui::{self, Tone, form::make_id, frame::show_outcome},
 };
@@ -42,6 +42,7 @@ pub(super) fn render(request: &PageRequest, plan: &v1::ChangePlan, conflicts: &[
                 (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) "." } }))
             }
             div.inset { (render_rows(&plan.changes)) }
+            (keep_leave_outdated(&request.form))
             @if is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }
             @if count == 0 {
                 p { "Nothing would change." }

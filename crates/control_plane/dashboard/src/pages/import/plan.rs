@@ -1,16 +1,19 @@
 //! Imports a file by the plan of an atomic write, which knows about shared and unchanged values.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use display::changes::REWRITE_NOTE;
 use import_file::Entry;
 use maud::{Markup, html};
 use types::{join_first, variables::name_variable};
-use wire::v1::{self, ChangeAction};
+use wire::{
+    ErrorKind,
+    v1::{self, ChangeAction},
+};
 
 use super::{make_confirmed_request, to_request_scopes};
 use crate::{
-    problem::Problem,
+    problem::{LEAVE_OUTDATED, Problem},
     request::PageRequest,
     ui::{self, Tone, value::read_text_or_file},
 };
@@ -19,10 +22,8 @@ const NAMES_SHOWN: usize = 20;
 
 pub(super) struct ImportPlan {
     base: String,
-    /// The names of variables, which may differ from their secrets'.
-    unchanged: BTreeSet<String>,
-    /// The names that have changed since the file was exported.
-    overtaken: Vec<String>,
+    /// By the names of variables, which may differ from their secrets'.
+    rows: BTreeMap<String, v1::SecretChange>,
     is_rewriting: bool,
     warnings: Vec<String>,
 }
@@ -48,35 +49,41 @@ impl ImportPlan {
         }
         let plan = request.call(message).await?.plan.unwrap_or_default();
 
-        let (unchanged, changing): (Vec<_>, Vec<_>) =
-            plan.changes.iter().partition(|row| row.action() == ChangeAction::Unchanged);
-        let is_overtaken = |row: &&&v1::SecretChange| {
-            mark.as_ref().is_some_and(|mark| !mark.had_value(&name_variable(&row.name), row.old_tag))
+        let is_overtaken = |row: &&v1::SecretChange| {
+            row.action() != ChangeAction::Unchanged
+                && mark.as_ref().is_some_and(|mark| !mark.had_value(&name_variable(&row.name), row.old_tag))
         };
+        let overtaken: Vec<_> = plan.changes.iter().filter(is_overtaken).map(|row| row.name.clone()).collect();
+        if !overtaken.is_empty() {
+            let message = format!(
+                "These have changed since the file was exported, and the import would undo that: {}. Export the app \
+                 again, or remove those lines.",
+                join_first(&overtaken, NAMES_SHOWN)
+            );
+            return Err(Problem::new(ErrorKind::Precondition, message));
+        }
 
         Ok(Some(Self {
-            unchanged: unchanged.iter().map(|row| name_variable(&row.name)).collect(),
-            overtaken: changing.iter().filter(is_overtaken).map(|row| row.name.clone()).collect(),
-            is_rewriting: changing.iter().any(|row| row.action() == ChangeAction::Rewritten),
+            is_rewriting: plan.changes.iter().any(|row| row.action() == ChangeAction::Rewritten),
+            rows: plan.changes.into_iter().map(|row| (name_variable(&row.name), row)).collect(),
             warnings: request.api.take_warnings(),
             base: plan.base,
         }))
     }
 
     pub(super) fn is_unchanged(&self, name: &str) -> bool {
-        self.unchanged.contains(&name_variable(name))
+        self.rows.get(&name_variable(name)).is_some_and(|row| row.action() == ChangeAction::Unchanged)
+    }
+
+    /// Says what the plan does with a line, unless it adds a secret.
+    pub(super) fn describe_replacement(&self, name: &str) -> Option<String> {
+        let row = self.rows.get(&name_variable(name))?;
+        let other_name = if row.name == name { String::new() } else { format!("{} ", row.name) };
+        (row.action() != ChangeAction::Added).then(|| format!("Replaces {other_name}v{}", row.old_version))
     }
 
     pub(super) fn render_notes(&self) -> Markup {
         html! {
-            @if !self.overtaken.is_empty() {
-                (ui::callout(Tone::Bad, html! {
-                    p {
-                        "These have changed since the file was exported, and the import would undo that: "
-                        (join_first(&self.overtaken, NAMES_SHOWN)) ". Export the app again, or remove those lines."
-                    }
-                }))
-            }
             @for warning in &self.warnings { (ui::callout(Tone::Warn, html! { p { (ui::with_code(warning)) "." } })) }
             @if self.is_rewriting { p.hint { (ui::capitalise(REWRITE_NOTE)) "." } }
             input type="hidden" name="base" value=(self.base);
@@ -104,6 +111,7 @@ pub(super) fn make_request<'a>(
         store: Some(request.store()),
         put: entries.map(make_put).collect(),
         skip_unchanged: request.form.has("update"),
+        leave_outdated: request.form.has(LEAVE_OUTDATED),
         protect_shared: !request.form.has("force_empty"),
         ..Default::default()
     }

@@ -108,6 +108,9 @@ fn add_to_indexes(view: &mut View<'_>, registry: &mut RegistryRecord, node: Node
 pub(crate) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) -> Result<(), Halt> {
     view.delete(key::KeysRequested { node });
     view.delete(key::AutoRemoval { node });
+    if view.has(key::Absence { node }) {
+        view.delete(key::Absence { node });
+    }
     let Some(mut registry) = view.read(key::Registry)? else { return Ok(()) };
 
     registry.members = registry.members.saturating_sub(1);

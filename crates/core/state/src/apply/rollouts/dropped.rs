@@ -19,7 +19,7 @@ use crate::{
     },
     key,
     limits::ROTATE_INTERVAL_MAX_MS,
-    record::{DroppedRecord, RolloutEnd, RolloutPlan},
+    record::{DroppedRecord, RolloutEnd, RolloutPlan, SecretRecord},
 };
 
 const PURGED_PER_COMMAND_MAX: usize = 300;
@@ -51,7 +51,7 @@ pub(crate) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Re
 }
 
 /// Starts a new rollout of a dropped candidate. The other candidates of its original rollout are included, if their
-/// secrets have not been written since.
+/// secrets have not been written since. So are the new secrets that were deleted when it stopped.
 pub(crate) fn retry(
     view: &mut View<'_>,
     at: SecretRef,
@@ -71,14 +71,19 @@ pub(crate) fn retry(
     };
 
     let mut values = vec![(at.secret, version)];
+    let mut deleted = Vec::new();
     for (secret, version, other) in view.state.list_dropped()? {
-        let is_sibling = secret != at.secret && other.rollout.is_some() && other.rollout == dropped.rollout;
-        if is_sibling
-            && let Some(sibling) = view.live_secret(at.store, secret)?
-            && sibling.newest == version
-            && sibling.version(version).is_some()
-        {
+        if secret == at.secret || other.rollout.is_none() || other.rollout != dropped.rollout {
+            continue;
+        }
+        let has_version = |sibling: &SecretRecord| sibling.newest == version && sibling.version(version).is_some();
+        if view.live_secret(at.store, secret)?.as_ref().is_some_and(has_version) {
             values.push((secret, version));
+        } else if let Some(kept) = view.state.deleted_secret(at.store, secret)?
+            && kept.secret.is_provisional()
+            && has_version(&kept.secret)
+        {
+            deleted.push((secret, version));
         }
     }
 
@@ -89,10 +94,19 @@ pub(crate) fn retry(
         let mut record = secrets::find_secret(view, at)?;
         secrets::drop_candidate(view, at, &mut record)?;
         record.candidate = Some(version);
+        if record.is_provisional() {
+            record.current = version;
+        }
         secrets::json_objects::check_served_versions(view, at, &record)?;
         record.modified = view.time;
         view.put_secret(at.secret, &mut record)?;
         view.delete(key::Dropped { secret, version });
+    }
+
+    for (secret, version) in deleted {
+        secrets::deleted::undelete(view, SecretRef { secret, ..at })?;
+        rollouts::provisional::mark(view, SecretRef { secret, ..at })?;
+        values.push((secret, version));
     }
 
     let rollout = rollouts::start(view, at.account, at.store, values.clone(), plan)?;

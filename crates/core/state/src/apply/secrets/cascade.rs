@@ -72,6 +72,25 @@ pub(crate) fn delete_secrets(
     Ok(ReplyBody::SecretsDeleted { job })
 }
 
+/// Deletes secrets for a command that may have deleted others of the same store. A command has only one job.
+pub(crate) fn delete_more_secrets(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    secrets: &[SecretId],
+) -> Verdict<()> {
+    let job = key::Job { job: JobId::new(view.index) };
+    let earlier = view.read(job.clone())?;
+
+    if let ReplyBody::SecretsDeleted { job: Some(_) } = delete_secrets(view, account, store, secrets, true)?
+        && let Some(JobRecord { kind: JobKind::ClearSecrets { secrets: mut remaining, .. }, .. }) = earlier
+    {
+        remaining.extend(secrets);
+        view.put(job, &JobRecord { account, kind: JobKind::ClearSecrets { store, secrets: remaining } });
+    }
+    Ok(())
+}
+
 /// Permanently destroys a worker's per-Worker secrets. A background job removes their values, because this command's
 /// change set may already be large.
 pub(crate) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, SecretRecord)>) -> Result<(), Halt> {
@@ -255,7 +274,7 @@ fn remove_secret(
     Ok(true)
 }
 
-/// Frees a secret's name and quota, ends its rollout, and removes its reminder and its list of readers. If `trash` is
+/// Frees a secret's name and quota, ends its rollout, and removes its reminder. If `trash` is
 /// given, a copy is kept there for undelete.
 fn release_secret(
     view: &mut View<'_>,
@@ -274,13 +293,16 @@ fn release_secret(
 
     view.delete(key::SecretName { store: at.store, name: record.name.clone() });
     let reminder = reminders::take(view, at)?;
-    readers::forget(view, at);
+    if !view.supports(Feature::ReadersKept)? {
+        readers::forget(view, at.store, at.secret);
+    }
 
     let mut copy = record.clone();
     copy.extras.changed = view.make_stamp()?;
     if rollouts::preempt(view, at, RolloutEnd::Deleted)?
         && let Some(candidate) = copy.candidate.take()
         && !dropped::retain(view, at, candidate)?
+        && !copy.is_provisional()
     {
         copy.versions.retain(|entry| entry.version != candidate);
     }

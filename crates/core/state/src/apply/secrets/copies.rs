@@ -169,6 +169,11 @@ fn inherit_origin(
         return reject(Reason::CopiedVersionGone { version, secret: record.name.clone() });
     };
 
+    // The source has two values, and the caller cannot have meant both.
+    if view.has(key::Staged { secret: source }) && view.supports(Feature::WholeRollouts)? {
+        return reject(Reason::SecretInRollout { secret: record.name.clone() });
+    }
+
     if view.supports(Feature::KekRotation)? {
         let sealed = view.read(key::Value { secret: source, value: entry.value_id })?;
         let sealed = sealed.ok_or(Halt::Broken { what: "a version refers to a missing value" })?;

@@ -13,7 +13,7 @@
 
 use types::{AccountId, SecretId, StoreId, StoreName, Version};
 
-use super::{SecretRef, find_secret, history, ingredients, reminders, reserve_quota, stores, trash, versions};
+use super::{SecretRef, find_secret, history, ingredients, readers, reminders, reserve_quota, stores, trash, versions};
 use crate::{
     Feature, Keyspace, Prefix, Reason, ReplyBody, TypedKey,
     apply::{Halt, Verdict, View, reject, rollouts},
@@ -50,6 +50,7 @@ pub(crate) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretI
         view.delete(key::JsonObject { store, secret });
         view.delete(key::Authors { secret });
         ingredients::take(view, store, secret)?;
+        readers::forget(view, store, secret);
     }
     Ok(())
 }
@@ -60,7 +61,10 @@ pub(crate) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreReco
         view.put(key::DeletedStore { account: record.account, store }, &deleted);
     }
     if view.supports(Feature::FairUndelete)? {
-        let secrets = view.state.count_secrets(store)? as u64;
+        let mut secrets = view.state.count_secrets(store)? as u64;
+        for (secret, _) in view.state.all_staged()?.into_iter().filter(|(_, staged)| staged.store == store) {
+            secrets -= u64::from(view.state.secret(store, secret)?.is_some_and(|record| record.is_provisional()));
+        }
         view.put(key::StoreDeletion { store }, &StoreDeletionRecord { deleted: view.index, undone: None, secrets });
     }
     Ok(())
@@ -183,6 +187,9 @@ pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
     view.copy_record(key::DeletedDestroyed { secret }, key::Destroyed { secret });
 
     let mut restored = SecretRecord { modified: view.time, ..record.secret };
+    if restored.extras.provisional.take().is_some() {
+        view.delete(key::Dropped { secret, version: restored.current });
+    }
     if view.supports(Feature::VersionLimits)? {
         versions::evict_above_limit(view, secret, &mut restored)?;
     }

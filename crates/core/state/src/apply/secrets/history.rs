@@ -102,7 +102,16 @@ fn compare_secret(view: &View<'_>, written: &WrittenSecretRecord) -> Result<Opti
         before.version = old.current;
     }
 
-    let is_staged = after.zip(new).is_some_and(|(after, new)| after.version != new.current);
+    // A provisional secret has no such version, so an undo deletes it.
+    let is_provisional = |view: &View<'_>, record: &SecretSummary| {
+        record.candidate == Some(record.current) && view.has(key::Staged { secret: id })
+    };
+    if old.zip(new).is_some_and(|(old, new)| is_provisional(&unchanged, old) && old.current != new.current) {
+        before = None;
+    }
+
+    let is_staged =
+        after.zip(new).is_some_and(|(after, new)| after.version != new.current || is_provisional(view, new));
     let deleted_name = if after.is_none() { old.map(|record| record.name.clone()) } else { None };
     Ok(Some(ChangedSecret { id, before, after, is_staged, deleted_name }))
 }

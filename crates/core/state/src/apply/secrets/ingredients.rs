@@ -13,12 +13,12 @@ use types::{SecretId, StoreId};
 
 use super::history;
 use crate::{
-    CommandBody, Modifier, NewIngredient, Prefix, Reason,
+    CommandBody, Feature, List, Modifier, NewIngredient, Prefix, Reason,
     apply::{Halt, Verdict, View, reject},
     key,
     limits::{INGREDIENTS_KEPT, INGREDIENTS_MAX, STORE_INGREDIENTS_MAX},
     record::{IngredientsRecord, VersionRef},
-    target::Target,
+    target::{SecretEffect, Target},
 };
 
 type Declared = BTreeMap<VersionRef, BTreeSet<VersionRef>>;
@@ -46,6 +46,45 @@ pub(crate) fn record(view: &mut View<'_>, body: &CommandBody) -> Verdict<()> {
                     return reject(Reason::TooManyReferences { max: STORE_INGREDIENTS_MAX });
                 }
             }
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a write that replaces an ingredient of another value in its store, and leaves that value out.
+///
+/// Nothing may keep someone from replacing a leaked value. So the values of other stores never block a write, because
+/// the writer may be unable to change them. Neither is a rollback, a recovery or a rotator ever blocked.
+pub(crate) fn check_none_left_outdated(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
+    let Target::Secrets(target) = body.target() else { return Ok(()) };
+    let is_excused = |modifier: &Modifier| matches!(modifier, Modifier::LeaveOutdated | Modifier::RecoveredFrom(..));
+    if target.effect != SecretEffect::Write || view.modifiers.iter().any(is_excused) {
+        return Ok(());
+    }
+
+    for written in view.list_written_secrets()? {
+        let Some((before, after)) = written.before.as_ref().zip(written.after.as_ref()) else { continue };
+        if before.newest == after.newest {
+            continue;
+        }
+
+        let mut outdated = Vec::new();
+        for (store, secret) in view.state.list_dependants(written.secret) {
+            if store != target.store || target.existing().any(|included| included == secret) {
+                continue;
+            }
+            let Some(built) = view.live_secret(store, secret)? else { continue };
+            let served = history::read_served(view, secret, &built)?.version;
+            let ingredients = view.read(key::Ingredients { store, secret })?.unwrap_or_default();
+            if ingredients.list_for(served).any(|part| part.secret == written.secret && part.version != after.newest) {
+                outdated.push(built.name);
+            }
+        }
+
+        if !outdated.is_empty() && view.supports(Feature::BuiltValueGuard)? {
+            outdated.sort();
+            let (secrets, more) = List::fit_names(&outdated);
+            return reject(Reason::BuiltValueOutdated { secrets, more, ingredient: after.name.clone() });
         }
     }
     Ok(())

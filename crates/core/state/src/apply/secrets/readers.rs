@@ -1,6 +1,7 @@
 //! Records which consumers read which secrets.
 
-use super::SecretRef;
+use types::{SecretId, StoreId};
+
 use crate::{
     Reason, ReplyBody, ReportedRead,
     apply::{Verdict, View, reject},
@@ -39,8 +40,8 @@ pub(crate) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
     Ok(ReplyBody::ReadsNoted)
 }
 
-/// Deletes the list of consumers that have read a secret. Called when the secret is deleted.
-pub(crate) fn forget(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef) {
+/// Deletes the list of consumers that have read a secret.
+pub(crate) fn forget(view: &mut View<'_>, store: StoreId, secret: SecretId) {
     let key = key::Readers { store, secret };
     if view.has(key.clone()) {
         view.delete(key);

@@ -114,8 +114,8 @@ fn describe_secrets(
     for (index, &(id, version)) in updated.iter().chain(created).enumerate() {
         let record = find_secret(view, SecretRef { account: write.account, store: write.store, secret: id })?;
         let is_created = index >= updated.len();
-        let written =
-            WrittenSecret { id, version, stamp: record.stamp(), is_created, is_staged: version != record.current };
+        let is_staged = version != record.current || record.is_provisional();
+        let written = WrittenSecret { id, version, stamp: record.stamp(), is_created, is_staged };
         by_name.insert(record.name, written);
     }
     Ok(by_name.into_values().collect())

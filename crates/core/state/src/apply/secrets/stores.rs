@@ -3,7 +3,7 @@
 use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MAX};
 
 use crate::{
-    LimitsEdit, Prefix, Reason, ReplyBody, StoreEdit,
+    AuditChange, AuditValue, Feature, GrantScope, LimitsEdit, Prefix, Reason, ReplyBody, StoreEdit,
     apply::{Verdict, View, backups, keys::domains, reject},
     key,
     limits::{ACCOUNTS_MAX, Quota},
@@ -16,6 +16,10 @@ pub(crate) fn create_account(view: &mut View<'_>, account: AccountId, name: &Acc
         return reject(Reason::AccountExists { account });
     }
 
+    if view.supports(Feature::AccountNames)? {
+        check_account_name_is_free(view, name)?;
+    }
+
     let mut totals = view.totals()?;
     if totals.accounts >= ACCOUNTS_MAX {
         return reject(Reason::TooManyAccounts { max: ACCOUNTS_MAX });
@@ -26,6 +30,32 @@ pub(crate) fn create_account(view: &mut View<'_>, account: AccountId, name: &Acc
     let record = AccountRecord { name: name.clone(), created: view.time, current_dek: None, previous_dek: None };
     view.put(key::Account { account }, &record);
     Ok(ReplyBody::AccountCreated { account })
+}
+
+pub(crate) fn rename_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Verdict<()> {
+    let record = view.account(account)?;
+    if record.name == *name {
+        return Ok(());
+    }
+    check_account_name_is_free(view, name)?;
+
+    view.other_effects.push(AuditChange {
+        scope: GrantScope::Account(account),
+        secret: None,
+        object: format!("account {account}"),
+        field: "name".to_owned(),
+        before: Some(AuditValue::Text(record.name.to_string())),
+        after: Some(AuditValue::Text(name.to_string())),
+    });
+    view.put(key::Account { account }, &AccountRecord { name: name.clone(), ..record });
+    Ok(())
+}
+
+fn check_account_name_is_free(view: &View<'_>, name: &AccountName) -> Verdict<()> {
+    if view.state.accounts_named(name)?.is_empty() {
+        return Ok(());
+    }
+    reject(Reason::AccountNameTaken { account: name.clone() })
 }
 
 pub(crate) fn create_store(

@@ -41,7 +41,7 @@ pub(crate) fn revert(view: &mut View<'_>, account: AccountId, store: StoreId, ch
         let at = SecretRef { account, store, secret: secret.id };
         match choose_step(view, at, secret, record.cause)? {
             Some(Ok(step)) => steps.push((at, step)),
-            Some(Err(Obstacle::Gone)) if has_dropped_candidate(view, secret, record.cause) => {
+            Some(Err(Obstacle::Gone)) if has_dropped_candidate(view, at, secret, record.cause)? => {
                 dropped.push((Obstacle::Gone, find_name(view, at, secret)?));
             }
             Some(Err(obstacle)) => obstacles.push((obstacle, find_name(view, at, secret)?)),
@@ -73,9 +73,19 @@ pub(crate) fn revert(view: &mut View<'_>, account: AccountId, store: StoreId, ch
 }
 
 /// Whether a write has only ended this secret's rollout. Its undo then leaves all secrets as before that rollout.
-fn has_dropped_candidate(view: &View<'_>, changed: &ChangedSecret, cause: ChangeCause) -> bool {
-    let is_dropped = |before: Served| view.has(key::Dropped { secret: changed.id, version: before.version });
-    !matches!(cause, ChangeCause::Undo(_)) && changed.after.is_some() && changed.before.is_some_and(is_dropped)
+fn has_dropped_candidate(
+    view: &View<'_>,
+    at: SecretRef,
+    changed: &ChangedSecret,
+    cause: ChangeCause,
+) -> Result<bool, Halt> {
+    if matches!(cause, ChangeCause::Undo(_)) {
+        return Ok(false);
+    }
+    if changed.after.is_none() {
+        return Ok(view.state.deleted_secret(at.store, at.secret)?.is_some_and(|kept| kept.secret.is_provisional()));
+    }
+    Ok(changed.before.is_some_and(|before| view.has(key::Dropped { secret: changed.id, version: before.version })))
 }
 
 /// Returns `None` if the secret is already as it was before the change.
@@ -109,7 +119,8 @@ fn choose_step(
 }
 
 fn choose_undelete(view: &View<'_>, at: SecretRef, before: Served) -> Result<Result<Step, Obstacle>, Halt> {
-    let Some(kept) = view.state.deleted_secret(at.store, at.secret)? else { return Ok(Err(Obstacle::Gone)) };
+    let kept = view.state.deleted_secret(at.store, at.secret)?.filter(|kept| !kept.secret.is_provisional());
+    let Some(kept) = kept else { return Ok(Err(Obstacle::Gone)) };
     let is_name_taken = view.has(key::SecretName { store: at.store, name: kept.secret.name });
     let is_same = Served { version: kept.secret.current, scopes: kept.secret.scopes } == before;
     Ok(if is_same && !is_name_taken { Ok(Step::Undelete) } else { Err(Obstacle::ChangedSince) })

@@ -14,14 +14,14 @@ use types::{ConsumerRef, WorkerVersionId};
 
 use super::{
     WorkerRef, author,
-    uploads::{binding_name, check_secrets_exist, name_binding_in_rejection},
+    uploads::{binding_name, check_secrets_exist, list_new_bindings, name_binding_in_rejection},
 };
 use crate::{
     Feature, List, NewDeployment, Reason, ReplyBody,
-    apply::{Identity, Verdict, View, access::consumers, reject},
+    apply::{Identity, Stop, Verdict, View, access::consumers, reject},
     key,
     limits::{WORKER_DEPLOYMENTS_KEPT, WORKER_REPLACED_BINDINGS_MAX, WORKER_REPLACED_MAX, WORKER_SHARES_MAX},
-    record::{BoundTo, Deployment, ReplacedVersion, WorkerServingRecord, WorkerVersionRecord},
+    record::{BoundTo, Deployment, ReplacedVersion, WorkerBinding, WorkerServingRecord, WorkerVersionRecord},
 };
 
 /// Sets the versions that serve requests from now on.
@@ -51,9 +51,17 @@ pub(crate) fn deploy(
     record.deployments.insert(0, deployment);
     record.deployments.truncate(WORKER_DEPLOYMENTS_KEPT);
 
+    // A binding that is broken in the deployed versions may stay broken in their successors.
+    let mut inherited = Vec::new();
+    if view.supports(Feature::BrokenBindingsKept)? {
+        for version in &deployed_before {
+            inherited.extend(find_version(view, at, *version)?.content.bindings);
+        }
+    }
+
     let serving = if view.supports(Feature::WorkerVersionRetirement)? {
         for version in record.deployed().filter(|version| !deployed_before.contains(version)) {
-            check_secrets_exist(view, &find_version(view, at, version)?.content)?;
+            check_secrets_exist(view, &list_new_bindings(&find_version(view, at, version)?.content, &inherited))?;
         }
         let serving = replace_versions(view, at, serving_before, &deployed_before, new)?;
         view.put(at.serving_key(), &serving);
@@ -68,7 +76,7 @@ pub(crate) fn deploy(
         delete_identity(view, at, *version)?;
     }
     for version in running.difference(&running_before) {
-        create_identity(view, identity, at, *version)?;
+        create_identity(view, identity, at, *version, &inherited)?;
     }
 
     view.put(at.key(), &record);
@@ -84,7 +92,7 @@ fn restore_identities(
 ) -> Verdict<ReplyBody> {
     for share in &new.shares {
         if view.supports(Feature::WorkerVersionRetirement)? && !has_identity(view, at, share.version) {
-            create_identity(view, identity, at, share.version)?;
+            create_identity(view, identity, at, share.version, &[])?;
         }
     }
     Ok(ReplyBody::WorkerDeployed)
@@ -215,6 +223,7 @@ fn create_identity(
     identity: &Identity,
     at: WorkerRef<'_>,
     version: WorkerVersionId,
+    inherited: &[WorkerBinding],
 ) -> Verdict<()> {
     let record = find_version(view, at, version)?;
     let consumer = ConsumerRef::worker_version(at.account, at.worker, version);
@@ -223,6 +232,11 @@ fn create_identity(
     for binding in &record.content.bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
         let name = binding_name(&binding.name)?;
+        if inherited.contains(binding)
+            && let Err(Stop::Rejected(_)) = consumers::resolve_target(view, &consumer, store, BoundTo::Secret(secret))
+        {
+            continue;
+        }
         consumers::bind(view, identity, &consumer, &name, store, BoundTo::Secret(secret), false)
             .map_err(|stop| name_binding_in_rejection(&binding.name, stop))?;
     }

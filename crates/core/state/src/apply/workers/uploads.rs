@@ -11,8 +11,8 @@ use crate::{
     apply::{Halt, Identity, Stop, Verdict, View, access::consumers, reject},
     limits::{OWN_SECRET_BYTES_MAX, WORKER_BINDINGS_MAX, WORKER_MODULES_MAX, WORKERS_PER_ACCOUNT_MAX},
     record::{
-        BoundTo, VersionShare, WorkerContent, WorkerLimitsRecord, WorkerRecord, WorkerTarget, WorkerUsageRecord,
-        WorkerVersionRecord,
+        BoundTo, VersionShare, WorkerBinding, WorkerContent, WorkerLimitsRecord, WorkerRecord, WorkerTarget,
+        WorkerUsageRecord, WorkerVersionRecord,
     },
 };
 
@@ -27,7 +27,7 @@ pub(crate) fn upload(
     view.account(at.account)?;
     let number = match view.read(at.version_key(version))? {
         Some(known) => known.number,
-        None => add_version(view, identity, at, version, content.clone())?,
+        None => add_version(view, identity, at, version, content.clone(), &[])?,
     };
     Ok(ReplyBody::WorkerUploaded { number })
 }
@@ -50,9 +50,12 @@ pub(crate) fn change(
     }
 
     own_secrets::store_values(view, at, upload, &mut content)?;
-    let (version, number) = match newest {
-        Some((version, newest)) if newest.content == content => (version, newest.number),
-        _ => (upload.version, add_version(view, identity, at, upload.version, content)?),
+    // New code expects all its bindings. Other changes must work beside a broken one, or two could never be removed.
+    let keeps_broken = upload.code.is_none() && view.supports(Feature::BrokenBindingsKept)?;
+    let inherited = newest.as_ref().filter(|_| keeps_broken).map_or(&[][..], |(_, newest)| &newest.content.bindings);
+    let (version, number) = match &newest {
+        Some((version, newest)) if newest.content == content => (*version, newest.number),
+        _ => (upload.version, add_version(view, identity, at, upload.version, content, inherited)?),
     };
 
     if let Some(id) = upload.deploy {
@@ -69,17 +72,18 @@ pub(crate) fn change(
     Ok(ReplyBody::WorkerChanged { version, number })
 }
 
-/// Stores a version as the newest one, and returns its number.
+/// Stores a version as the newest one, and returns its number. The `inherited` bindings are not checked again.
 fn add_version(
     view: &mut View<'_>,
     identity: &Identity,
     at: WorkerRef<'_>,
     id: WorkerVersionId,
     content: WorkerContent,
+    inherited: &[WorkerBinding],
 ) -> Verdict<u32> {
     let limits = view.state.worker_limits(at.account)?;
     check_content(&content, &limits)?;
-    check_secrets(view, at, &content)?;
+    check_secrets(view, at, &list_new_bindings(&content, inherited))?;
 
     let mut record = match view.read(at.key())? {
         Some(record) => record,
@@ -127,16 +131,20 @@ fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Verdic
     Ok(())
 }
 
+pub(crate) fn list_new_bindings<'a>(content: &'a WorkerContent, inherited: &[WorkerBinding]) -> Vec<&'a WorkerBinding> {
+    content.bindings.iter().filter(|binding| !inherited.contains(binding)).collect()
+}
+
 /// Checks that each bound secret exists and that workers may use it.
-fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Verdict<()> {
+fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, bindings: &[&WorkerBinding]) -> Verdict<()> {
     if view.supports(Feature::WorkerSecretChecks)? {
-        check_secrets_exist(view, content)?;
+        check_secrets_exist(view, bindings)?;
     }
 
     // Run the checks for a consumer with the worker's name, so that errors mention the worker. The new version has no
     // consumer of its own until it is deployed.
     let consumer = ConsumerRef::worker(at.account, at.worker);
-    for binding in &content.bindings {
+    for binding in bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
         binding_name(&binding.name)?;
         consumers::resolve_target(view, &consumer, store, BoundTo::Secret(secret))
@@ -168,8 +176,8 @@ pub(crate) fn name_binding_in_rejection(name: &str, stop: Stop) -> Stop {
 
 /// Checks that every secret that a worker version binds still exists. For a per-Worker secret, the pinned value must
 /// exist too.
-pub(crate) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> Verdict<()> {
-    for binding in &content.bindings {
+pub(crate) fn check_secrets_exist(view: &View<'_>, bindings: &[&WorkerBinding]) -> Verdict<()> {
+    for binding in bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
         let shown = || binding.name.escape_debug().to_string();
         match (&binding.target, view.live_secret(store, secret)?) {

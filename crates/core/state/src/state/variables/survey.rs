@@ -10,7 +10,7 @@ use types::{
     variables::{Origin, Source, Status, name_variable},
 };
 
-use super::{decide, find_origin};
+use super::{Sources, Viewpoint, decide, find_origin};
 use crate::{
     RecordError, State,
     record::{AppRecord, BindingTarget, SecretRecord},
@@ -38,6 +38,8 @@ struct SharedVariables {
     sources: BTreeMap<String, Vec<Source<StoreId>>>,
     /// The names that are risky, or have several sources.
     in_doubt: BTreeSet<String>,
+    /// The secrets without the scope whose names are among `sources`.
+    denied: Vec<Source<StoreId>>,
 }
 
 type Binding = (BindingName, BindingTarget);
@@ -56,9 +58,10 @@ impl<'a> VariableSurvey<'a> {
         let mut sources = self.list_sources(consumer, app, &own)?;
         let shared = self.resolve_shared(consumer, app, &shared)?;
         let mut names = shared.in_doubt.clone();
-        let own_names = sources.iter().map(|source| name_variable(&source.name));
+        let own_names = sources.readable.iter().chain(&sources.denied).map(|source| name_variable(&source.name));
         names.extend(own_names.filter(|name| shared.sources.contains_key(name)));
-        sources.extend(names.iter().flat_map(|name| shared.sources[name].iter().cloned()));
+        sources.readable.extend(names.iter().flat_map(|name| shared.sources[name].iter().cloned()));
+        sources.denied.extend(shared.denied.iter().cloned());
 
         let mut summary = VariableSummary { passed: shared.sources.len() - names.len(), ..VariableSummary::default() };
         for variable in decide(sources, Some(app), |store| *store) {
@@ -75,12 +78,13 @@ impl<'a> VariableSurvey<'a> {
         consumer: &ConsumerRef,
         app: &AppRecord,
         bindings: &[Binding],
-    ) -> Result<Vec<Source<StoreId>>, RecordError> {
-        let mut sources = Vec::new();
+    ) -> Result<Sources<StoreId>, RecordError> {
+        let mut sources = Sources::new();
         for (name, target) in bindings {
             let origin = find_origin(target, Some(app));
             let store_of = |_, record: SecretRecord| record.store;
-            sources.append(&mut self.state.list_sources(consumer, (name, target), origin, None, store_of)?);
+            let viewpoint = Viewpoint::Operator;
+            sources.append(self.state.list_sources(viewpoint, consumer, (name, target), origin, None, store_of)?);
         }
         Ok(sources)
     }
@@ -94,11 +98,20 @@ impl<'a> VariableSurvey<'a> {
         let key = (consumer.kind, bindings.iter().map(|(_, target)| target.store()).collect());
         if !self.shared.contains_key(&key) {
             let mut shared = SharedVariables::default();
-            for variable in decide(self.list_sources(consumer, app, bindings)?, None, |store| *store) {
+            let mut sources = self.list_sources(consumer, app, bindings)?;
+            let denied = std::mem::take(&mut sources.denied);
+            for variable in decide(sources, None, |store| *store) {
                 if variable.status != Status::Passed {
                     shared.in_doubt.insert(variable.name.clone());
                 }
                 shared.sources.insert(variable.name.clone(), variable.contenders().cloned().collect());
+            }
+            for source in denied {
+                let name = name_variable(&source.name);
+                if shared.sources.contains_key(&name) {
+                    shared.in_doubt.insert(name);
+                    shared.denied.push(source);
+                }
             }
 
             if self.cached_variables > CACHED_VARIABLES_MAX {

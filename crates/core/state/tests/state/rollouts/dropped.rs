@@ -101,7 +101,11 @@ fn exempt_secret_skips_the_default_rollout_plan() {
     let CommandBody::SetValuesByPlan { values, .. } = make_write(&mut fixture, &PAIR, plan(&[])) else {
         unreachable!()
     };
-    fixture.root(CommandBody::SetValues { account, store, values, create: Vec::new(), new_dek: None }).result.unwrap();
+    let write = |values| CommandBody::SetValues { account, store, values, create: Vec::new(), new_dek: None };
+    fixture.root(write(values.clone())).result.unwrap_err();
+    for value in values {
+        fixture.root(write(vec![value])).result.unwrap();
+    }
     assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, 2), (2, 2)]);
 
     start(&mut fixture, &["KEY"], plan(&[canary()]));

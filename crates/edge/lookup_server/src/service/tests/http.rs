@@ -219,6 +219,16 @@ async fn long_poll_returns_504_before_grpc_timeout() {
 }
 
 #[tokio::test]
+async fn long_poll_waits_for_a_missing_secret() {
+    let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
+    let mut pending = Box::pin(http.send_get("/v1/consumers/worker/web/secrets/NOTHING?wait=10s", &[]));
+    assert!(futures::FutureExt::now_or_never(&mut pending).is_none());
+
+    http.grpc.fixture.clock.advance(Duration::from_secs(10));
+    assert_eq!(pending.await.0, StatusCode::FORBIDDEN);
+}
+
+#[tokio::test]
 async fn long_poll_ends_on_peer_rule_removal_or_shutdown() {
     let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let http = Http::new(rule()).await;

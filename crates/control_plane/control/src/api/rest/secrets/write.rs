@@ -46,7 +46,7 @@ pub(super) async fn create(
 
 /// Sets the error's subject to what Cloudflare's message contains: the name that is taken, or the quota.
 fn explain_failed_creation(error: PublicError, first_name: String) -> PublicError {
-    if matches!(error.reason.as_str(), "condition_failed" | "secret_named_twice")
+    if error.reason == "condition_failed"
         && let Some(Ok(secret)) =
             error.argument("secrets").and_then(|names| names.split(", ").next()).map(SecretName::new)
     {
@@ -56,6 +56,10 @@ fn explain_failed_creation(error: PublicError, first_name: String) -> PublicErro
     }
 
     match error.kind {
+        _ if error.reason == "secret_named_twice" => {
+            let message = error.message.replace("put[", "secrets[");
+            PublicError { kind: ErrorKind::AlreadyExists, message, ..error }.with_subject(first_name)
+        }
         // An identical request has just created all of them.
         ErrorKind::AlreadyExists => error.with_subject(first_name),
         ErrorKind::QuotaExceeded => {
@@ -69,13 +73,20 @@ fn explain_failed_creation(error: PublicError, first_name: String) -> PublicErro
 pub(super) async fn set_value(
     request: &mut RestRequest,
     wanted: fingerprint::SetValue,
+    leave_outdated: bool,
 ) -> Result<(Option<v1::Secret>, Option<v1::Receipt>), Failure> {
     request.identify_by(SET_VALUE, &wanted);
 
     let fingerprint::SetValue { value, expect_version, comment, scopes, plan, etag, .. } = wanted;
     let secret = request.secret().secret;
     let put = v1::SecretPut { secret, value, expect_version, scopes, comment, etag, ..Default::default() };
-    let message = v1::WriteSecretsRequest { store: Some(request.store()), put: vec![put], plan, ..Default::default() };
+    let message = v1::WriteSecretsRequest {
+        store: Some(request.store()),
+        put: vec![put],
+        plan,
+        leave_outdated,
+        ..Default::default()
+    };
     let rename = |field: &str| field.strip_prefix("put[0].").map(str::to_owned);
     let report = |error| Failure::for_operation(SET_VALUE, rename_field(error, rename));
 

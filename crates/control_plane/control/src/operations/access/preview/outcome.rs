@@ -138,6 +138,7 @@ impl Outcome<'_> {
                     Some(Status::Passed) => v1::VariableStatus::Passed,
                     Some(Status::Conflict) => v1::VariableStatus::Conflict,
                     Some(Status::Withheld(_)) => v1::VariableStatus::Withheld,
+                    Some(Status::Denied) => v1::VariableStatus::Denied,
                     None => v1::VariableStatus::Unspecified,
                 });
             }

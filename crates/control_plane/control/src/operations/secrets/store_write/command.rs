@@ -15,9 +15,12 @@ use super::{
 use crate::{
     core::Core,
     error::{ApiError, convert_check_result},
-    operations::secrets::{
-        plans::Base,
-        sealing::{RequestedValue, SealedBatch, seal_batch},
+    operations::{
+        secrets::{
+            plans::Base,
+            sealing::{RequestedValue, SealedBatch, seal_batch},
+        },
+        write::if_supported,
     },
     request::call::PlannedCommand,
 };
@@ -39,13 +42,14 @@ impl Request {
             let plan_value = |new: &RequestedValue| {
                 let batch = [(new, &update.found)].into_iter();
                 let sealed = seal_batch(core, state, Principal::System, &resolved.store, batch, &[])?;
-                let PlannedCommand { body, modifiers } = self.assemble(resolved, sealed);
+                let PlannedCommand { body, modifiers } = self.assemble(state, resolved, sealed)?;
                 Ok(PlannedCommand { body: self.narrow(body), modifiers })
             };
             return field.plan(core, state, writer, &resolved.store, update, plan_value);
         }
 
-        let PlannedCommand { mut body, modifiers } = self.assemble(resolved, seal(core, state, writer, resolved)?);
+        let sealed = seal(core, state, writer, resolved)?;
+        let PlannedCommand { mut body, modifiers } = self.assemble(state, resolved, sealed)?;
         let try_out = |body: &CommandBody| {
             convert_check_result(state.dry_run_with_modifiers(writer, body, &modifiers, core.now()))
         };
@@ -70,7 +74,12 @@ impl Request {
         Ok(PlannedCommand { body, modifiers })
     }
 
-    fn assemble(&self, resolved: &Resolved<'_>, sealed: SealedBatch) -> PlannedCommand {
+    fn assemble(
+        &self,
+        state: &State,
+        resolved: &Resolved<'_>,
+        sealed: SealedBatch,
+    ) -> Result<PlannedCommand, ApiError> {
         let SealedBatch { values, create, new_dek, declarations } = sealed;
         let mut planned = declarations.attach_to(CommandBody::WriteSecrets(StoreWrite {
             account: resolved.store.account,
@@ -83,7 +92,10 @@ impl Request {
             plan: self.plan.clone(),
         }));
         planned.modifiers.extend(self.list_modifiers(resolved));
-        planned
+        if self.leaves_outdated {
+            planned.modifiers.extend(if_supported(state, Modifier::LeaveOutdated)?);
+        }
+        Ok(planned)
     }
 
     /// Replaces `WriteSecrets` with the command for a single job, if that has the same effect.
@@ -163,6 +175,9 @@ fn seal(core: &Core, state: &State, writer: Principal, resolved: &Resolved<'_>) 
     // Importing a file again thus records what its unchanged values were built from.
     for Update { put, found, .. } in &resolved.skipped {
         sealed.declarations.declare_built_from(state, store.id, &sealed.create, found.id, &put.new.built_from)?;
+    }
+    for (built, ingredients) in &resolved.prepared {
+        sealed.declarations.declare_ingredients(*built, ingredients);
     }
     Ok(sealed)
 }

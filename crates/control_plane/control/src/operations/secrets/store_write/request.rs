@@ -1,6 +1,6 @@
 //! Parses an atomic write.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use state::{
     Etag, List, Reason, Reminder, Stage, State,
@@ -8,6 +8,7 @@ use state::{
 };
 use types::{SecretId, SecretName, SecretScopes, Version};
 use wire::{
+    PublicError,
     parse::{self, FieldError, IdOrName, StoreTarget},
     v1,
 };
@@ -154,6 +155,7 @@ impl Put {
             comment: message.comment.map(|text| parse::name("comment", text)).transpose()?,
             version: message.version,
             built_from: parse_built_from(message.built_from)?,
+            is_import: false,
         };
         Ok(Self {
             address,
@@ -209,6 +211,7 @@ pub(super) struct Request {
     pub(super) wait_ms: u64,
     pub(super) skips_unchanged: bool,
     pub(super) protects_shared: bool,
+    pub(super) leaves_outdated: bool,
     pub(super) base: String,
     pub(super) lost_access_tag: Option<u64>,
     /// Whether a command for a single job may take the place of `WriteSecrets`.
@@ -223,7 +226,9 @@ impl Request {
 
         let mut puts = Vec::with_capacity(message.put.len());
         for (index, put) in message.put.into_iter().enumerate() {
-            puts.push(Put::parse(index, put)?);
+            let mut put = Put::parse(index, put)?;
+            put.new.is_import = message.skip_unchanged;
+            puts.push(put);
         }
         let deletions = message.delete.into_iter().enumerate().map(|(index, item)| Deletion::parse(index, item));
         let request = Self {
@@ -236,6 +241,7 @@ impl Request {
             wait_ms: message.wait_ms,
             skips_unchanged: message.skip_unchanged,
             protects_shared: message.protect_shared,
+            leaves_outdated: message.leave_outdated,
             base: message.base,
             lost_access_tag: message.lost_access_tag,
             may_narrow,
@@ -255,11 +261,21 @@ impl Request {
         if self.puts.len() + self.deletions.len() == 1 {
             return Ok(());
         }
-        let mut seen = BTreeSet::new();
-        match self.entries().filter_map(|(address, _)| address.name()).find(|name| !seen.insert(*name)) {
-            Some(name) => Err(reject_repeated_name(name)),
-            None => Ok(()),
+        let name_entry = |index: usize| match index.checked_sub(self.puts.len()) {
+            Some(index) => format!("delete[{index}]"),
+            None => format!("put[{index}]"),
+        };
+
+        let mut seen = BTreeMap::new();
+        for (index, (address, _)) in self.entries().enumerate() {
+            if let Some(name) = address.name()
+                && let Some(first) = seen.insert(name, index)
+            {
+                let message = format!("{} and {} both have the name {name}", name_entry(first), name_entry(index));
+                return Err(PublicError { message, ..reject_repeated_name(name).into_public() }.into());
+            }
         }
+        Ok(())
     }
 
     /// Some fields exist only in a command that does one thing. Two commands would not be atomic.

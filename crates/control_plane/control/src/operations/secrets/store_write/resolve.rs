@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use state::{BoundSecret, List, Reason, State, record::SecretRecord};
+use state::{BoundSecret, List, NewIngredient, Reason, State, record::SecretRecord};
 use types::{
     ConsumerRef, SecretId, SecretName, join_first,
-    variables::{Origin, name_variable},
+    variables::{Origin, Status, name_variable},
 };
-use wire::v1::{self, ChangeAction};
+use wire::{
+    ErrorKind, reason,
+    v1::{self, ChangeAction},
+};
 
 use super::request::{Address, Addressed, Condition, Put, Request, reject_repeated_name};
 use crate::{
@@ -54,7 +57,8 @@ pub(super) struct Resolved<'a> {
     pub(super) base: Option<Base>,
     /// Only for a dry run.
     pub(super) notes: Vec<v1::SecretChange>,
-    pub(super) warnings: Vec<String>,
+    /// The built values that already contain a new value of this write, each with the ingredients that it then has.
+    pub(super) prepared: Vec<(SecretId, Vec<NewIngredient>)>,
 }
 
 struct Resolver<'a, 'b> {
@@ -63,7 +67,7 @@ struct Resolver<'a, 'b> {
     comparer: Comparer<'b>,
     /// The store's app, if the request needs it.
     app: Option<ConsumerRef>,
-    /// The secrets that an import gives their previous values, as an outdated export would.
+    /// The secrets that an import gives older values, as an outdated export would.
     restored: Vec<String>,
     resolved: Resolved<'a>,
 }
@@ -89,7 +93,7 @@ impl Request {
             is_bound: false,
             base: has_base.then(Base::default),
             notes: Vec::new(),
-            warnings: Vec::new(),
+            prepared: Vec::new(),
         };
         let comparer = Comparer::new(core, state, caller);
         Resolver { request: self, state, comparer, app, restored: Vec::new(), resolved }.resolve()
@@ -138,14 +142,35 @@ impl<'a> Resolver<'a, '_> {
         if request.skips_unchanged {
             self.skip_unchanged()?;
         }
-        self.warn_of_defaults()?;
-        if !self.restored.is_empty() {
-            let names = join_first(&self.restored, NAMED_MAX);
-            self.resolved
-                .warnings
-                .push(format!("this puts back the previous value of {names}, which undoes a later change"));
-        }
+        self.check_defaults()?;
+        self.check_nothing_is_restored()?;
+        self.find_prepared_values();
         Ok(self.resolved)
+    }
+
+    fn check_nothing_is_restored(&self) -> Result<(), ApiError> {
+        if self.restored.is_empty() {
+            return Ok(());
+        }
+        let names = join_first(&self.restored, NAMED_MAX);
+        let message = format!("this import would put back an older value of {names}, and so undo a later change");
+        let error = ApiError::new(ErrorKind::Precondition, message).with_reason(reason::IMPORT_UNDOES_CHANGE);
+        Err(error.with_argument("store", &self.resolved.store.record.name).with_argument("secrets", names))
+    }
+
+    /// Lets a client that writes one secret at a time replace a password: it writes the URL first.
+    fn find_prepared_values(&mut self) {
+        let Resolved { store, updates, prepared, .. } = &mut self.resolved;
+        let new_values = updates.iter().filter(|update| update.put.field.is_none());
+        let new_values = new_values.map(|update| (update.found.id, &update.put.new.value[..]));
+
+        let dependants = new_values.clone().flat_map(|(id, _)| self.state.list_dependants(id));
+        for (_, built) in dependants.filter(|(other, _)| *other == store.id).collect::<BTreeSet<_>>() {
+            if !updates.iter().any(|update| update.found.id == built) {
+                let ingredients = self.comparer.find_prepared_ingredients(store.id, built, new_values.clone());
+                prepared.extend(ingredients.map(|ingredients| (built, ingredients)));
+            }
+        }
     }
 
     /// Returns the names that the store lacks.
@@ -155,6 +180,10 @@ impl<'a> Resolver<'a, '_> {
             match deletion.address.find(self.state, &self.resolved.store)? {
                 Addressed::Secret(id, record) => {
                     self.add_to_plan(&record.name, Some((id, &record)), ChangeAction::Removed)?;
+                    if self.request.skips_unchanged && self.request.is_dry_run {
+                        let unlistable = self.find_unlistable(id, &record)?;
+                        self.resolved.notes.last_mut().into_iter().for_each(|note| note.set_unlistable(unlistable));
+                    }
                     self.resolved.is_bound |= !self.request.force && self.state.is_bound(id);
                     self.resolved.deletions.push(id);
                 }
@@ -165,6 +194,13 @@ impl<'a> Resolver<'a, '_> {
             }
         }
         Ok(missing)
+    }
+
+    fn find_unlistable(&self, id: SecretId, record: &SecretRecord) -> Result<v1::Unlistable, ApiError> {
+        let shape = self.comparer.find_shape(id, record);
+        let scopes = self.state.scopes_of(record)?;
+        let is_out_of_scope = self.app.as_ref().is_some_and(|app| !scopes.admits(app.kind));
+        Ok(if is_out_of_scope && shape != v1::Unlistable::NotText { v1::Unlistable::OutOfScope } else { shape })
     }
 
     fn add_put(&mut self, put: &'a Put) -> Result<(), ApiError> {
@@ -191,7 +227,7 @@ impl<'a> Resolver<'a, '_> {
         let Some(app) = &self.app else { return Ok(None) };
         let variable = self.state.variable(app, &name_variable(name))?;
         Ok(variable
-            .filter(|variable| variable.rivals.is_empty())
+            .filter(|variable| variable.rivals.is_empty() && variable.status != Status::Denied)
             .map(|found| (found.source.origin, found.source.secret)))
     }
 
@@ -223,7 +259,7 @@ impl<'a> Resolver<'a, '_> {
 
         let may_read = self.comparer.may_read(id, &record);
         let served = self.state.served_version(id, &record)?;
-        let is_staged = served != record.current;
+        let is_staged = served != record.current || record.is_provisional();
         let edits_metadata = put.edits_metadata(&record);
         let is_type_wrong = put.is_plain && !self.state.is_plain(id);
 
@@ -246,7 +282,9 @@ impl<'a> Resolver<'a, '_> {
         self.resolved.updates.push(Update { put, found, may_read, rollout, is_unchanged });
 
         let Some(record) = planned else { return Ok(()) };
-        if self.request.skips_unchanged && !is_served && self.is_previous_value(id, &record, put) {
+        // A condition shows that the caller has seen the current value, and means to replace it.
+        let is_blind = self.request.skips_unchanged && put.condition == Condition::None && put.new.expect.is_none();
+        if is_blind && !is_served && self.comparer.would_undo_change(id, &record, &put.new.value) {
             self.restored.push(record.name.to_string());
         }
 
@@ -259,12 +297,6 @@ impl<'a> Resolver<'a, '_> {
             (false, false) => ChangeAction::Rewritten,
         };
         self.add_to_plan(&record.name, Some((id, &record)), action)
-    }
-
-    /// Settings such as a log level go back and forth on purpose.
-    fn is_previous_value(&self, id: SecretId, record: &SecretRecord, put: &Put) -> bool {
-        let previous = record.previous.and_then(|previous| self.comparer.open(id, record, previous));
-        !self.state.is_plain(id) && previous.is_some_and(|previous| previous.expose() == *put.new.value)
     }
 
     fn add_to_plan(
@@ -298,7 +330,8 @@ impl<'a> Resolver<'a, '_> {
         Ok(())
     }
 
-    fn warn_of_defaults(&mut self) -> Result<(), ApiError> {
+    /// A reference sees only its own file, so its default would take the place of a value that the store has.
+    fn check_defaults(&self) -> Result<(), ApiError> {
         let mut hidden = BTreeSet::new();
         for put in &self.request.puts {
             let updated = || self.resolved.updates.first().map(|update| &update.found.name);
@@ -313,13 +346,14 @@ impl<'a> Resolver<'a, '_> {
             }
         }
 
-        if !hidden.is_empty() {
-            self.resolved.warnings.push(format!(
-                "a default is used although {} has the variable, because references see only their own file: {}",
-                self.resolved.store.record.name,
-                join_first(&Vec::from_iter(hidden), NAMED_MAX)
-            ));
+        if hidden.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let message = format!(
+            "a default would be used although {} has the variable, because references see only their own file: {}",
+            self.resolved.store.record.name,
+            join_first(&Vec::from_iter(hidden), NAMED_MAX)
+        );
+        Err(ApiError::new(ErrorKind::Precondition, message).with_reason(reason::DEFAULT_HIDES_VARIABLE))
     }
 }

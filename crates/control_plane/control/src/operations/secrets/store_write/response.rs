@@ -11,7 +11,7 @@ use super::{request::Request, resolve::Resolved};
 use crate::{
     core::Core,
     error::{ApiError, wrong_reply},
-    operations::{outcome, show},
+    operations::{outcome, receipts, secrets::plans::Base, show},
     request::call::Call,
 };
 
@@ -35,7 +35,7 @@ impl Request {
         let (written, rollout) = match &reply.body {
             ReplyBody::SecretsDeleted { .. } => (Vec::new(), None),
             ReplyBody::SecretsWritten { secrets, rollout, .. } => {
-                (self.name_written(call, &state, store, secrets, reply)?, *rollout)
+                (self.name_written(&state, store, secrets)?, *rollout)
             }
             ReplyBody::SecretsCreated { secrets } => (self.name_in_order(secrets, reply), None),
             ReplyBody::ValuesSet { values, .. } => (self.name_in_order(values, reply), None),
@@ -56,6 +56,11 @@ impl Request {
             ReplyBody::ValuesSet { modified: false, .. } | ReplyBody::RolloutStarted { modified: false, .. }
         );
 
+        let position = match resolved {
+            Some(resolved) if state.is_known_withdrawal(reply.position) => choose_receipt(&state, resolved, reply)?,
+            _ => reply.position,
+        };
+
         let mut recalled = recalled.into_iter();
         let mut secrets = Vec::with_capacity(written.len());
         for (name, secret) in written {
@@ -74,42 +79,34 @@ impl Request {
             secrets.push(shown);
         }
 
-        let receipt = Some(reply.position.into());
+        let receipt = Some(position.into());
         Ok(v1::WriteSecretsReply { secrets, receipt, rollout: rollout.map(Into::into), ..Default::default() })
     }
 
     /// Lists what a dry run has written to `after`, its copy of the state.
     pub(super) fn list_rehearsed(
         &self,
-        call: &Call,
         after: &State,
         store: StoreId,
         reply: &Reply,
     ) -> Result<Vec<v1::WrittenSecret>, ApiError> {
         let ReplyBody::SecretsWritten { secrets, .. } = &reply.body else { return Err(wrong_reply()) };
-        let written = self.name_written(call, after, Some(store), secrets, reply)?;
+        let written = self.name_written(after, Some(store), secrets)?;
         Ok(written.into_iter().map(|(name, secret)| show_written(after, name, secret)).collect())
     }
 
-    /// Names the secrets in the reply of `WriteSecrets`, and warns of those that a rollout leaves out.
+    /// Names the secrets in the reply of `WriteSecrets`.
     fn name_written(
         &self,
-        call: &Call,
         state: &State,
         store: Option<StoreId>,
         secrets: &[WrittenSecret],
-        reply: &Reply,
     ) -> Result<Vec<(String, WrittenSecret)>, ApiError> {
         let names: Option<Vec<_>> = self.puts.iter().map(|put| put.address.name()).collect();
-        let written = match names {
-            Some(names) if !self.skips_unchanged => name_by_order(&names, secrets)?,
-            _ => name_by_id(state, store, secrets)?,
-        };
-
-        if matches!(reply.body, ReplyBody::SecretsWritten { rollout: Some(_), .. }) {
-            call.lock_trace().warnings.extend(warn_about_unstaged(&written, reply));
+        match names {
+            Some(names) if !self.skips_unchanged => name_by_order(&names, secrets),
+            _ => name_by_id(state, store, secrets),
         }
-        Ok(written)
     }
 
     /// Names the secrets of a command for a single job, and gives them the stamp of a change by that command.
@@ -150,6 +147,19 @@ impl Request {
     }
 }
 
+fn choose_receipt(state: &State, resolved: &Resolved<'_>, reply: &Reply) -> Result<Position, ApiError> {
+    if !resolved.deletions.is_empty() || !resolved.creations.is_empty() {
+        return Ok(reply.position);
+    }
+
+    let mut last_change = resolved.base.as_ref().map(Base::find_last_change).unwrap_or_default();
+    for update in &resolved.updates {
+        let record = state.secret(resolved.store.id, update.found.id)?;
+        last_change = last_change.max(record.map_or(reply.position.revision, |record| record.stamp().revision));
+    }
+    Ok(receipts::skip_withdrawals(state, reply.position, last_change))
+}
+
 fn show_written(state: &State, name: String, secret: WrittenSecret) -> v1::WrittenSecret {
     v1::WrittenSecret {
         name,
@@ -170,7 +180,7 @@ fn name_by_order(names: &[&SecretName], secrets: &[WrittenSecret]) -> Result<Vec
 }
 
 /// A secret that has been destroyed since gets no name.
-pub(crate) fn name_by_id(
+fn name_by_id(
     state: &State,
     store: Option<StoreId>,
     secrets: &[WrittenSecret],
@@ -181,20 +191,4 @@ pub(crate) fn name_by_id(
         named.push((record.map(|record| record.name.into()).unwrap_or_default(), *secret));
     }
     Ok(named)
-}
-
-/// The writer may expect readers to get all its values together.
-pub(crate) fn warn_about_unstaged(written: &[(String, WrittenSecret)], reply: &Reply) -> Option<String> {
-    let has_changed_at_once =
-        |secret: &WrittenSecret| !secret.is_staged && secret.stamp.revision == reply.position.revision;
-    let unstaged = written.iter().filter(|(_, secret)| has_changed_at_once(secret)).map(|(name, _)| name);
-
-    let first = unstaged.clone().min()?;
-    let names = match unstaged.count() - 1 {
-        0 => first.clone(),
-        more => format!("{first} and {more} more"),
-    };
-    Some(format!(
-        "the change to {names} is not part of the rollout: it applies at once, and stays if the rollout fails"
-    ))
 }

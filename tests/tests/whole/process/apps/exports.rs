@@ -1,0 +1,111 @@
+//! Exporting an app, editing the file and importing it changes what was edited, and nothing else.
+
+use tests::support::apps::{EDGE, SharedCluster, assert_contains};
+
+async fn export(cluster: &SharedCluster, options: &str) -> String {
+    let run = cluster.pipe("", &format!("app export shop {} {options}", cluster.as_reader("shop"))).await;
+    assert_eq!(run.code, 0, "{run:?}");
+    run.stdout
+}
+
+async fn read(cluster: &SharedCluster, names: &str) -> String {
+    cluster.print_variables("shop", "", names).await.stdout.replace('\n', " ").trim().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_file_of_any_form_cannot_undo_later_changes() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=a1\nB=b1\n", "").await;
+    let files = [("json", export(&cluster, "--as json").await), ("docker", export(&cluster, "--as docker").await)];
+
+    for newer in ["b2", "b3"] {
+        cluster.expect(0, newer, "secret set shop/B --wait").await;
+        for (form, file) in &files {
+            let import = format!("secret import shop - --update --wait --as {form}");
+            assert_contains(&cluster.expect(5, &file.replace("a1", "a2"), &import).await, &["secret rollback"]);
+            assert_eq!(read(&cluster, "A B").await, format!("a1 {newer}"));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writer_can_revert_its_own_import() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=1\n", "").await;
+    for value in ["2", "3", "2", "1"] {
+        cluster.expect(0, &format!("A={value}\n"), "secret import shop - --update --wait").await;
+        assert_eq!(read(&cluster, "A").await, value);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_applies_only_the_edit_unless_somebody_has_changed_that_name() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=first\nB=second\n", "").await;
+    let ana = cluster.add_person("ana", &["admin/shop"]).await;
+    let edge = format!("https://{}", cluster.fleet.address(EDGE));
+    let token = cluster.token_file("shop");
+    let ana =
+        ana.with_environment(&[("CINNABAR_EDGE", &edge), ("CINNABAR_CONSUMER_TOKEN_FILE", token.to_str().unwrap())]);
+    let file = export(&cluster, "").await;
+    cluster.expect(0, "theirs", "secret set shop/B --wait").await;
+
+    let import = "secret import shop - --update --prune --wait";
+    assert_contains(&ana.expect(5, &file.replace("second", "mine"), import).await, &["have changed since", "B"]);
+    ana.expect(0, &file.replace("first", "mine"), import).await;
+    assert_eq!(read(&cluster, "A B").await, "mine theirs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prune_keeps_what_the_file_could_not_list() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=1\nB=1\n", "").await;
+    let keystore = cluster.dir.join("keystore");
+    std::fs::write(&keystore, [0; 32]).unwrap();
+    cluster.ok(&format!("secret create shop/KEYSTORE --file {}", keystore.display())).await;
+    cluster.expect(0, "x", "secret create shop/LLM --scope ai_gateway --wait").await;
+
+    let list_names = async || {
+        let listed = cluster.json("secret list shop").await;
+        Vec::from_iter(listed.as_array().unwrap().iter().map(|row| row["name"].as_str().unwrap())).join(" ")
+    };
+    cluster.expect(0, &export(&cluster, "--only A").await, "secret import shop - --update --prune").await;
+    assert_eq!(list_names().await, "A B KEYSTORE LLM");
+    cluster.expect(0, "A=1\n", "secret import shop - --update --prune").await;
+    assert_eq!(list_names().await, "A KEYSTORE LLM");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_rejects_values_that_loaders_would_change() {
+    let cluster = SharedCluster::join().await;
+    let long = "x".repeat(65_536);
+    let values = serde_json::json!({"A": "p${x}q", "B": r"\\host\share", "C": "a\r\nb", "LONG": long});
+    cluster.create_app("shop", &values.to_string(), "--as json").await;
+
+    for (name, form) in [("A", "env"), ("B", "env"), ("C", "env"), ("LONG", "docker")] {
+        let line = format!("app export shop {} --only {name} --as {form}", cluster.as_reader("shop"));
+        let run = cluster.pipe("", &line).await;
+        assert!(run.code != 0 && run.stdout.is_empty() && run.stderr.contains(name), "{run:?}");
+    }
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&export(&cluster, "--as json").await).unwrap(), values);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_of_other_tools_gets_the_line_that_converts_it() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=1\n", "").await;
+    let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/import-secrets.md"));
+    let guide = guide.unwrap();
+
+    for (json, filter) in [
+        (
+            r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"a"},"data":{"K":"dg=="}}"#,
+            ".data | map_values(@base64d)",
+        ),
+        (r#"{"ARN":"arn","Name":"a","SecretString":"{\"K\":\"v\"}"}"#, ".SecretString | fromjson"),
+        (r#"[{"key":"K","value":"v","type":"shared"}]"#, "map({(.key): .value}) | add"),
+    ] {
+        assert_contains(&cluster.expect(2, json, "secret import shop -").await, &[filter]);
+        assert_contains(&guide, &[filter]);
+    }
+}
