@@ -42,6 +42,13 @@ async fn jq_lines_take_the_values_out_of_each_tools_json() {
     for (command, (tool, output)) in commands.iter().zip(outputs) {
         check_import(&dev, &format!("{tool}() {{ echo '{output}'; }}\n{command}")).await;
     }
+
+    let jq = installed("postgres").join("bin/jq");
+    let (_, filter) = commands[0].split_once("| jq").unwrap();
+    let (filter, _) = filter.split_once("| cinnabar").unwrap();
+    let script = format!(r#"echo '{{"data": {{"LATIN_1": "cORzcw=="}}}}' | '{}' {filter}"#, jq.display());
+    let run = dev.cli().try_run(&["context", "exec", "--", "sh", "-c", &script]).await;
+    assert!(run.stdout.is_empty() && run.stderr.contains("binary value"), "{run:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -42,7 +42,7 @@ pub(super) fn parse(text: &str) -> ParsedFile {
             }
         }
         Ok(Part { line, node: Node::Array(parts) }) if parts.first().is_some_and(is_key_and_value) => {
-            let advice = explain_other_shape("an export of Infisical", "map({(.key): .value}) | add");
+            let advice = explain_other_shape("an export of Infisical", "'map({(.key): .value}) | add'");
             parsed.errors.push(ParseError::new(line, advice));
         }
         Ok(Part { node: Node::Array(parts), .. }) => {
@@ -77,10 +77,13 @@ fn recognise_other_file(members: &[(String, Part)]) -> Option<String> {
         return Some(explain_other_shape("a full response from another secret manager", ".data.data"));
     }
     if has("apiVersion") && has("kind") && has("metadata") {
-        return Some(explain_other_shape("a Kubernetes object", ".data | map_values(@base64d)"));
+        return Some(explain_other_shape(
+            "a Kubernetes object",
+            r#"'.data | map_values(@base64d | if test("\ufffd") then error("binary value") else . end)'"#,
+        ));
     }
     if has("ARN") && has("SecretString") {
-        return Some(explain_other_shape("a response from AWS Secrets Manager", ".SecretString | fromjson"));
+        return Some(explain_other_shape("a response from AWS Secrets Manager", "-r .SecretString"));
     }
 
     let is_login = has("auths") || members.len() == 1 && members.iter().any(|member| holds(member, "client_id"));
@@ -95,8 +98,8 @@ fn is_key_and_value(part: &Part) -> bool {
     has("key") && has("value") && !has("name")
 }
 
-fn explain_other_shape(what: &str, filter: &str) -> String {
-    format!("{SHAPE}, but this is {what}: convert it with `jq '{filter}'`")
+fn explain_other_shape(what: &str, arguments: &str) -> String {
+    format!("{SHAPE}, but this is {what}: convert it with `jq {arguments}`")
 }
 
 /// Reads one secret from the members of its JSON object. An array element has no `key`, so its name is one of the
@@ -377,7 +380,7 @@ mod tests {
             (r#""s3cret""#, 1, "but this is a string"),
             (r#"{"installed": {"client_id": "a", "client_secret": "s3cret"}}"#, 1, "one credential"),
             (r#"{"auths": {"registry.example": {"auth": "s3cret"}}}"#, 1, "one credential"),
-            (r#"{"lease_id": "", "data": {"data": {"A": "s3cret"}}}"#, 1, "jq '.data.data'"),
+            (r#"{"lease_id": "", "data": {"data": {"A": "s3cret"}}}"#, 1, "jq .data.data"),
             (r#"{"A": "s3cret""#, 1, "unexpected end of file"),
             ("{\"A\": \"s3cret\",\n}", 2, "delete the comma"),
             ("// s3cret\n{\"A\": \"s3cret\"}", 1, "no comments"),

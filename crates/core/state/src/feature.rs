@@ -199,6 +199,8 @@ features! {
     BrokenBindingsKept: level 12;
     /// A deleted secret keeps its list of readers while it can be undeleted.
     ReadersKept: level 12;
+    /// The signature of an audit export covers its format, which older releases cannot verify.
+    SignedExportFormat: level 12;
 }
 
 impl Feature {

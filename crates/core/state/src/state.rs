@@ -277,6 +277,11 @@ impl State {
         Ok(self.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
     }
 
+    /// Whether the signature of an audit export may cover its format.
+    pub fn signs_export_format(&self) -> Result<bool, RecordError> {
+        Ok(self.feature_level()? >= crate::Feature::SignedExportFormat.level())
+    }
+
     /// How many stores, secrets and consumers an account has.
     pub fn usage(&self, account: AccountId) -> Result<UsageRecord, RecordError> {
         Ok(self.read_control(key::Usage { account })?.unwrap_or_default())

@@ -61,8 +61,9 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         out.warn("a part of this audit log is corrupt: `cinnabar audit verify` lists any entries that are lost");
     }
 
+    let is_new = stopped.salvaged.state.signs_export_format().map_err(failed)?;
     let signature = stopped.key.sign_bytes(&audit_head_signing_bytes(
-        ExportFormat::V2,
+        if is_new { ExportFormat::V2 } else { ExportFormat::V1 },
         stopped.cluster,
         stopped.node,
         first.unwrap_or((0, Hash::ZERO)),

@@ -373,10 +373,11 @@ async fn preview_cancellations(
         let others = rollout.secrets.iter().filter(|secret| !is_changed(secret));
         let others: Vec<_> = others.map(|secret| format!("{}/{}", rollout.store_name, secret.name)).collect();
         let is_cancelled = changed.is_none() || others.len() < rollout.secrets.len();
-        if is_cancelled && let Some(first) = others.first() {
+        if is_cancelled && !others.is_empty() {
             let names = join_first(&others, SECRETS_SHOWN);
             session.out.warn(&format!(
-                "warning: this change also ends the rollout of {names}. `cinnabar rollout retry {first}` restarts it"
+                "warning: this change also ends the rollout of {names}, which deletes any that are new. To roll them \
+                 out, write them again"
             ));
         }
     }

@@ -309,5 +309,8 @@ async fn undelete_store(
     }
     drop(state);
 
-    super::secrets::deleted::undelete_all(core, call, store, |secret| secret.index >= deleted.index).await.map(drop)
+    // The deletion has stopped the rollout of any provisional secret.
+    let is_included =
+        |kept: &state::record::DeletedRecord| kept.index >= deleted.index && !kept.secret.is_provisional();
+    super::secrets::deleted::undelete_all(core, call, store, is_included).await.map(drop)
 }

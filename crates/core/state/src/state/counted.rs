@@ -19,6 +19,15 @@ impl State {
         })
     }
 
+    /// Counts the secrets of a store that would outlast the end of their rollouts.
+    pub(crate) fn count_lasting_secrets(&self, store: StoreId) -> Result<usize, RecordError> {
+        let mut count = self.count_secrets(store)?;
+        for (secret, _) in self.all_staged()?.into_iter().filter(|(_, staged)| staged.store == store) {
+            count -= usize::from(self.secret(store, secret)?.is_some_and(|record| record.is_provisional()));
+        }
+        Ok(count)
+    }
+
     /// Lists a store's secrets by name, starting at offset `skip`. `limit` is capped at [`PAGE_MAX`].
     pub fn secrets_from(
         &self,

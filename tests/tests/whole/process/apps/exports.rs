@@ -52,7 +52,7 @@ async fn import_applies_only_the_edit_unless_somebody_has_changed_that_name() {
 
     let import = "secret import shop - --update --prune --wait";
     assert_contains(&ana.expect(5, &file.replace("second", "mine"), import).await, &["have changed since", "B"]);
-    ana.expect(0, &file.replace("first", "mine"), import).await;
+    assert_contains(&ana.expect(0, &file.replace("first", "mine"), import).await, &["or were not in it: B."]);
     assert_eq!(read(&cluster, "A B").await, "mine theirs");
 }
 
@@ -100,12 +100,21 @@ async fn json_of_other_tools_gets_the_line_that_converts_it() {
     for (json, filter) in [
         (
             r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"a"},"data":{"K":"dg=="}}"#,
-            ".data | map_values(@base64d)",
+            r#".data | map_values(@base64d | if test("\ufffd") then error("binary value") else . end)"#,
         ),
-        (r#"{"ARN":"arn","Name":"a","SecretString":"{\"K\":\"v\"}"}"#, ".SecretString | fromjson"),
+        (r#"{"ARN":"arn","Name":"a","SecretString":"{\"K\":\"v\"}"}"#, "jq -r .SecretString"),
         (r#"[{"key":"K","value":"v","type":"shared"}]"#, "map({(.key): .value}) | add"),
     ] {
         assert_contains(&cluster.expect(2, json, "secret import shop -").await, &[filter]);
         assert_contains(&guide, &[filter]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_file_cannot_undo_a_rotation_that_was_imported() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "PW=leaked\nX=1\n", "").await;
+    let file = export(&cluster, "--as json").await;
+    cluster.expect(0, "PW=fresh\n", "secret import shop - --update").await;
+    assert_contains(&cluster.expect(5, &file, "secret import shop - --update").await, &["older value of PW"]);
 }

@@ -245,3 +245,30 @@ async fn undeleted_secret_keeps_its_last_read() {
     cluster.ok("secret undelete shop/KEY").await;
     assert_contains(&cluster.ok("secret show shop/KEY").await, &["last read"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn staged_new_secret_never_takes_effect_without_its_write() {
+    let cluster = start_with_canary().await;
+    cluster.create_app("shop", "PW=old\nX=x\n", "").await;
+    let staged = "secret import shop - --update --stages canary=true --soak 1h";
+    cluster.expect(0, "USER_NAME=new\nPW=new\n", staged).await;
+
+    let mixed = "USER_NAME=new\nX=y\n";
+    assert_contains(&cluster.expect(5, mixed, "secret import shop - --update").await, &["is being rolled out"]);
+    cluster.ok("app delete shop --yes").await;
+    cluster.ok("app delete shop --undo").await;
+    cluster.create_token("shop").await;
+    assert_eq!(read(&cluster, "shop", "USER_NAME PW X").await, "old x");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn built_value_that_is_only_staged_still_blocks_its_ingredient() {
+    let cluster = start_with_canary().await;
+    cluster.create_app("shop", "PW=old-pw\nURL=u:${PW}@db\n", "--references expand").await;
+    cluster.expect(0, "u:new-pw@db", "secret set shop/URL --stages canary=true --soak 1h").await;
+
+    cluster.expect(5, "new-pw", "secret set shop/PW").await;
+    cluster.ok("rollout promote shop/URL").await;
+    cluster.expect(0, "new-pw", "secret set shop/PW").await;
+    assert_eq!(read(&cluster, "shop", "PW URL").await, "new-pw u:new-pw@db");
+}

@@ -286,9 +286,11 @@ impl<'a> Join<'a> {
         match enrol::describe_token(&self.token, Some(certificate), &self.upstreams, &clock, timeout).await {
             Ok((_, reply)) if !reply.node_removed => Ok(()),
             Ok(_) => Err(reject_removed(data)),
-            Err(EnrolError::Rejected { .. }) => Err(Failure::failed(
-                "the cluster accepts neither this token nor this node's key, so nothing was changed: use a new token",
-            )),
+            // Kept for the upgrade from 0.4.0, whose nodes only check the token.
+            Err(EnrolError::Rejected { .. }) => {
+                self.machine.out.warn("the control node does not say whether this node is still a member");
+                Ok(())
+            }
             Err(error) => Err(Failure::with_kind(
                 ErrorKind::Unavailable,
                 format!("cannot tell whether this node is still a member: {}", types::with_causes(&error)),

@@ -87,13 +87,17 @@ impl Import<'_> {
             return self.give_up_plan(mark.as_ref(), "the file is too large for one change");
         }
 
-        let mut plan = self.fetch_plan(&draft).await;
-        if let Some(mark) = &mark
-            && plan.as_ref().ok().is_none_or(|plan| may_rewrite_unedited(plan, mark))
-            && self.drop_unedited(&mut draft, &store.name, mark).await
-        {
-            plan = self.fetch_plan(&draft).await;
+        if let Some(mark) = &mark {
+            // This plan may have lines that nobody has edited, so its warnings would mislead.
+            let quiet = self.session.control_without_warnings()?;
+            let tentative = Import { client: &quiet, ..*self }.fetch_plan(&draft).await;
+            if tentative.ok().is_none_or(|plan| may_rewrite_unedited(&plan, mark)) {
+                self.drop_unedited(&mut draft, &store.name, mark).await;
+            }
+            self.report_later_changes(&draft, mark);
         }
+
+        let mut plan = self.fetch_plan(&draft).await;
         if mark.is_none() && plan.as_ref().is_ok_and(|plan| self.keep_unlistable(&mut draft, plan)) {
             plan = self.fetch_plan(&draft).await;
         }
@@ -176,9 +180,9 @@ impl Import<'_> {
     }
 
     /// Whoever made an export can ask the same edge for its values again. The cluster cannot do that: it compares only
-    /// with the newest values, and only for those whom it knows as readers. Returns whether the draft is shorter.
-    async fn drop_unedited(&self, draft: &mut Draft, app: &str, mark: &ExportMark) -> bool {
-        let Ok(consumer) = self.session.consumer(app) else { return false };
+    /// with the newest values, and only for those whom it knows as readers.
+    async fn drop_unedited(&self, draft: &mut Draft, app: &str, mark: &ExportMark) {
+        let Ok(consumer) = self.session.consumer(app) else { return };
         let is_exported = |name: &str, tag| mark.had_value(name, tag);
         let shown = self.client.show_app(v1::ShowAppRequest { consumer: Some(consumer.clone()) }).await;
         let variables = shown.unwrap_or_default().variables;
@@ -194,12 +198,29 @@ impl Import<'_> {
             versions.versions.iter().find(|version| is_exported(name, version.tag)).map(|version| version.version)
         };
         let read = Box::pin(agent::read_exported(self.session, consumer, is_exported, find_version));
-        let Ok(Ok(exported)) = tokio::time::timeout(EDGE_TIMEOUT, read).await else { return false };
+        let Ok(Ok(exported)) = tokio::time::timeout(EDGE_TIMEOUT, read).await else { return };
 
         let is_unedited =
             |entry: &mut Entry| entry.built_from.is_empty() && exported.get(&entry.name) == Some(&entry.value);
         draft.unchanged.extend(draft.entries.extract_if(.., is_unedited).map(|entry| entry.name));
-        !draft.unchanged.is_empty()
+    }
+
+    /// The app differs from the file in these names, which "unchanged" alone would hide.
+    fn report_later_changes(&self, draft: &Draft, mark: &ExportMark) {
+        let is_kept = |(name, secret): &(&String, &v1::Secret)| {
+            let variable = name_variable(name);
+            let is_later = !mark.had_value(&variable, secret.tag);
+            let is_listed = draft.entries.iter().any(|entry| name_variable(&entry.name) == variable);
+            is_later && !is_listed && (self.arguments.prune || draft.unchanged.contains(&variable))
+        };
+        let kept: Vec<_> = self.stored.iter().filter(is_kept).map(|(name, _)| name.clone()).collect();
+        if !kept.is_empty() {
+            self.session.out.warn(&format!(
+                "these stay as they are now, because they are newer than the export or were not in it: {}. To change \
+                 them, export again",
+                join_first(&kept, NAMES_SHOWN)
+            ));
+        }
     }
 
     fn make_request(&self, draft: &Draft) -> v1::WriteSecretsRequest {

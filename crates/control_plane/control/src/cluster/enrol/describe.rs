@@ -23,7 +23,7 @@ pub(crate) async fn describe(
     message: &DescribeJoinRequest,
 ) -> Result<DescribeJoinReply, ApiError> {
     let state = core.newest_state().await?;
-    let node = state.node(NodeId::new(message.node_id))?;
+    let node = state.node_even_former(NodeId::new(message.node_id))?;
     let node_removed = message.node_id != 0 && node.as_ref().is_none_or(|node| node.revoked.is_some());
     if node.is_some_and(|node| node.public_key == message.node_key) {
         return Ok(DescribeJoinReply { node_removed, ..Default::default() });

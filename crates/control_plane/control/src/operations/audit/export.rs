@@ -266,9 +266,11 @@ fn send_all(
     let first = first.unwrap_or((0, Hash::ZERO));
     let last = last.map_or((0, Hash::ZERO), |(sequence, stored)| (sequence, AuditEntry::hash_of(&stored)));
     let last = if resumed_at == end { (head.sequence, head.hash) } else { last };
-    let [signature, full_signature] = [ExportFormat::V1, ExportFormat::V2].map(|format| {
-        to_hex(&audit.signer.sign(&audit_head_signing_bytes(format, core.cluster, core.node, first, last)))
-    });
+    let sign =
+        |format| to_hex(&audit.signer.sign(&audit_head_signing_bytes(format, core.cluster, core.node, first, last)));
+    let signature = sign(ExportFormat::V1);
+    let has_full = query.state.signs_export_format().map_err(ApiError::from)?;
+    let full_signature = if has_full { sign(ExportFormat::V2) } else { String::new() };
     let head = v1::AuditHead { sequence: last.0, hash: last.1.to_string() };
     emit(Part::End(v1::AuditEnd { head: Some(head), signature, full_signature, entries: sent }))
 }

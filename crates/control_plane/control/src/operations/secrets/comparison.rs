@@ -117,7 +117,7 @@ impl<'a> Comparer<'a> {
     }
 
     /// Whether importing `value` would put back a retained version that the caller may read. It may, if its own import
-    /// wrote the current one: the change is then in the caller's file, as after a revert in Git.
+    /// of a whole file wrote the current one: the change is then in the caller's file, as after a revert in Git.
     pub(super) fn would_undo_change(&self, id: SecretId, record: &SecretRecord, value: &[u8]) -> bool {
         let writer = self.caller.principal();
         let served = self.state.served_version(id, record).ok().and_then(|served| record.version(served));
@@ -143,7 +143,8 @@ impl<'a> Comparer<'a> {
     ) -> Option<Vec<NewIngredient>> {
         let record = self.state.secret(store, built).ok()??;
         let served = self.state.served_version(built, &record).ok()?;
-        if !self.has_written(built, &record, served) && !self.may_read(built, &record) {
+        // During a rollout, the other edges still serve the old built value.
+        if served != record.current || (!self.has_written(built, &record, served) && !self.may_read(built, &record)) {
             return None;
         }
 

@@ -319,7 +319,15 @@ impl Promotion {
             let name = name.clone();
             updates.push((
                 new,
-                FoundSecret { id, name, same_as: None, is_json_object, kept: Vec::new(), former: Vec::new() },
+                FoundSecret {
+                    is_from_whole_file: false,
+                    id,
+                    name,
+                    same_as: None,
+                    is_json_object,
+                    kept: Vec::new(),
+                    former: Vec::new(),
+                },
             ));
         }
 

@@ -30,7 +30,6 @@ pub(crate) struct RequestedValue {
     /// The requested number of the new version, or 0.
     pub(super) version: u32,
     pub(super) built_from: Vec<SecretName>,
-    pub(super) is_import: bool,
 }
 
 /// The secret that a [`RequestedValue`] is for.
@@ -44,6 +43,8 @@ pub(crate) struct FoundSecret {
     pub(super) kept: Vec<NewIngredient>,
     /// All ingredients of the old value, unless the request names those of the new one.
     pub(super) former: Vec<SecretId>,
+    /// Whether the new value comes from an import that lists more than its changes.
+    pub(super) is_from_whole_file: bool,
 }
 
 impl FoundSecret {
@@ -65,13 +66,29 @@ impl FoundSecret {
         if !former.is_empty() {
             kept = comparer.find_kept_ingredients(id, &record, &new.value, same_as);
         }
-        Self { id, is_json_object: state.is_json_object(record.store, id), name: record.name, same_as, kept, former }
+        Self {
+            id,
+            is_json_object: state.is_json_object(record.store, id),
+            name: record.name,
+            same_as,
+            kept,
+            former,
+            is_from_whole_file: false,
+        }
     }
 
     /// The new value always gets a version, and contains nothing of the old one.
     pub(crate) fn without_comparison(state: &State, id: SecretId, record: SecretRecord) -> Self {
         let is_json_object = state.is_json_object(record.store, id);
-        Self { id, name: record.name, same_as: None, is_json_object, kept: Vec::new(), former: Vec::new() }
+        Self {
+            is_from_whole_file: false,
+            id,
+            name: record.name,
+            same_as: None,
+            is_json_object,
+            kept: Vec::new(),
+            former: Vec::new(),
+        }
     }
 
     /// A change of one field compares nothing, and the other fields still contain what they did.
@@ -93,7 +110,6 @@ impl RequestedValue {
             comment: None,
             version: 0,
             built_from: Vec::new(),
-            is_import: false,
         }
     }
 
@@ -107,7 +123,7 @@ impl RequestedValue {
         writer: Principal,
     ) -> Result<NewValue, ApiError> {
         let location = SecretLocation { store, secret: found.id, name: &found.name };
-        let generate = if self.is_import { value_ids::generate_for_import } else { value_ids::generate };
+        let generate = if found.is_from_whole_file { value_ids::generate_for_import } else { value_ids::generate };
         let value_id = generate(core, state, found.id, writer);
 
         Ok(NewValue {

@@ -13,7 +13,7 @@
 //!                SHA-256 of the writer's token
 //! ```
 //!
-//! A value from an import has "cinnabar import v1" in its hash instead.
+//! A value from the import of a whole file has "cinnabar import v1" in its hash instead.
 //!
 //! For a login, a hash of the log index and time of its rule's creation replaces the token's hash. A rolled token keeps
 //! the hash that it first had.

@@ -68,7 +68,7 @@ fn describe_store(view: &View<'_>, store: StoreId) -> Result<Option<DeletedAppSt
         name: record.name,
         scopes: view.state.scopes_of_store(store)?,
         domain: domains::read_store_domain(view, store)?,
-        secrets: view.state.count_secrets(store)? as u32,
+        secrets: view.state.count_lasting_secrets(store)? as u32,
     }))
 }
 

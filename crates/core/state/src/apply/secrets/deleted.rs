@@ -61,10 +61,7 @@ pub(crate) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreReco
         view.put(key::DeletedStore { account: record.account, store }, &deleted);
     }
     if view.supports(Feature::FairUndelete)? {
-        let mut secrets = view.state.count_secrets(store)? as u64;
-        for (secret, _) in view.state.all_staged()?.into_iter().filter(|(_, staged)| staged.store == store) {
-            secrets -= u64::from(view.state.secret(store, secret)?.is_some_and(|record| record.is_provisional()));
-        }
+        let secrets = view.state.count_lasting_secrets(store)? as u64;
         view.put(key::StoreDeletion { store }, &StoreDeletionRecord { deleted: view.index, undone: None, secrets });
     }
     Ok(())

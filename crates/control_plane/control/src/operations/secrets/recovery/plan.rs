@@ -240,6 +240,10 @@ impl Judge<'_> {
             }
         }
 
+        if saved.record.is_provisional() {
+            return Ok(Some("it was new, and still being rolled out"));
+        }
+
         let is_destroyed =
             [None, Some(version)].iter().any(|version| history.destroyed.contains(&(saved.id, *version)))
                 || live.destroyed_versions(saved.id)?.is_some_and(|destroyed| destroyed.contains(version));

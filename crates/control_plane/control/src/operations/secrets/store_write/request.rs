@@ -155,7 +155,6 @@ impl Put {
             comment: message.comment.map(|text| parse::name("comment", text)).transpose()?,
             version: message.version,
             built_from: parse_built_from(message.built_from)?,
-            is_import: false,
         };
         Ok(Self {
             address,
@@ -226,9 +225,7 @@ impl Request {
 
         let mut puts = Vec::with_capacity(message.put.len());
         for (index, put) in message.put.into_iter().enumerate() {
-            let mut put = Put::parse(index, put)?;
-            put.new.is_import = message.skip_unchanged;
-            puts.push(put);
+            puts.push(Put::parse(index, put)?);
         }
         let deletions = message.delete.into_iter().enumerate().map(|(index, item)| Deletion::parse(index, item));
         let request = Self {

@@ -317,16 +317,34 @@ impl<'a> Resolver<'a, '_> {
 
     /// A value that is being rolled out stays in the write if that ends its rollout, which would drop the value.
     fn skip_unchanged(&mut self) -> Result<(), ApiError> {
-        let Resolved { updates, skipped, deletions, .. } = &mut self.resolved;
+        let Resolved { store, updates, skipped, creations, deletions, .. } = &mut self.resolved;
         let mut ends_rollout = self.request.plan.is_some()
             || updates.iter().any(|update| update.rollout != Rollout::None && !update.is_unchanged);
-        for secret in deletions {
+        for secret in &*deletions {
             ends_rollout |= self.state.staged(*secret)?.is_some();
+        }
+
+        // Left out, such a value would reach some edges later than the rest of the write, or never.
+        let changes_others =
+            !creations.is_empty() || !deletions.is_empty() || updates.iter().any(|update| !update.is_unchanged);
+        if let Some(repeated) = updates.iter().find(|update| update.rollout == Rollout::Repeated)
+            && changes_others
+            && !ends_rollout
+        {
+            if self.state.default_plan(store.id)?.is_none() {
+                return Err(from_rejection(Reason::SecretInRollout { secret: repeated.found.name.clone() }.into()));
+            }
+            ends_rollout = true;
         }
 
         let is_skipped =
             |update: &mut Update<'_>| update.is_unchanged && (update.rollout == Rollout::None || !ends_rollout);
+        let has_unchanged = updates.iter().any(|update| update.is_unchanged);
         skipped.extend(updates.extract_if(.., is_skipped));
+
+        // A rotation lists only what it changes. A file that is kept in Git also has the rest.
+        let is_whole_file = has_unchanged || updates.len() + deletions.len() >= self.state.count_secrets(store.id)?;
+        updates.iter_mut().for_each(|update| update.found.is_from_whole_file = is_whole_file);
         Ok(())
     }
 
