@@ -246,6 +246,7 @@ async fn startup_rejects_incompatible_or_insecure_files() {
 async fn read_only_disk_stops_a_control_node_but_not_an_edge() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
+    operator.create_defaults().await;
     operator.until_live(operator.create_bound("KEY", b"value").await).await;
     assert_eq!(cluster.take_control().stop().await.code(), Some(0));
     // The last change is then only in the log.
