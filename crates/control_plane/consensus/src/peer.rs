@@ -86,8 +86,8 @@ pub enum PeerError {
     /// The voter that was called has stopped.
     #[error("the voter has stopped")]
     Stopped,
-    /// The message was dropped, because its sender or receiver has lost data or diverged.
-    #[error("the node has lost data or has diverged, and takes no part in Raft")]
+    /// The message was dropped, because its sender or receiver is not known to have intact data.
+    #[error("the node takes no part in Raft until its data is checked or repaired")]
     Fenced,
 }
 
