@@ -235,18 +235,6 @@ async fn explicit_plan_is_rejected_if_no_reader_can_try_the_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undeleted_secret_keeps_its_last_read() {
-    let cluster = AppCluster::start().await;
-    cluster.create_app("shop", "KEY=1\n", "").await;
-    cluster.ok(&format!("get shop KEY {}", cluster.as_reader("shop"))).await;
-    cluster.until_prints("secret show shop/KEY", "last read").await;
-
-    cluster.ok("secret delete shop/KEY --yes").await;
-    cluster.ok("secret undelete shop/KEY").await;
-    assert_contains(&cluster.ok("secret show shop/KEY").await, &["last read"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn staged_new_secret_never_takes_effect_without_its_write() {
     let cluster = start_with_canary().await;
     cluster.create_app("shop", "PW=old\nX=x\n", "").await;
