@@ -9,7 +9,7 @@ pub trait Clock: Send + Sync + 'static {
     /// The wall clock. It may jump in either direction, so never rely on it alone for ordering.
     fn wall(&self) -> UnixMillis;
 
-    /// Time since an arbitrary fixed point in this process. It never decreases.
+    /// Time since this process started. It never decreases.
     fn monotonic(&self) -> Duration;
 
     /// Completes after `duration` of monotonic time. Dropping the future cancels the wait.

@@ -76,29 +76,40 @@ impl NodeClock {
     fn new() -> Self {
         Self { real: RealClock::new(), ahead_ms: AtomicI64::new(0), advanced_ms: AtomicU64::new(0) }
     }
+
+    fn monotonic(&self) -> Duration {
+        self.real.monotonic() + Duration::from_millis(self.advanced_ms.load(Ordering::Relaxed))
+    }
 }
 
-struct SharedClock(Arc<NodeClock>);
+/// The clock of one run of a node. As in a process, its monotonic time starts at zero.
+struct ProcessClock {
+    node: Arc<NodeClock>,
+    start: Duration,
+}
+
+impl ProcessClock {
+    fn start(node: Arc<NodeClock>) -> Arc<dyn Clock> {
+        Arc::new(Self { start: node.monotonic(), node })
+    }
+}
 
 /// Returns a clock that is this far behind the machine's.
 pub(crate) fn clock_behind(by: Duration) -> Arc<dyn Clock> {
-    Arc::new(SharedClock(Arc::new(NodeClock {
-        ahead_ms: AtomicI64::new(-(by.as_millis() as i64)),
-        ..NodeClock::new()
-    })))
+    ProcessClock::start(Arc::new(NodeClock { ahead_ms: AtomicI64::new(-(by.as_millis() as i64)), ..NodeClock::new() }))
 }
 
-impl Clock for SharedClock {
+impl Clock for ProcessClock {
     fn wall(&self) -> UnixMillis {
-        UnixMillis::new(self.0.real.wall().get().saturating_add_signed(self.0.ahead_ms.load(Ordering::Relaxed)))
+        UnixMillis::new(self.node.real.wall().get().saturating_add_signed(self.node.ahead_ms.load(Ordering::Relaxed)))
     }
 
     fn monotonic(&self) -> Duration {
-        self.0.real.monotonic() + Duration::from_millis(self.0.advanced_ms.load(Ordering::Relaxed))
+        self.node.monotonic() - self.start
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.0.real.sleep(duration)
+        self.node.real.sleep(duration)
     }
 }
 
@@ -285,7 +296,7 @@ impl Cluster {
     pub(crate) async fn start(&self, node: u64) -> Node<'_> {
         let threads = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let member = self.member(node);
-        let clock = Arc::new(SharedClock(member.clock.clone()));
+        let clock = ProcessClock::start(member.clock.clone());
         let observer: Option<Arc<dyn control::ControlObserver>> = Some(member.apply_gate.clone());
         let options = ControlOptions {
             level_max: Some(*self.level_max.lock().unwrap()),
