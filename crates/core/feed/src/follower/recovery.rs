@@ -293,7 +293,11 @@ impl FollowerCore {
 
     /// Returns all entries after `base`, or `None` if some may be lost.
     fn read_tail(&self, dir: &Path, base: Position) -> Option<Vec<Bytes>> {
-        Some(storage::read_tail(&*self.parts.disk, dir, base.revision.get() + 1).ok()??.entries)
+        let tail = storage::read_tail(&*self.parts.disk, dir, base.revision.get() + 1);
+        let tail = tail.inspect_err(|error| {
+            tracing::error!(error = error as &dyn std::error::Error, "cannot read the end of the local log");
+        });
+        Some(tail.ok()??.entries)
     }
 
     fn report_unverified_log(&self, fault: &VerifyError) {

@@ -8,7 +8,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{BucketSizes, Key, Propagated};
-use storage::{LogError, SnapshotDir, SnapshotError, SnapshotReader};
+use storage::{SnapshotDir, SnapshotError, SnapshotReader};
 use table::Loader;
 use types::Position;
 use wire::internal as proto;
@@ -216,23 +216,30 @@ impl FollowerCore {
 
     /// Returns a job that reads the log and the newest snapshot file, and says whether they are intact. Only a start
     /// needs them otherwise, and the control plane may then be down too.
-    pub(super) fn scrub_job(&self) -> impl FnOnce() -> bool + Send + use<> {
-        let (disk, reader, snapshots) = (self.parts.disk.clone(), self.reader.clone(), self.snapshots.clone());
+    pub fn scrub_job(&self) -> impl FnOnce() -> bool + Send + use<> {
+        let disk = self.parts.disk.clone();
+        let reader = self.reader.clone();
+        let snapshots = self.snapshots.clone();
         move || {
-            let is_corrupt = |number| matches!(reader.verify_segment(&*disk, number), Err(LogError::Corrupt { .. }));
-            let has_corrupt_log = reader.segments().into_iter().any(is_corrupt);
-            let newest = snapshots.orders().ok().and_then(|orders| orders.into_iter().max());
-            let has_corrupt_snapshot = newest.is_some_and(|order| verify_file(&snapshots, order).is_err());
+            let log =
+                reader.segments().into_iter().try_for_each(|number| reader.verify_segment(&*disk, number).map(drop));
+            let newest = snapshots.orders().map(|orders| orders.into_iter().max());
+            let snapshot = newest.and_then(|newest| newest.map_or(Ok(()), |order| verify_file(&snapshots, order)));
 
-            for (what, _) in [("log", has_corrupt_log), ("snapshot", has_corrupt_snapshot)].iter().filter(|of| of.1) {
-                metrics::counter!("cinnabar_feed_damaged_total", "what" => *what).increment(1);
-                tracing::error!(what, "a file of the replica is damaged; writing a snapshot file to take its place");
-            }
-            !(has_corrupt_log || has_corrupt_snapshot)
+            let report = |what, error: &(dyn std::error::Error + 'static)| {
+                metrics::counter!("cinnabar_feed_damaged_total", "what" => what).increment(1);
+                tracing::error!(
+                    what,
+                    error,
+                    "a file of the replica is damaged; writing a snapshot file to take its place"
+                );
+            };
+            log.inspect_err(|error| report("log", error)).is_ok()
+                & snapshot.inspect_err(|error| report("snapshot", error)).is_ok()
         }
     }
 
-    pub(super) fn request_snapshot(&mut self) {
+    pub fn request_snapshot(&mut self) {
         self.log_bytes = self.log_bytes.max(self.options.snapshot_every_bytes);
     }
 

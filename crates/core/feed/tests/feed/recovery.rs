@@ -370,3 +370,25 @@ fn corruption_in_the_log_before_the_table_costs_nothing() {
     assert_eq!(core.base(), feed::Base::Snapshot(cluster.position()));
     assert_serves_all(&cluster, &edge, &core);
 }
+
+#[test]
+fn running_edge_finds_damaged_files_and_replaces_them() {
+    let (cluster, edge) = fixture();
+    let mut core = edge.open();
+    assert!(core.scrub_job()());
+    edge.disk.corrupt(&edge.files(".seg").into_iter().min().unwrap(), 10, 1).unwrap();
+    assert!(!core.scrub_job()());
+
+    core.request_snapshot();
+    assert!(core.snapshot_due());
+    core.begin_snapshot().unwrap().run().unwrap();
+    core.truncate_log().unwrap();
+    core.close().unwrap();
+
+    edge.lose_table();
+    let core = edge.open();
+    assert_serves_all(&cluster, &edge, &core);
+    assert!(core.scrub_job()());
+    edge.disk.corrupt(&edge.files("edge/snapshots").into_iter().max().unwrap(), 200, 1).unwrap();
+    assert!(!core.scrub_job()());
+}
