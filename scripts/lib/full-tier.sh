@@ -63,8 +63,9 @@ part_procedures() {
     run_heavy "${filters[procedures]}"
 }
 
+# wrangler moves its calls from time to time, and users install the newest.
 part_clients() {
-    run_heavy "${filters[clients]} - ${filters[ecosystem]} - ${filters[rotator]}"
+    CINNABAR_WRANGLER=latest scripts/lib/clients && run_heavy "${filters[clients]} - ${filters[ecosystem]} - ${filters[rotator]}"
 }
 
 part_ecosystem() {

@@ -31,7 +31,7 @@ impl Wrangler {
     const fn dir(self) -> &'static str {
         match self {
             Self::Old => "wrangler-4.86.0",
-            Self::New => "wrangler-4.177.0",
+            Self::New => "wrangler-new",
         }
     }
 }
