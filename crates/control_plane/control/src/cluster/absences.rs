@@ -35,18 +35,26 @@ impl AwayEdges {
         let offline_max =
             state.settings()?.and_then(|settings| settings.edge_offline_max_ms).map(Duration::from_millis);
 
+        let mut rows = core.publisher.acks().rows();
+        rows.retain(|row| !row.active && row.durable < Some(position) && counts_for_receipts(&state, row.node, domain));
+
+        // If a name was withdrawn before and then granted again, an edge may still have the first grant.
+        let mut withdrawals = Vec::new();
+        if let Some(withdrawal) = withdrawal.filter(|_| !rows.is_empty()) {
+            withdrawals = state.list_namesakes(position, &withdrawal.names)?;
+            withdrawals.push((position, withdrawal.granted));
+        }
+
         let mut away = Self::default();
-        for row in core.publisher.acks().rows() {
-            if row.active || row.durable >= Some(position) || !counts_for_receipts(&state, row.node, domain) {
-                continue;
-            }
+        for row in rows {
             let last_contact = find_last_contact(core, &state, &row)?;
             let serves_until = offline_max.map(|limit| last_contact.plus(limit));
             if serves_until.is_some_and(|until| until <= core.now()) {
                 continue;
             }
 
-            if withdrawal.is_some_and(|withdrawal| withdrawal.granted <= last_contact.plus(CLOCK_MARGIN)) {
+            let lacks = |&(at, granted)| row.durable < Some(at) && last_contact.plus(CLOCK_MARGIN) >= granted;
+            if withdrawals.iter().any(lacks) {
                 away.lingering.push(row.node);
                 away.lingering_until = away.lingering_until.max(serves_until);
             } else {
@@ -72,7 +80,9 @@ fn find_last_contact(core: &Core, state: &State, row: &AckRow) -> Result<UnixMil
 pub(crate) fn recall(core: &Core, state: &State) -> Result<(), RecordError> {
     for node in state.list_absent_edges() {
         if let Some(absence) = state.absence(node)? {
-            core.publisher.acks().record_last_seen(node, Some(core.now().since(absence.last_contact)));
+            // Behind a relay, the last contact is dated later than the last report.
+            let unseen_for = core.now().since(absence.last_contact).max(AcksOptions::default().active_for);
+            core.publisher.acks().record_last_seen(node, Some(unseen_for));
         }
     }
     Ok(())

@@ -99,7 +99,8 @@ async fn edge_that_is_away_fails_only_the_withdrawals_that_it_could_ignore() {
         let live = client.wait_live(receipt.unwrap().position.unwrap().into(), Duration::ZERO).await.unwrap();
         (live.lingering, live.away)
     };
-    let (edge, none) = (vec!["edge-2".to_owned()], Vec::<String>::new());
+    let edge = vec!["edge-2".to_owned()];
+    let none = Vec::<String>::new();
     advance_time(&cluster, MINUTE * 11, Duration::ZERO);
 
     let replaced = client.write_secrets(set("HELD", "2")).await.unwrap().receipt;
@@ -113,6 +114,11 @@ async fn edge_that_is_away_fails_only_the_withdrawals_that_it_could_ignore() {
     let unmet = wait(&client, deleted).await.unwrap_err();
     assert!(unmet.kind == ErrorKind::NotLive && unmet.message.contains("edge-2 is away"), "{unmet:?}");
     assert!(!unmet.kind.retryable());
+
+    // The edge still has the first secret of this name.
+    client.write_secrets(create(vec![item("HELD", "3")])).await.unwrap();
+    let deleted_again = client.write_secrets(delete(&["HELD"], false)).await.unwrap().receipt;
+    assert_eq!(count(&client, deleted_again).await, (edge, none.clone()));
 
     // It stops counting when it can no longer serve.
     advance_time(&cluster, MINUTE * 60 * 24 * 7, MINUTE * 11);

@@ -4,13 +4,15 @@
 //! Such an edge keeps serving what it has. That does no harm to a change that adds or replaces something, but it defeats
 //! a *withdrawal*: a change that outdates backups, and takes something away that edges enforce.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::{NodeId, Position, SecretId, StoreId, UnixMillis};
 
 use super::{Halt, Verdict, View};
 use crate::{
-    Feature, Keyspace, Prefix, RecordError, ReplyBody, State, TypedKey, key,
+    Feature, Keyspace, Prefix, RecordError, ReplyBody, State, TypedKey,
+    digest::hash_parts,
+    key,
     limits::{ITEMS_MAX, WITHDRAWALS_KEPT_FOR},
     record::{AbsenceRecord, WithdrawalRecord},
 };
@@ -25,13 +27,17 @@ pub(super) fn record_withdrawal(view: &mut View<'_>, position: Position) -> Resu
 
     let before = View::new(view.state, view.index, view.time);
     let mut times = Vec::new();
+    let mut names = BTreeSet::new();
     for written in view.list_propagated_writes().filter(|written| written.before != written.after) {
-        if let Ok(key) = written.key.decode() {
-            times.extend(find_creation(&before, view, key)?);
+        if let Ok(key) = written.key.decode()
+            && let Some(created) = find_creation(&before, view, key.clone())?
+        {
+            times.push(created);
+            names.insert(hash_name(&before, key)?);
         }
     }
     let Some(granted) = times.into_iter().min() else { return Ok(()) };
-    view.put(key::Withdrawal { position }, &WithdrawalRecord { granted });
+    view.put(key::Withdrawal { position }, &WithdrawalRecord { granted, names });
 
     // Two go for each one that comes, so the old records run out.
     let state = view.state;
@@ -64,6 +70,18 @@ fn find_creation(before: &View<'_>, after: &View<'_>, key: TypedKey) -> Result<O
         TypedKey::Issuer { .. } | TypedKey::OtherUrls { .. } => before.has(key).then_some(ALWAYS),
         _ => None,
     })
+}
+
+/// Readers ask for a secret by its name, and the other keys hold a name or an id that is never used again.
+fn hash_name(before: &View<'_>, key: TypedKey) -> Result<u64, Halt> {
+    let mut name = key.encode().as_bytes().to_vec();
+    if let TypedKey::Secret { store, secret } = key
+        && let Some(record) = before.live_secret(store, secret)?
+    {
+        name = [store.as_bytes(), record.name.as_str().as_bytes()].concat();
+    }
+    let hash = hash_parts("cinnabar withdrawn name", &[&name]);
+    Ok(hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes))
 }
 
 fn loses_rights(before: &View<'_>, after: &View<'_>, consumer: &types::ConsumerRef) -> Result<bool, Halt> {
@@ -117,7 +135,23 @@ impl State {
     pub fn withdrawal(&self, position: Position) -> Result<Option<WithdrawalRecord>, RecordError> {
         let recorded = self.read_control(key::Withdrawal { position })?;
         let is_unknown = position > self.position() || is_forgotten(position, self.position());
-        Ok(recorded.or(is_unknown.then_some(WithdrawalRecord { granted: ALWAYS })))
+        Ok(recorded.or(is_unknown.then_some(WithdrawalRecord { granted: ALWAYS, names: BTreeSet::new() })))
+    }
+
+    /// Lists the earlier withdrawals of any of these names, each with the creation time of what it withdrew.
+    pub fn list_namesakes(
+        &self,
+        position: Position,
+        names: &BTreeSet<u64>,
+    ) -> Result<Vec<(Position, UnixMillis)>, RecordError> {
+        let mut namesakes = Vec::new();
+        let prefix = Prefix::keyspace(Keyspace::Withdrawal);
+        for key in self.keys_of::<key::Withdrawal>(&prefix).take_while(|key| key.position < position) {
+            let at = key.position;
+            let record = self.read_control(key)?.filter(|record| !record.names.is_disjoint(names));
+            namesakes.extend(record.map(|record| (at, record.granted)));
+        }
+        Ok(namesakes)
     }
 
     pub fn is_known_withdrawal(&self, position: Position) -> bool {
