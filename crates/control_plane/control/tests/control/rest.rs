@@ -195,8 +195,7 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
     let one = format!("{secrets}/{}", created.result()["id"].as_str().unwrap());
 
     assert_eq!(rest.patch(&one, &json!({})).await.status, 400);
-    let all =
-        rest.patch(&one, &json!({"value": "w", "scopes": ["workers", "access"], "comment": "c", "other": 1})).await;
+    let all = rest.patch(&one, &json!({"value": "w", "scopes": ["workers", "access"], "comment": "c"})).await;
     let shown = all.result();
     assert_eq!(
         (&shown["version"], &shown["scopes"], &shown["comment"]),
@@ -626,6 +625,40 @@ async fn secret_edit_rejects_a_different_name_or_store() {
     let mut whole = created;
     whole["comment"] = json!("new");
     assert_eq!(rest.patch(&one, &whole).await.result()["comment"], "new", "a client may send back what it got");
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn misspelt_field_fails_the_whole_write() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let (_, secrets) = set_up_store(&node).await;
+    let rest = Rest::operator(&fixture, &node);
+    let before = rest.post(&secrets, &new_secret("A")).await.result().clone();
+
+    for rejected in [
+        rest.patch(&format!("{secrets}/A"), &json!({"vaule": "new", "comment": "rotated"})).await,
+        rest.post(&secrets, &json!([{"name": "B", "value": "v", "scope": ["dex"]}])).await,
+        rest.post(&format!("{secrets}/A/rollback"), &json!({"Version": 1})).await,
+        rest.post(&format!("{secrets}/A/duplicate"), &json!({"name": "B", "scope": ["dex"]})).await,
+    ] {
+        assert!(rejected.error().0 == 400 && rejected.body.to_string().contains("unknown field"), "{rejected:?}");
+    }
+    assert_eq!(rest.get(&secrets).await.result(), &json!([before]));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn unmet_wait_says_that_the_write_is_committed() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let (_, secrets) = set_up_store(&node).await;
+    let rest = Rest::operator(&fixture, &node);
+    let created = rest.post(&secrets, &new_secret("A")).await;
+
+    let unmet = rest.get(&format!("/receipts/{}?wait_seconds=1", created.header("cinnabar-receipt").unwrap())).await;
+    assert_eq!((unmet.error().0, unmet.header("x-should-retry")), (424, Some("false")));
+    assert!(unmet.body.to_string().contains("committed_not_live"), "{unmet:?}");
     node.stop().await;
 }
 

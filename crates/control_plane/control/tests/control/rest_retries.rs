@@ -328,3 +328,23 @@ async fn malformed_name_gets_same_error_as_missing_object() {
     }
     node.stop().await;
 }
+
+#[tokio::test]
+async fn retried_duplicate_is_not_answered_with_a_copy_of_an_older_value() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let store = with_store(&node.operator()).await;
+    node.operator().write_secrets(create(vec![item("A", "old")])).await.unwrap();
+    let rest = Rest::operator(&fixture, &node);
+    let source = format!("/accounts/{}/secrets_store/stores/default/secrets/A", store.account_id);
+    let duplicate = async |headers| {
+        rest.send(Method::POST, &format!("{source}/duplicate"), headers, r#"{"name": "B", "scopes": ["workers"]}"#)
+            .await
+    };
+
+    let copy = duplicate(FIRST_TRY).await.result()["id"].clone();
+    assert_eq!(duplicate(RETRY).await.result()["id"], copy);
+    assert_eq!(rest.patch(&source, &json!({"value": "new"})).await.result()["version"], 2);
+    assert_eq!(duplicate(RETRY).await.error().0, 409);
+    node.stop().await;
+}

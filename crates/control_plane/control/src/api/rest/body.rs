@@ -9,11 +9,13 @@ use serde::{
     Deserialize,
     de::{DeserializeOwned, IgnoredAny},
 };
+use serde_ignored::Path;
 use state::limits::ITEMS_MAX;
 use utoipa::ToSchema;
 use wire::ErrorKind;
 use zeroize::Zeroizing;
 
+use super::objects::Secret;
 use crate::{api::large::count_bytes_to_reserve, core::Core, error::ApiError};
 
 /// The timeout for receiving a body. A client on a slow link can send smaller requests.
@@ -98,12 +100,38 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
 }
 
 pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    parse(bytes, |_| {})
+}
+
+/// Parses the fields of a secret. Clients may send back what they got for it.
+pub(super) fn secret_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    parse_strictly(bytes, &Secret::READ_ONLY_FIELDS)
+}
+
+/// Parses the optional body that names a version.
+pub(super) fn version_json<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, ApiError> {
+    if is_empty(bytes) { Ok(T::default()) } else { Ok(parse_strictly::<Option<T>>(bytes, &[])?.unwrap_or_default()) }
+}
+
+/// Rejects an unknown field, which may be a misspelt `value`, `scopes` or `version`.
+fn parse_strictly<T: DeserializeOwned>(bytes: &[u8], may_ignore: &[&str]) -> Result<T, ApiError> {
+    let mut has_unknown = false;
+    let parsed = parse(bytes, |ignored| {
+        has_unknown |= !matches!(ignored, Path::Map { key, .. } if may_ignore.contains(&key.as_str()));
+    })?;
+
+    // The field is not named, because it may be a misplaced value.
+    if has_unknown { Err(malformed("it has an unknown field: check the spelling of each name")) } else { Ok(parsed) }
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8], mut on_ignored: impl FnMut(Path<'_>)) -> Result<T, ApiError> {
     if is_empty(bytes) {
         return Err(malformed("it is empty"));
     }
 
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let parsed = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
+    let watched = serde_ignored::Deserializer::new(&mut deserializer, &mut on_ignored);
+    let parsed = serde_path_to_error::deserialize(watched).map_err(|error| {
         let path = error.path().to_string();
         malformed(describe_parse_error(&path, &error.into_inner()))
     })?;
@@ -138,13 +166,17 @@ pub(super) fn json_if_any<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result
     Ok(json::<Option<T>>(bytes)?.unwrap_or_default())
 }
 
-/// Parses a list of at most `ITEMS_MAX` entries. They are counted first, because an empty entry takes three bytes in a
-/// body, but a hundred in memory.
-pub(super) fn list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, ApiError> {
+/// Call this before parsing a list, because an empty entry takes three bytes in a body, but a hundred in memory.
+pub(super) fn check_list_length(bytes: &[u8]) -> Result<(), ApiError> {
     let entries = json::<Vec<IgnoredAny>>(bytes)?.len();
     if entries > ITEMS_MAX {
         return Err(malformed(format_args!("it lists {entries} entries, but the limit per request is {ITEMS_MAX}")));
     }
+    Ok(())
+}
+
+pub(super) fn list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, ApiError> {
+    check_list_length(bytes)?;
     json(bytes)
 }
 

@@ -72,7 +72,7 @@ pub(super) async fn undelete(mut request: RestRequest) -> Result<RestResponse<Se
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 pub(super) async fn destroy(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
-    let version = match body::json_if_any(&request.body)? {
+    let version = match body::version_json(&request.body)? {
         Destruction { version: Some(0) } => return Err(FieldError::new("version", "must be 1 or higher").into()),
         Destruction { version } => version.unwrap_or_default(),
     };

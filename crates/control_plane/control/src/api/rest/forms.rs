@@ -107,7 +107,7 @@ fn new_secrets(bytes: &[u8]) -> Result<Read, ApiError> {
 }
 
 fn edits(bytes: &[u8]) -> Result<Read, ApiError> {
-    let secrets::Edits { scopes, comment, expect_version, expires, rotate_every_ms, .. } = body::json(bytes)?;
+    let secrets::Edits { scopes, comment, expect_version, expires, rotate_every_ms, .. } = body::secret_json(bytes)?;
     let scopes = scopes.map(|names| parse::scopes("scopes", &names)).transpose()?;
     let comment: Option<Comment> = comment.map(|text| parse::name("comment", text)).transpose()?;
     let comment = comment.as_ref().map(Comment::as_str);
@@ -170,7 +170,7 @@ fn binding(bytes: &[u8]) -> Result<Read, ApiError> {
 }
 
 fn rollback(bytes: &[u8]) -> Result<Read, ApiError> {
-    let parsed: versions::Rollback = body::json_if_any(bytes)?;
+    let parsed: versions::Rollback = body::version_json(bytes)?;
     Ok(read(format!("{parsed:?}"), &json!({ "version": parsed.version })))
 }
 

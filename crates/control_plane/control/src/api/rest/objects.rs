@@ -91,6 +91,24 @@ pub(super) struct Secret {
     undelete_until: Option<String>,
 }
 
+impl Secret {
+    pub(super) const READ_ONLY_FIELDS: [&str; 13] = [
+        "id",
+        "store_id",
+        "status",
+        "created",
+        "modified",
+        "version",
+        "staged_version",
+        "rollout",
+        "tag",
+        "etag",
+        "due",
+        "overdue",
+        "undelete_until",
+    ];
+}
+
 impl From<v1::Secret> for Secret {
     fn from(secret: v1::Secret) -> Self {
         let status = match secret.status() {

@@ -26,7 +26,6 @@ use crate::{
     operations::{self, lists, retries::Effect},
 };
 
-/// The unknown fields are not named, because a misplaced value may be among them.
 const NOTHING_TO_CHANGE: &str = "has none of the fields `value`, `comment`, `scopes`, `expires` and `rotate_every_ms`";
 
 /// A secret's value, as text. It is wiped on drop and cannot be printed.
@@ -193,8 +192,11 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
 
 /// Parses the secrets to create. The flag is true if the body is a list.
 pub(super) fn read_new_secrets(body: &[u8]) -> Result<(bool, Vec<NewSecret>), ApiError> {
-    let is_list = body::is_list(body);
-    Ok((is_list, if is_list { body::list(body)? } else { vec![body::json(body)?] }))
+    if !body::is_list(body) {
+        return Ok((false, vec![body::secret_json(body)?]));
+    }
+    body::check_list_length(body)?;
+    Ok((true, body::secret_json(body)?))
 }
 
 pub(super) fn new_secrets(secrets: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, FieldError> {
@@ -264,7 +266,7 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, F
 )]
 pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let Edits { value, expect_version, now, leave_outdated, expires, rotate_every_ms, scopes, comment, name, store_id } =
-        body::json(&request.body)?;
+        body::secret_json(&request.body)?;
     let etag = request.take_etag(write::EDIT).await?;
     reject_moves(&request, name, store_id).await?;
 
@@ -379,7 +381,7 @@ pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Noth
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn duplicate(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
-    let DuplicateBody { name, scopes, comment } = body::json(&request.body)?;
+    let DuplicateBody { name, scopes, comment } = body::secret_json(&request.body)?;
     let scopes = scope_names(scopes);
     let comment = comment.unwrap_or_default();
 

@@ -95,7 +95,7 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Versio
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
-    let Rollback { version } = body::json_if_any(&request.body)?;
+    let Rollback { version } = body::version_json(&request.body)?;
     let etag = request.take_etag(operations::secrets::MOVE_POINTER.name()).await?;
     if version.is_none() {
         // A rollback swaps the current and previous versions, so an unrecognised retry would swap them back.
