@@ -282,15 +282,14 @@ impl<'a> Join<'a> {
 
     /// A node that was removed while it was stopped does not know that.
     async fn check_still_member(&self, certificate: &PeerCertificate, data: &str) -> Result<(), Failure> {
-        let (clock, timeout) = (RealClock::new(), self.machine.timeout);
-        match enrol::describe_token(&self.token, Some(certificate), &self.upstreams, &clock, timeout).await {
+        let timeout = self.machine.timeout;
+        match enrol::describe_token(&self.token, Some(certificate), &self.upstreams, &RealClock::new(), timeout).await {
             Ok((_, reply)) if !reply.node_removed => Ok(()),
             Ok(_) => Err(reject_removed(data)),
-            // Kept for the upgrade from 0.4.0, whose nodes only check the token.
-            Err(EnrolError::Rejected { .. }) => {
-                self.machine.out.warn("the control node does not say whether this node is still a member");
-                Ok(())
-            }
+            Err(EnrolError::Rejected { .. }) => Err(Failure::failed(
+                "this node has already joined, but the control node does not confirm that it is still a member: see \
+                 `cinnabar node list`",
+            )),
             Err(error) => Err(Failure::with_kind(
                 ErrorKind::Unavailable,
                 format!("cannot tell whether this node is still a member: {}", types::with_causes(&error)),

@@ -25,8 +25,13 @@ pub(crate) async fn describe(
     let state = core.newest_state().await?;
     let node = state.node_even_former(NodeId::new(message.node_id))?;
     let node_removed = message.node_id != 0 && node.as_ref().is_none_or(|node| node.revoked.is_some());
-    if node.is_some_and(|node| node.public_key == message.node_key) {
-        return Ok(DescribeJoinReply { node_removed, ..Default::default() });
+    match node {
+        Some(node) if node.public_key == message.node_key => {
+            return Ok(DescribeJoinReply { node_removed, ..Default::default() });
+        }
+        // Since a restore, the id may belong to another node.
+        Some(_) if !node_removed => return Err(invalid_join_token()),
+        _ => {}
     }
 
     let token = state
