@@ -9,21 +9,26 @@ use base64::{
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig, general_purpose::STANDARD},
 };
 use minijinja::{
-    Environment, Error, ErrorKind, Value, filters,
+    Environment, Error, ErrorKind, State, Value, filters,
     value::{Kwargs, ValueKind},
 };
 use zeroize::Zeroizing;
 
-use super::json::{self, NullWatch};
+use super::json::{self, MisuseWatch};
 
 /// The error kind that these filters use. Their errors never contain a secret value, so they are shown in full.
 pub(super) const REJECTED: ErrorKind = ErrorKind::BadSerialization;
 
-pub(super) fn add_all(environment: &mut Environment<'_>, nulls: &NullWatch) {
-    let nulls = nulls.clone();
-    environment.add_filter("fromjson", move |value: &Value| json::parse(&to_text(value)?, &nulls));
+pub(super) fn add_all(environment: &mut Environment<'_>, watch: &MisuseWatch) {
+    let watch = watch.clone();
+    environment.add_filter("fromjson", move |value: &Value| json::parse(&to_text(value)?, &watch));
     environment.add_filter("tojson", quote_for_json);
     environment.add_filter("string", to_text);
+    environment.add_filter("join", join);
+    environment.add_filter("float", |state: &State<'_, '_>, value: &Value| match json::find_number_text(value) {
+        Some(text) => filters::float(state, &text.into()),
+        None => filters::float(state, value),
+    });
     environment.add_filter("urlencode", encode_for_url);
     environment.add_filter("quote", quote_for_shell);
     environment.add_filter("dotenv", quote_for_dotenv);
@@ -41,13 +46,22 @@ fn to_text(value: &Value) -> Result<String, Error> {
     if json::is_null(value) {
         return Err(Error::new(REJECTED, json::NULL_IS_NO_TEXT));
     }
+    if let Some(text) = json::find_number_text(value) {
+        return Ok(text.to_owned());
+    }
     Ok(if value.kind() == ValueKind::Bool { value.is_true().to_string() } else { value.to_string() })
+}
+
+fn join(items: &Value, separator: Option<&str>) -> Result<String, Error> {
+    reject_undefined(items)?;
+    let texts = items.try_iter()?.map(|item| to_text(&item)).collect::<Result<Vec<_>, _>>()?;
+    Ok(texts.join(separator.unwrap_or_default()))
 }
 
 /// Percent-encodes a value, including `/`. Jinja's `urlencode` keeps `/`, which in a password would terminate the URL's
 /// authority.
 fn encode_for_url(value: &Value) -> Result<String, Error> {
-    if value.kind() != ValueKind::Map {
+    if json::find_number_text(value).is_some() || value.kind() != ValueKind::Map {
         return Ok(filters::urlencode(&to_text(value)?.into())?.replace('/', "%2F"));
     }
 

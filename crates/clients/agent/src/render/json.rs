@@ -6,10 +6,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
 };
 
 use minijinja::{
@@ -23,13 +20,20 @@ use super::filters::REJECTED;
 
 pub(super) const NULL_IS_NO_TEXT: &str = "a value is null: test it with `is none`, or write it with `tojson`";
 
-/// Notices that a null has become text. Operators and built-in filters do that without a way to fail.
-#[derive(Clone, Debug, Default)]
-pub(super) struct NullWatch(Arc<AtomicBool>);
+const TEXT_IS_NO_NUMBER: &str = "a number such as 1.10 keeps its JSON text: to compare it, add `| float`";
 
-impl NullWatch {
+/// Notices that a null has become text, or that a number's text was compared. Operators and built-in filters do that
+/// without a way to fail.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MisuseWatch(Arc<OnceLock<&'static str>>);
+
+impl MisuseWatch {
+    fn note(&self, misuse: &'static str) {
+        self.0.get_or_init(|| misuse);
+    }
+
     pub(super) fn check(&self) -> Result<(), Error> {
-        if self.0.load(Ordering::Relaxed) { Err(Error::new(REJECTED, NULL_IS_NO_TEXT)) } else { Ok(()) }
+        self.0.get().map_or(Ok(()), |misuse| Err(Error::new(REJECTED, *misuse)))
     }
 }
 
@@ -41,17 +45,22 @@ struct Json {
 
 #[derive(Debug)]
 enum Content {
-    Null(NullWatch),
+    Null(MisuseWatch),
     /// A number that Jinja would print differently.
-    Number,
+    Number(MisuseWatch),
     Array(Vec<Value>),
     Object(BTreeMap<String, Value>),
 }
 
 impl Object for Json {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
-        match self.content {
-            Content::Null(_) | Content::Number => ObjectRepr::Plain,
+        match &self.content {
+            Content::Null(_) => ObjectRepr::Plain,
+            // Jinja would order it by this kind, and not by its value.
+            Content::Number(watch) => {
+                watch.note(TEXT_IS_NO_NUMBER);
+                ObjectRepr::Plain
+            }
             Content::Array(_) => ObjectRepr::Seq,
             Content::Object(_) => ObjectRepr::Map,
         }
@@ -59,7 +68,7 @@ impl Object for Json {
 
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         match &self.content {
-            Content::Null(_) | Content::Number => None,
+            Content::Null(_) | Content::Number(_) => None,
             Content::Array(items) => items.get(key.as_usize()?).cloned(),
             Content::Object(fields) => fields.get(key.as_str()?).cloned(),
         }
@@ -67,7 +76,7 @@ impl Object for Json {
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
         match &self.content {
-            Content::Null(_) | Content::Number => Enumerator::NonEnumerable,
+            Content::Null(_) | Content::Number(_) => Enumerator::NonEnumerable,
             Content::Array(items) => Enumerator::Seq(items.len()),
             Content::Object(fields) => Enumerator::Values(fields.keys().map(Value::from).collect()),
         }
@@ -76,45 +85,48 @@ impl Object for Json {
     fn is_true(self: &Arc<Self>) -> bool {
         match &self.content {
             Content::Null(_) => false,
-            Content::Number => self.text.get().parse() != Ok(0.0_f64),
+            Content::Number(_) => self.text.get().parse() != Ok(0.0_f64),
             Content::Array(items) => !items.is_empty(),
             Content::Object(fields) => !fields.is_empty(),
         }
     }
 
     fn render(self: &Arc<Self>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Content::Null(NullWatch(was_printed)) = &self.content {
-            was_printed.store(true, Ordering::Relaxed);
+        if let Content::Null(watch) = &self.content {
+            watch.note(NULL_IS_NO_TEXT);
         }
         f.write_str(self.text.get())
     }
 }
 
-pub(super) fn parse(text: &str, nulls: &NullWatch) -> Result<Value, Error> {
+pub(super) fn parse(text: &str, watch: &MisuseWatch) -> Result<Value, Error> {
     // Parsing it as a tree first limits the depth. Discard the parser's message, because it could quote the value.
     let parsed = serde_json::from_str::<serde_json::Value>(text).and_then(|_| serde_json::from_str(text));
-    parsed.and_then(|text| convert(text, nulls)).map_err(|_| Error::new(REJECTED, "the value is not JSON"))
+    parsed.and_then(|text| convert(text, watch)).map_err(|_| Error::new(REJECTED, "the value is not JSON"))
 }
 
-fn convert(raw: &RawValue, nulls: &NullWatch) -> serde_json::Result<Value> {
+fn convert(raw: &RawValue, watch: &MisuseWatch) -> serde_json::Result<Value> {
     let text = raw.get();
     let content = match text.as_bytes().first() {
-        Some(b'n') => Content::Null(nulls.clone()),
+        Some(b'n') => Content::Null(watch.clone()),
         Some(b'[') => {
             let items: Vec<&RawValue> = serde_json::from_str(text)?;
-            Content::Array(items.into_iter().map(|item| convert(item, nulls)).collect::<Result<_, _>>()?)
+            Content::Array(items.into_iter().map(|item| convert(item, watch)).collect::<Result<_, _>>()?)
         }
         Some(b'{') => {
             let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
-            let converted = fields.into_iter().map(|(name, field)| Ok((name, convert(field, nulls)?)));
+            let converted = fields.into_iter().map(|(name, field)| Ok((name, convert(field, watch)?)));
             Content::Object(converted.collect::<serde_json::Result<_>>()?)
         }
         _ => {
-            let value = Value::from_serialize(serde_json::from_str::<serde_json::Value>(text)?);
+            let value = match text.parse::<i128>() {
+                Ok(integer) if i64::try_from(integer).is_err() => Value::from(integer),
+                _ => Value::from_serialize(serde_json::from_str::<serde_json::Value>(text)?),
+            };
             if value.kind() != ValueKind::Number || value.to_string() == text {
                 return Ok(value);
             }
-            Content::Number
+            Content::Number(watch.clone())
         }
     };
     Ok(Value::from_object(Json { text: raw.to_owned(), content }))
@@ -122,6 +134,12 @@ fn convert(raw: &RawValue, nulls: &NullWatch) -> serde_json::Result<Value> {
 
 pub(super) fn is_null(value: &Value) -> bool {
     value.is_none() || value.downcast_object_ref::<Json>().is_some_and(|json| matches!(json.content, Content::Null(_)))
+}
+
+/// Returns the text of a number that Jinja would print differently.
+pub(super) fn find_number_text(value: &Value) -> Option<&str> {
+    let json = value.downcast_object_ref::<Json>()?;
+    matches!(json.content, Content::Number(_)).then(|| json.text.get())
 }
 
 /// Returns `None` if Jinja's own `tojson` writes the value exactly.
@@ -134,6 +152,9 @@ pub(super) fn encode_if_exact(value: &Value, is_indented: bool) -> Option<Result
 }
 
 fn has_exact_part(value: &Value) -> bool {
+    if find_number_text(value).is_some() {
+        return true;
+    }
     let mut parts = value.try_iter().into_iter().flatten();
     match value.kind() {
         ValueKind::Seq | ValueKind::Iterable => parts.any(|item| has_exact_part(&item)),
@@ -147,15 +168,18 @@ struct Exact(Value);
 impl Serialize for Exact {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let value = &self.0;
+        if let Some(json @ Json { content: Content::Null(_) | Content::Number(_), .. }) = value.downcast_object_ref() {
+            return json.text.serialize(serializer);
+        }
+
         let parts = value.try_iter().into_iter().flatten();
-        match (value.kind(), value.downcast_object_ref::<Json>()) {
-            (ValueKind::Seq | ValueKind::Iterable, _) => serializer.collect_seq(parts.map(Self)),
-            (ValueKind::Map, _) => {
+        match value.kind() {
+            ValueKind::Seq | ValueKind::Iterable => serializer.collect_seq(parts.map(Self)),
+            ValueKind::Map => {
                 serializer.collect_map(parts.map(|key| (key.clone(), Self(value.get_item(&key).unwrap_or_default()))))
             }
-            (ValueKind::Undefined, _) => Err(S::Error::custom("a field is missing")),
-            (_, Some(json)) => json.text.serialize(serializer),
-            (_, None) => value.serialize(serializer),
+            ValueKind::Undefined => Err(S::Error::custom("a field is missing")),
+            _ => value.serialize(serializer),
         }
     }
 }
