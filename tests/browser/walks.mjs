@@ -454,9 +454,9 @@ async function twoEditors() {
     await button("Review 3 changes").click();
     await follow(button("Save 3 changes"));
 
-    // The colleague's export is older than the change in the browser.
+    // The colleague's export is older than the change in the browser, and no edge tells them which lines they have edited.
     const importExport = () => runAsColleague("secret import shop-dev export.env --update --plain HOST");
-    assert.throws(importExport, /changed since the file was exported: .*HOST/);
+    assert.throws(importExport, /older value of HOST/);
 
     await field("New value of DB").fill("mistake");
     await button("Review 1 change").click();

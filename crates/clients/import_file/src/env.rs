@@ -181,7 +181,7 @@ fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
     let is_base64 = name.contains(['/', '+']) && matches!(value.trim_end(), "" | "=");
     if name.is_empty()
         || !is_name(name) && (!is_namelike || is_base64)
-        || after_stray && ends_like_base64(line.trim_end())
+        || (after_stray || looks_random(name)) && ends_like_base64(line.trim_end())
     {
         return None;
     }
@@ -199,6 +199,12 @@ fn strip_export(line: &str) -> Option<&str> {
 
 fn is_name(text: &str) -> bool {
     types::SecretName::new(text).is_ok()
+}
+
+/// Returns whether the text could be a key of 16 bytes or more.
+fn looks_random(text: &str) -> bool {
+    let kinds = [char::is_ascii_uppercase, char::is_ascii_lowercase, char::is_ascii_digit];
+    text.len() >= 22 && kinds.iter().all(|is_of_kind| text.chars().any(|c| is_of_kind(&c)))
 }
 
 /// Returns whether the line could be the end of a value in Base64, with `=` as its padding.

@@ -50,7 +50,8 @@ pub struct Entry {
     pub line: usize,
     /// The earlier entries whose values were expanded into this one.
     pub built_from: Vec<String>,
-    /// The names that no earlier entry had, so that their defaults were used. They may be parts of a password.
+    /// The names to which no earlier entry gave a value, so that a default or nothing was inserted. They may be parts of
+    /// a password.
     pub defaults_for: Vec<String>,
 }
 

@@ -83,8 +83,7 @@ fn resolve<'a>(reference: &'a str, earlier: &'a [Entry], uses: &mut Uses) -> Res
     let entry = earlier.iter().rfind(|entry| entry.name == name);
     let value = entry.and_then(|entry| std::str::from_utf8(&entry.value).ok());
     match value {
-        None => _ = uses.defaults_for.insert(name.to_owned()),
-        Some("") => {}
+        None | Some("") => _ = uses.defaults_for.insert(name.to_owned()),
         Some(_) => _ = uses.built_from.insert(name.to_owned()),
     }
 
@@ -132,7 +131,8 @@ mod tests {
             let text = "PW=x\nEMPTY=\nURL=\"$PW${PW}${EMPTY}${HOST:-localhost}\"\nRAW='$PW'";
             let entries = parse(text.as_bytes(), options).unwrap_or_else(|errors| panic!("{errors:?}"));
 
-            assert_eq!((&entries[2].built_from, &entries[2].defaults_for), (&vec!["PW".into()], &vec!["HOST".into()]));
+            assert_eq!(entries[2].built_from, ["PW"]);
+            assert_eq!(entries[2].defaults_for, ["EMPTY", "HOST"]);
             assert!(entries[3].built_from.is_empty());
         }
     }

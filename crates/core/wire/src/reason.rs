@@ -29,6 +29,8 @@ reasons! {
     APP_REWIRED = "app_rewired" [app, change]
         "The app's newest change was to its bindings or allowed names. `change` is the one before that.";
     IMPORT_UNDOES_CHANGE = "import_undoes_change" [store, secrets] "An import would put back older versions.";
+    IMPORT_MAY_UNDO_CHANGE = "import_may_undo_change" [store, secrets]
+        "A whole file would change secrets that have destroyed versions, with which it cannot be compared.";
     DEFAULT_HIDES_VARIABLE = "default_hides_variable" []
         "A reference in an imported file would use its default, although the store or its app has that variable.";
     PLAN_TRIES_NOTHING = "plan_tries_nothing" [] "No known reader could try the values that a plan would roll out.";

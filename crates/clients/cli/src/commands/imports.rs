@@ -14,7 +14,7 @@ use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
-pub(super) use self::write::count_first_call;
+pub(super) use self::write::{count_first_call, find_unchanged};
 use super::{fetch, secret_writes::list_scopes, usage};
 use crate::import::{
     self,
@@ -301,7 +301,8 @@ pub(super) async fn import_entries(
     let stored = fetch::named_secrets(client, &store, &names).await?;
     let stored: BTreeMap<_, _> = stored.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
 
-    let import = update::Import { session, client, arguments, store: &store, stored: &stored };
+    let quiet = &session.control_without_warnings()?;
+    let import = update::Import { session, client, quiet, arguments, store: &store, stored: &stored };
     if arguments.update {
         if let Some(outcome) = import.update(&entries, file).await? {
             return Ok(outcome.receipt);

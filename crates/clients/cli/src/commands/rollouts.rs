@@ -1,6 +1,6 @@
 //! Runs `rollout`, and follows the rollout that a write has started.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use cli_core::{Failure, PlanArgs, RolloutCommand, Session, StagingArgs, SteerArgs};
 use client::{Client, ClientError};
@@ -307,6 +307,30 @@ pub(super) async fn report_or_follow(
     confirm_promotion(session, client, &ended).await
 }
 
+/// A value that needed no write may still be rolling out, as after a `--wait` that was interrupted.
+pub(super) async fn report_or_follow_unchanged(
+    session: &Session,
+    client: &Client,
+    store: &v1::StoreRef,
+    plan: &v1::ChangePlan,
+    wait: bool,
+) -> Result<(), Failure> {
+    let unchanged = plan.changes.iter().filter(|row| row.action() == v1::ChangeAction::Unchanged && !row.shared);
+    let versions: BTreeMap<_, _> = unchanged.map(|row| (row.name.clone(), row.old_version)).collect();
+    let secrets = fetch::named_secrets(client, store, &Vec::from_iter(versions.keys().cloned())).await?;
+
+    let mut followed = Vec::new();
+    for secret in secrets.iter().filter(|secret| versions.get(&secret.name) == Some(&secret.staged_version)) {
+        let request = v1::ShowRolloutRequest { secret: Some(session.secret_by_id(secret)?), id: None };
+        let id = client.show_rollout(request).await?.id.unwrap_or_default();
+        if !followed.contains(&id) {
+            followed.push(id);
+            report_or_follow(session, client, id, secret, wait).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn warn_if_blocked(session: &Session, client: &Client, request: &v1::ShowRolloutRequest) {
     while let Ok(rollout) = client.show_rollout(request.clone()).await {
         if !rollout.warning.is_empty() {
@@ -376,8 +400,8 @@ async fn preview_cancellations(
         if is_cancelled && !others.is_empty() {
             let names = join_first(&others, SECRETS_SHOWN);
             session.out.warn(&format!(
-                "warning: this change also ends the rollout of {names}, which deletes any that are new. To roll them \
-                 out, write them again"
+                "warning: if this changes anything, it also ends the rollout of {names}, which deletes any that are new. \
+                 To roll them out, write them again"
             ));
         }
     }

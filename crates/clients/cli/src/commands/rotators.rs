@@ -252,7 +252,30 @@ pub(super) async fn rotate(
     } else if is_first {
         first_rotation::warn_of_differences(session, client, &secret.account, &group).await;
     }
-    waited
+    waited?;
+    check_built_values(session, client, &group).await
+}
+
+/// A built value never blocks a rotation, but the rotation is incomplete while one in its store has the old password.
+async fn check_built_values(session: &Session, client: &Client, group: &v1::Rotator) -> Result<(), Failure> {
+    let store = format!("{}/", group.store_name);
+    let mut left = Vec::new();
+    for name in &group.secrets {
+        let request =
+            v1::ListHoldersRequest { secret: Some(session.secret(&format!("{store}{name}"))?), ..Default::default() };
+        for value in client.list_holders(request).await?.outdated_values {
+            if value.secret.starts_with(&store) {
+                left.push(value.describe());
+            } else {
+                session.out.warn(&format!("warning: {}", value.describe()));
+            }
+        }
+    }
+
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("the rotation is done, but {}. Write each such value again", left.join("; "))))
 }
 
 /// Passes on what the recipe could not test or see.

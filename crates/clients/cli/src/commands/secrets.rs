@@ -278,7 +278,11 @@ async fn roll_back(
     to: RollbackTarget,
     wait: bool,
 ) -> Result<(), Failure> {
-    rollouts::warn_of_siblings(session, client, &session.secret(secret)?).await;
+    // Going to the staged version promotes its rollout.
+    let staged = fetch::secret(client, session.secret(secret)?).await.map_or(0, |found| found.staged_version);
+    if staged != 0 && !matches!(to, RollbackTarget::Version(version) if version == staged) {
+        rollouts::warn_of_siblings(session, client, &session.secret(secret)?).await;
+    }
 
     let (pointer_move, version) = match to {
         RollbackTarget::Version(version) => (v1::PointerMove::Rollback, version),

@@ -118,7 +118,7 @@ const ADVICE: &[(&[&str], &str)] = &[
         "Export again, or remove those names from the file. To go back on purpose, run `cinnabar secret rollback \
          {store}/NAME VERSION`.",
     ),
-    (&[reason::DEFAULT_HIDES_VARIABLE], "Add that variable to the file, or write the default in place of the reference."),
+    (&[reason::DEFAULT_HIDES_VARIABLE], "Give that variable its value in the file, or write the default in place of the reference."),
     (
         &["secret_in_rollout"],
         "Wait with `cinnabar rollout show STORE/{secret} --wait`, or end it with `cinnabar rollout promote` or \

@@ -231,7 +231,7 @@ pub enum SecretCommand {
     /// Import secrets from a file in one atomic change.
     ///
     /// With --update, services see either all old values or all new values. An import that is too large for one change
-    /// is split, with a warning. With --from-api, names, scopes and comments come from a remote store.
+    /// is split, which needs --yes if it replaces values. With --from-api, names, scopes and comments come from a remote store.
     Import(ImportArgs),
     /// Ask the rotator for a new value now
     Rotate {

@@ -196,8 +196,7 @@ pub(super) async fn preview(
 
     let mut plan = None;
     if has_store && !creates_app && excess.is_none() {
-        let is_plain = |name: &String| existing.get(name).is_some_and(|secret| secret.plain);
-        plan = ImportPlan::fetch(request, entries.iter().filter(is_written), is_plain).await?;
+        plan = ImportPlan::fetch(request, entries.iter().filter(is_written), &existing).await?;
     }
     let is_unchanged = |name: &str| plan.as_ref().is_some_and(|plan| plan.is_unchanged(name));
     let written = entries.iter().filter(is_written).filter(|entry| !is_unchanged(&entry.name)).count();

@@ -164,7 +164,7 @@ async fn pasted_export_changes_nothing_and_names_what_it_would_undo() {
     assert_contains(&without_update.text(), &["This is an export of this app"]);
 
     cluster.expect(0, "rotated", "secret set shop/DB").await;
-    assert_contains(&preview().await, &["older value of DB"]);
+    assert_contains(&preview().await, &["changed since the file was exported", "DB"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -119,6 +119,22 @@ async fn first_rotation_names_its_differences_only_to_a_reader_and_waits_after_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rotation_goes_ahead_but_fails_while_a_built_value_has_the_old_password() {
+    let cluster = AppCluster::start().await;
+    cluster.create_app("shop", "PW=leaked\nURL=u:${PW}@db\n", "--references expand").await;
+    cluster.ok("rotator enable shop/PW --every 30d").await;
+    let config = configure_rotator(&cluster, &["shop/PW"], "{password}");
+    let arguments = ["rotator", "run", "--config", config.to_str().unwrap()];
+    let _rotator = Server::start("rotator", &arguments, &[], &cluster.dir.join("rotator.out"), None);
+
+    assert_contains(
+        &cluster.expect(1, "", "secret rotate shop/PW --wait").await,
+        &["is done", "shop/URL still contains"],
+    );
+    assert_eq!(cluster.json("secret show shop/PW").await["version"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn plan_that_cannot_work_is_named_at_the_write_and_by_doctor() {
     let cluster = AppCluster::start().await;
     cluster.create_app("shop", "DB=one\nOTHER=one\n", "").await;

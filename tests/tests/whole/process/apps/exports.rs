@@ -118,3 +118,74 @@ async fn old_file_cannot_undo_a_rotation_that_was_imported() {
     cluster.expect(0, "PW=fresh\n", "secret import shop - --update").await;
     assert_contains(&cluster.expect(5, &file, "secret import shop - --update").await, &["older value of PW"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_file_cannot_bring_back_a_destroyed_value() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "PW=leaked\nX=1\n", "").await;
+    let file = export(&cluster, "--as json").await;
+    cluster.expect(0, "fresh", "secret set shop/PW").await;
+    cluster.ok("secret destroy shop/PW --exact 1 --yes").await;
+    let import = "secret import shop - --update --wait";
+    cluster.expect(0, "PW=rotated\n", import).await;
+
+    for file in [file.as_str(), "PW=leaked\nX=2\n"] {
+        assert_contains(&cluster.expect(2, file, import).await, &["destroyed value of PW", "--yes"]);
+    }
+    cluster.expect(0, "PW=rotated\nX=2\n", import).await;
+
+    // Once the file has written the value, it may change it again.
+    cluster.expect(0, "PW=third\nX=2\n", &format!("{import} --yes")).await;
+    cluster.expect(0, "PW=fourth\nX=2\n", import).await;
+    assert_eq!(read(&cluster, "PW X").await, "fourth 2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_file_cannot_undo_an_edit_of_an_export() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "PW=leaked\nX=1\n", "").await;
+    let import = "secret import shop - --update";
+    cluster.expect(0, &export(&cluster, "").await.replace("leaked", "fresh"), import).await;
+    assert_contains(&cluster.expect(5, "PW=leaked\nX=1\n", import).await, &["older value of PW"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipeline_that_cannot_read_does_not_undo_a_rotation() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "PW=first\nX=1\n", "").await;
+    let pipeline = cluster.add_person("pipeline", &["admin/shop"]).await;
+    let import = "secret import shop - --update";
+    for file in ["PW=leaked\n", "PW=other\n", "PW=leaked\n", "PW=leaked\n"] {
+        pipeline.expect(0, file, import).await;
+    }
+
+    cluster.expect(0, "fresh", "secret set shop/PW").await;
+    assert_contains(&pipeline.expect(5, "PW=leaked\n", import).await, &["older value of PW"]);
+    pipeline.expect(0, "PW=fresh\n", import).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_file_is_checked_whole_and_split_only_with_consent() {
+    let cluster = SharedCluster::join().await;
+    let file = |value: &str, last: &str| {
+        (0..1000).map(|number| format!("V{number}={value}\n")).collect::<String>() + &format!("LAST={last}\n")
+    };
+    cluster.ok("account quota set --secrets 2000").await;
+    cluster.expect(0, &file("a", "old"), "app create shop --from -").await;
+    assert_contains(&cluster.expect(5, &file("a", "new"), "app create shop --from -").await, &["LAST"]);
+
+    let import = "secret import shop - --update";
+    assert!(!cluster.expect(0, &file("a", "new"), import).await.contains("split"));
+    cluster.expect(0, "by hand", "secret set shop/LAST").await;
+    assert_contains(&cluster.expect(5, &file("a", "new"), import).await, &["older value of LAST"]);
+    assert_contains(&cluster.expect(2, &file("b", "newer"), import).await, &["side by side", "--yes"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_in_base64_does_not_become_a_name() {
+    let cluster = SharedCluster::join().await;
+    cluster.create_app("shop", "A=1\n", "").await;
+    for key in ["c2VjcmV0IHRoYXQgaGFzIDMyIGJ5dGVzIGluIGFsbCE=", "c2l4dGVlbiBieXRlcyAxNg=="] {
+        assert!(!cluster.expect(2, key, "secret import shop -").await.contains(&key[..8]));
+    }
+}

@@ -43,7 +43,14 @@ async fn import_warns_about_a_secret_in_a_plain_variable_and_rejects_a_default_t
     assert_contains(&created, &["warning", "plain", "PW"]);
 
     let imported = cluster.expect(5, "OTHER=${PW:-none}\n", "secret import shop - --references expand").await;
-    assert_contains(&imported, &["a default would be used", "PW in OTHER"]);
+    assert_contains(&imported, &["a default or nothing", "PW in OTHER"]);
+
+    // An empty line keeps its value, so a reference must not take it for empty.
+    let import = "secret import shop - --update --references expand";
+    assert_contains(&cluster.expect(5, "PW=\nOTHER=u:${PW}@db\n", import).await, &["PW in OTHER"]);
+    for _ in 0..2 {
+        cluster.expect(0, "SUFFIX=\nOTHER=db${SUFFIX}\n", import).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,9 +81,10 @@ async fn no_link_ends_or_is_guessed_in_silence() {
 
     let create = "app create shop --from - --references expand";
     let rejected = cluster.expect(5, "PW=other\nTHREE=3:${PW}\n", create).await;
-    assert!(rejected.contains("other values: PW") && !rejected.contains("warning"), "{rejected}");
-    let again = cluster.expect(0, "PW=old\nTHREE=3:${PW}\n", create).await;
-    assert_contains(&again, &["THREE gets the file's value of PW"]);
+    assert!(rejected.contains("may not read: PW") && !rejected.contains("warning"), "{rejected}");
+    assert_contains(&cluster.expect(5, "PW=\nTHREE=3:${PW}\n", create).await, &["PW in THREE"]);
+    cluster.expect(0, "PW=old\nTHREE=3:${PW}\n", create).await;
+    assert_contains(&cluster.expect(5, "new", "secret set shop/PW").await, &["THREE"]);
     assert_contains(&cluster.expect(0, "elsewhere", "secret set shop/ONE").await, &["shop/ONE was built from shop/PW"]);
     assert_contains(&cluster.ok("secret delete shop/PW --yes").await, &["shop/TWO was built from shop/PW"]);
 }

@@ -4,7 +4,11 @@ use std::borrow::Borrow;
 
 use tests::{
     process::{Fleet, Server},
-    support::apps::{AppCluster, EDGE, SharedCluster, assert_contains},
+    support::{
+        apps::{AppCluster, EDGE, SharedCluster, assert_contains},
+        fleet::contexts,
+        remote::until_logged,
+    },
 };
 
 async fn read(cluster: &AppCluster<impl Borrow<Fleet>>, app: &str, names: &str) -> String {
@@ -156,8 +160,9 @@ async fn repeated_creation_fails_if_it_would_ignore_a_value() {
     let cluster = SharedCluster::join().await;
     cluster.create_app("shop", "A=1\n", "").await;
 
-    assert_contains(&cluster.expect(5, "A=2\nB=1\n", "app create shop --from -").await, &["other values: A"]);
+    assert_contains(&cluster.expect(5, "A=2\nB=1\n", "app create shop --from -").await, &["may not read: A"]);
     assert_eq!(read(&cluster, "shop", "A B").await, "1");
+    cluster.expect(5, "A=1\nB=1\n", "app create shop --from - --plain A").await;
     cluster.expect(0, "A=1\nB=1\n", "app create shop --from -").await;
     assert_eq!(read(&cluster, "shop", "A B").await, "1 1");
 }
@@ -204,6 +209,11 @@ async fn template_prints_json_as_it_is_and_fails_on_a_null() {
         (run.code == 0, std::fs::read_to_string(dir.join("out")).unwrap())
     };
 
+    assert_eq!(render("{{ [db.tls, db.api] | join(',') }}").await, (true, "false,1.10".to_owned()));
+    let body =
+        "{{ db.api | float < 2 }} {{ db.id > 2 }} {{ 'v' ~ db.api }} {{ db.api | urlencode }} {{ [db.api] | tojson }}";
+    assert_eq!(render(body).await, (true, "true true v1.10 1.10 [1.10]".to_owned()));
+    assert!(!render("{{ db.api < 2 }}").await.0);
     let body = "{{ db.tls }} {{ db.id }} {{ db.api | tojson }} {{ db.in }} {{ db.password | tojson }} {{ db.password is none }}";
     let expected = r#"false 123456789012345678901234567890 1.10 {"k":null} null true"#;
     assert_eq!(render(body).await, (true, expected.to_owned()));
@@ -259,4 +269,52 @@ async fn built_value_that_is_only_staged_still_blocks_its_ingredient() {
     cluster.ok("rollout promote shop/URL").await;
     cluster.expect(0, "new-pw", "secret set shop/PW").await;
     assert_eq!(read(&cluster, "shop", "PW URL").await, "new-pw u:new-pw@db");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_wait_follows_the_rollout_of_the_first_run() {
+    let cluster = start_with_default_plan("PW=old\n").await;
+    let file = "PW=new\nUSER_NAME=new\n";
+    cluster.create_app("source", file, "").await;
+
+    std::fs::write(cluster.dir.join("new.env"), file).unwrap();
+    let import = format!("secret import shop {} --update", cluster.dir.join("new.env").display());
+    for command in [&import, "app promote source shop PW USER_NAME"] {
+        cluster.ok(command).await;
+        let line = format!("{command} --wait");
+        let words: Vec<_> = line.split(' ').collect();
+        let config = contexts(&cluster.fleet).display().to_string();
+        let mut waiting =
+            Server::start("wait", &words, &[("CINNABAR_CONFIG", &config)], &cluster.dir.join(words[0]), None);
+        until_logged(&waiting, "stage 1").await;
+        cluster.ok("rollout abort shop/PW").await;
+        assert!(!waiting.until_exit().await.success(), "{command}");
+    }
+
+    // A command that has nothing to change still waits for the edges.
+    cluster.ok("rollout default shop --none").await;
+    cluster.ok("app promote source shop PW").await;
+    assert_contains(
+        &cluster.expect(0, "", "app promote source shop PW --wait").await,
+        &["nothing to change", "live on"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn value_that_is_only_staged_does_not_count_as_written() {
+    let cluster = start_with_canary().await;
+    cluster.create_app("source", "PW=new\nNAME=new\nSHARED=new\n", "").await;
+    cluster.create_app("shop", "PW=old\nNAME=old\n", "").await;
+    cluster.create_store("common", "SHARED=old\n").await;
+    cluster.ok("consumer bind shop --store common").await;
+    for secret in ["shop/PW", "common/SHARED"] {
+        cluster.expect(0, "new", &format!("secret set {secret} --stages canary=true --soak 1h")).await;
+    }
+
+    for command in
+        ["app promote source shop PW NAME", "app promote source shop SHARED", "secret import shop - --update"]
+    {
+        assert_contains(&cluster.expect(5, "SHARED=new\nNAME=new\n", command).await, &["is being rolled out"]);
+    }
+    assert_eq!(read(&cluster, "shop", "PW NAME SHARED").await, "old old old");
 }

@@ -125,3 +125,18 @@ async fn recovered_value_keeps_its_link_to_an_old_password() {
     fixture.recover(0, "shop/URL a.cbsnap --yes").await;
     assert!(fixture.run(0, "app show shop").await.contains("shop/URL still contains version 1 of shop/PW"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_secret_that_was_only_staged_does_not_return() {
+    let fixture = Fixture::with_cluster().await;
+    fixture.run(0, "app create shop --from ~/.env").await;
+    fs::write(fixture.at("pair.env"), "DB=staged\nDB_USER=staged\n").unwrap();
+    fixture.run(0, "secret import shop ~/pair.env --update --stages 50% --soak 1h").await;
+    fixture.until_saved("one/backups").await;
+    fixture.run(0, "backup save ~/one/backups/a.cbsnap").await;
+    fixture.run(0, "rollout abort shop/DB").await;
+
+    let before = fixture.count_secrets("shop").await;
+    assert_eq!(fixture.recover(1, "shop a.cbsnap --yes").await, ["DB unchanged", "DB_USER skip"]);
+    assert_eq!(fixture.count_secrets("shop").await, before);
+}

@@ -169,9 +169,14 @@ pub(super) async fn review_plan(
 
     let count = count_changes(plan);
     if review.dry_run || count == 0 {
-        print_outcome(out, plan, None)?;
         out.say(if count == 0 { "there is nothing to change" } else { "nothing was changed: this was a dry run" });
-        return Ok(false);
+
+        // An earlier run may have made the change, and failed in its wait.
+        let needs_receipt = review.wait && !review.dry_run;
+        if !needs_receipt {
+            print_outcome(out, plan, None)?;
+        }
+        return Ok(needs_receipt);
     }
 
     let what = format!("this changes {count} of the variables of {app}");
@@ -187,7 +192,7 @@ pub(super) async fn review_plan(
 }
 
 pub(super) fn print_outcome(out: Output, plan: &v1::ChangePlan, receipt: Option<v1::Receipt>) -> Result<(), Failure> {
-    let change = receipt.map(|receipt| format_position(receipt.position));
+    let change = receipt.filter(|_| count_changes(plan) > 0).map(|receipt| format_position(receipt.position));
     if out.is_json() {
         return out.json(&PlanJson { change, variables: plan.changes.iter().map(Into::into).collect() });
     }

@@ -1,6 +1,6 @@
 //! Runs `app create`. It checks what it can before the first write, and then creates only what is missing.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use cli_core::{AppCreate, Failure, ImportArgs, Session, misused};
 use client::{Client, ClientError};
@@ -64,21 +64,20 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     let consumer = session.consumer(&format!("{kind}/{name}"))?;
     let store = session.store(&name)?;
     let mut app_exists = false;
-    let mut secrets = Vec::new();
+    let mut secrets = BTreeMap::new();
     if let Some(found) = unless_not_found(fetch::store(&client, store.clone()).await)? {
         app_exists = is_own_store(&client, &consumer, &found).await?;
         if app_exists {
             check_scope(&found, Scope::of_kind(kind))?;
         }
-        secrets = fetch::secrets(&client, &store).await?;
+        secrets.extend(fetch::secrets(&client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)));
     }
     let creation = Creation { session, client: &client, arguments, consumer, import: &import, app_exists };
 
     // Only missing secrets are imported, and they must fit the quota.
-    let (existing, mut new): (Vec<Entry>, Vec<_>) =
-        entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
-    check_existing_are_equal(session, &store, &existing, &secrets).await?;
-    unlink_from_skipped(session, &mut new, &existing);
+    let (existing, new): (Vec<Entry>, Vec<_>) =
+        entries.into_iter().partition(|entry| secrets.contains_key(&entry.name));
+    check_existing_are_equal(session, &import, &existing, &secrets).await?;
     let max_value_len = new.iter().map(|entry| entry.value.len()).max().unwrap_or(0);
     let size = display::ImportSize::new(new.iter().map(import_file::Entry::measure), max_value_len);
     imports::check_quota(&client, &store.account, size).await?;
@@ -93,7 +92,7 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
         session.out.line("[]")?;
     }
     if !existing.is_empty() {
-        warn_about_existing(session, &name, &existing, &secrets, plain);
+        session.out.say(&format!("secrets that existed already: {}", existing.len()));
     }
 
     let Some(edge) = edge else {
@@ -127,64 +126,38 @@ fn check_scope(store: &v1::Store, scope: Scope) -> Result<(), Failure> {
     Err(Failure::with_kind(ErrorKind::AlreadyExists, message))
 }
 
-/// Fails if the cluster can tell that a line has another value than its secret, because that line would be ignored.
+/// The lines of existing secrets are not written, so each must be known to hold already. An empty one asks for nothing.
 async fn check_existing_are_equal(
     session: &Session,
-    store: &v1::StoreRef,
+    import: &ImportArgs,
     existing: &[Entry],
-    secrets: &[v1::Secret],
+    secrets: &BTreeMap<String, v1::Secret>,
 ) -> Result<(), Failure> {
-    let make_put = |entry: &Entry| {
-        let secret = secrets.iter().find(|known| known.name == entry.name && !entry.value.is_empty())?;
-        let (name, etag) = (secret.name.clone(), secret.etag.clone());
-        Some(v1::SecretPut { name, etag, value: entry.value.to_vec(), plain: secret.plain, ..Default::default() })
-    };
-    let put: Vec<_> = existing[..imports::count_first_call(existing)].iter().filter_map(make_put).collect();
-    if put.is_empty() {
-        return Ok(());
-    }
-
-    let request = v1::WriteSecretsRequest {
-        store: Some(store.clone()),
-        put,
-        dry_run: true,
-        skip_unchanged: true,
-        leave_outdated: true,
-        plan: Some(v1::RolloutPlan::default()),
+    let filled = existing.iter().filter(|entry| !entry.value.is_empty());
+    let make_put = |entry: &Entry| v1::SecretPut {
+        name: entry.name.clone(),
+        etag: secrets[&entry.name].etag.clone(),
+        value: entry.value.to_vec(),
+        plain: secrets[&entry.name].plain || import.plain.contains(&entry.name),
         ..Default::default()
     };
-    let rows = match session.control_without_warnings()?.write_secrets(request).await {
-        Err(error) if error.kind() == ErrorKind::Denied => Vec::new(),
-        reply => reply?.plan.unwrap_or_default().changes,
-    };
-    let different = rows.into_iter().filter(|row| row.action() == v1::ChangeAction::Changed);
-    let names: Vec<_> = different.map(|row| row.name).collect();
+    let client = session.control_without_warnings()?;
+    let store = session.store(&import.store)?;
+    let equal = imports::find_unchanged(&client, &store, filled.clone().map(make_put).collect()).await?;
+
+    let names: Vec<_> = filled.map(|entry| entry.name.clone()).filter(|name| !equal.contains(name)).collect();
     if names.is_empty() {
         return Ok(());
     }
-
+    let plain: Vec<_> = existing.iter().map(|entry| entry.name.as_str()).filter(|name| secrets[*name].plain).collect();
+    let option = if plain.is_empty() { String::new() } else { format!(" --plain {}", plain.join(",")) };
     let message = format!(
-        "nothing was changed, because these exist with other values: {}\n  To overwrite them: `cinnabar secret import \
-         {} FILE --update`",
+        "nothing was changed, because these exist with other values, or with values that you may not read: {}\n  To \
+         overwrite them: `cinnabar secret import {} FILE --update{option}`",
         types::join_first(&names, NAMES_SHOWN),
-        store.store
+        import.store
     );
     Err(Failure::with_kind(ErrorKind::AlreadyExists, message))
-}
-
-/// A skipped line may have another value than its secret, so a new value is not known to contain that secret.
-fn unlink_from_skipped(session: &Session, new: &mut [Entry], skipped: &[Entry]) {
-    for entry in new {
-        let is_skipped = |name: &mut String| skipped.iter().any(|other| other.name == *name);
-        let unlinked: Vec<_> = entry.built_from.extract_if(.., is_skipped).collect();
-        if !unlinked.is_empty() {
-            session.out.warn(&format!(
-                "warning: {} gets the file's value of {}, which may differ from the app's",
-                entry.name,
-                unlinked.join(", ")
-            ));
-        }
-    }
 }
 
 /// Checks the names that the cluster would reject, so that a dry run reports them too.
@@ -372,25 +345,4 @@ fn explain_race(failure: Failure) -> Failure {
     } else {
         failure
     }
-}
-
-/// Warns about the entries that were skipped because `store` already has secrets with those names.
-fn warn_about_existing(session: &Session, store: &str, skipped: &[Entry], secrets: &[v1::Secret], plain: &[String]) {
-    let variables: Vec<_> = secrets.iter().filter(|known| known.plain).map(|known| known.name.as_str()).collect();
-    let skipped_variables: Vec<_> =
-        skipped.iter().map(|entry| entry.name.as_str()).filter(|name| variables.contains(name)).collect();
-
-    if let Some(entry) =
-        skipped.iter().find(|entry| plain.contains(&entry.name) && !variables.contains(&entry.name.as_str()))
-    {
-        session.out.warn(&format!("{} exists as a secret, and --plain cannot change that", entry.name));
-    }
-
-    let option =
-        if skipped_variables.is_empty() { String::new() } else { format!(" --plain {}", skipped_variables.join(",")) };
-    session.out.warn(&format!(
-        "existing secrets left unchanged: {}. To overwrite them: `cinnabar secret import {store} FILE \
-         --update{option}`",
-        skipped.len()
-    ));
 }

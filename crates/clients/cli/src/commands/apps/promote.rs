@@ -73,6 +73,7 @@ pub(super) async fn run(session: &Session, arguments: &AppPromote) -> Result<(),
 
     let store = find_store(session, &client, target).await?;
     let (Some(rollout), Some(staged)) = (reply.rollout, plan.changes.iter().find(|row| row.staged)) else {
+        rollouts::report_or_follow_unchanged(session, &client, &store, &plan, review.wait).await?;
         return session.wait_for_store_if(review.wait, &client, Some(store), reply.receipt).await;
     };
     let secret = v1::SecretRef { account: store.account, store: store.store, secret: staged.name.clone() };

@@ -31,6 +31,8 @@ const EDGE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Import<'a> {
     pub(super) session: &'a Session,
     pub(super) client: &'a Client,
+    /// A client that prints no warnings.
+    pub(super) quiet: &'a Client,
     pub(super) arguments: &'a ImportArgs,
     pub(super) store: &'a v1::StoreRef,
     /// The store's secrets that have the name of an entry.
@@ -83,14 +85,23 @@ impl Import<'_> {
         if let Some(mark) = mark.as_ref().filter(|_| draft.is_too_large()) {
             self.drop_unedited(&mut draft, &store.name, mark).await;
         }
+        if draft.is_too_large()
+            && let Err(error) = self.drop_unchanged(&mut draft).await
+        {
+            if !is_unchecked(&error) {
+                return Err(self.explain_rejection(error, &draft.entries).await);
+            }
+            self.confirm_unchecked(&mut draft, &error).await?;
+            self.drop_unchanged(&mut draft).await?;
+        }
         if draft.is_too_large() {
+            self.confirm_split(&draft, &store)?;
             return self.give_up_plan(mark.as_ref(), "the file is too large for one change");
         }
 
         if let Some(mark) = &mark {
             // This plan may have lines that nobody has edited, so its warnings would mislead.
-            let quiet = self.session.control_without_warnings()?;
-            let tentative = Import { client: &quiet, ..*self }.fetch_plan(&draft).await;
+            let tentative = Import { client: self.quiet, ..*self }.fetch_plan(&draft).await;
             if tentative.ok().is_none_or(|plan| may_rewrite_unedited(&plan, mark)) {
                 self.drop_unedited(&mut draft, &store.name, mark).await;
             }
@@ -98,6 +109,10 @@ impl Import<'_> {
         }
 
         let mut plan = self.fetch_plan(&draft).await;
+        if let Some(error) = plan.as_ref().err().filter(|error| is_unchecked(error)) {
+            self.confirm_unchecked(&mut draft, error).await?;
+            plan = self.fetch_plan(&draft).await;
+        }
         if mark.is_none() && plan.as_ref().is_ok_and(|plan| self.keep_unlistable(&mut draft, plan)) {
             plan = self.fetch_plan(&draft).await;
         }
@@ -116,10 +131,58 @@ impl Import<'_> {
         self.carry_out(&draft, plan, &store.scopes).await.map(Some)
     }
 
+    /// Compares a large file part by part, because what it changes may still fit into one write.
+    async fn drop_unchanged(&self, draft: &mut Draft) -> Result<(), ClientError> {
+        let mut unchanged = self.find_unchanged(draft).await?;
+        // One stays, so that there is a write to wait for.
+        if draft.entries.len() + draft.deletions.len() - unchanged.len() < write::CALL_SECRETS_MAX {
+            unchanged.pop_first();
+        }
+
+        // The write may end the rollout of a staged value, and must then have it.
+        let is_unchanged =
+            |entry: &mut Entry| unchanged.contains(&entry.name) && self.stored[&entry.name].staged_version == 0;
+        draft.unchanged.extend(draft.entries.extract_if(.., is_unchanged).map(|entry| entry.name));
+        Ok(())
+    }
+
+    async fn find_unchanged(&self, draft: &Draft) -> Result<BTreeSet<String>, ClientError> {
+        let existing = draft.entries.iter().filter(|entry| self.stored.contains_key(&entry.name));
+        let puts = existing.map(|entry| self.make_guarded_put(draft, entry)).collect();
+        write::find_unchanged(self.quiet, self.store, puts).await
+    }
+
+    /// The server cannot compare a value with a destroyed one. A condition tells it that the user means the change.
+    async fn confirm_unchecked(&self, draft: &mut Draft, error: &ClientError) -> Result<(), Failure> {
+        let what = format!("{}. Check that the file is up to date", error.error.message);
+        self.session.prompt_to_continue(&what, self.arguments.yes)?;
+
+        let etags = self.stored.iter().map(|(name, secret)| (name.clone(), secret.etag.clone()));
+        let etags_before = std::mem::replace(&mut draft.etags, etags.collect());
+        let unchanged = self.find_unchanged(draft).await?;
+        draft.etags.retain(|name, _| !unchanged.contains(name) || etags_before.contains_key(name));
+        Ok(())
+    }
+
+    /// Services would get old and new values side by side.
+    fn confirm_split(&self, draft: &Draft, store: &v1::Store) -> Result<(), Failure> {
+        let ImportArgs { yes, dry_run, prune, .. } = *self.arguments;
+        let replaces_values = draft.entries.iter().any(|entry| self.stored.contains_key(&entry.name));
+        let plan = rollouts::choose_plan(&self.arguments.staging).or_else(|| store.default_plan.clone());
+        if replaces_values && rollouts::has_stages(plan.as_ref()) {
+            return Err(Failure::usage(write::TOO_LARGE_FOR_ROLLOUT));
+        }
+
+        let what = "this import is too large for one change, so services may see old and new values side by side";
+        self.session.prompt_to_continue(what, yes || dry_run || prune || !replaces_values)
+    }
+
     /// Without a plan, an import can neither delete nor tell what has changed since an export.
     fn give_up_plan(&self, mark: Option<&ExportMark>, cause: &str) -> Result<Option<Outcome>, Failure> {
         if self.arguments.prune {
-            return Err(Failure::failed(format!("nothing was written, because --prune is not possible: {cause}")));
+            return Err(Failure::failed(format!(
+                "nothing was written, because --prune is not possible: {cause}. Import without it, and then run `cinnabar secret delete`"
+            )));
         }
         if mark.is_some() {
             self.session
@@ -225,13 +288,9 @@ impl Import<'_> {
 
     fn make_request(&self, draft: &Draft) -> v1::WriteSecretsRequest {
         let delete = draft.deletions.iter().map(|name| v1::SecretDeletion { name: name.clone(), ..Default::default() });
-        let make_put = |entry: &Entry| v1::SecretPut {
-            etag: draft.etags.get(&entry.name).cloned().unwrap_or_default(),
-            ..self.make_put(entry)
-        };
         v1::WriteSecretsRequest {
             store: Some(self.store.clone()),
-            put: draft.entries.iter().map(make_put).collect(),
+            put: draft.entries.iter().map(|entry| self.make_guarded_put(draft, entry)).collect(),
             leave_outdated: self.arguments.leave_outdated,
             delete: delete.collect(),
             plan: rollouts::choose_plan(&self.arguments.staging),
@@ -243,6 +302,10 @@ impl Import<'_> {
 
     fn make_put(&self, entry: &Entry) -> v1::SecretPut {
         make_put(entry, self.arguments, !self.stored.contains_key(&entry.name))
+    }
+
+    fn make_guarded_put(&self, draft: &Draft, entry: &Entry) -> v1::SecretPut {
+        v1::SecretPut { etag: draft.etags.get(&entry.name).cloned().unwrap_or_default(), ..self.make_put(entry) }
     }
 
     async fn fetch_plan(&self, draft: &Draft) -> Result<v1::ChangePlan, ClientError> {
@@ -278,6 +341,12 @@ impl Import<'_> {
             "deletion_beside_rollout" => {
                 return Failure::with_advice(&error, "Import without --prune first, or add --now to skip the rollout.");
             }
+            "secret_in_rollout" => {
+                return Failure::with_advice(
+                    &error,
+                    "Finish its rollout first. If the secret is in this store, --stages or --now replaces that rollout.",
+                );
+            }
             "secret_in_use" => return Failure::with_advice(&error, "Keep its line, or remove those bindings first."),
             _ => {}
         }
@@ -301,7 +370,7 @@ impl Import<'_> {
         plan: &v1::ChangePlan,
         mark: Option<&ExportMark>,
     ) -> Result<(), Failure> {
-        let Self { session, client, arguments, store, stored } = *self;
+        let Self { session, client, arguments, store, stored, .. } = *self;
         let changing: Vec<_> = plan.changes.iter().filter(|row| row.action() != ChangeAction::Unchanged).collect();
         if let Some(mark) = mark {
             self.check_export_is_current(mark, draft, &changing)?;
@@ -416,6 +485,7 @@ impl Import<'_> {
             rollouts::report_or_follow(session, client, rollout, secret, arguments.wait).await?;
             return Ok(Outcome { receipt: None });
         }
+        rollouts::report_or_follow_unchanged(session, client, store, &plan, arguments.wait).await?;
         session
             .wait_for_store_if(arguments.wait && reply.receipt.is_some(), client, Some(store.clone()), reply.receipt)
             .await?;
@@ -457,6 +527,10 @@ impl Import<'_> {
         };
         changes.into_iter().map(make).collect()
     }
+}
+
+fn is_unchecked(error: &ClientError) -> bool {
+    error.error.reason == "import_may_undo_change"
 }
 
 /// Whether a plan could be writing lines that nobody has edited.

@@ -1,7 +1,8 @@
 //! Sends the secrets of an import to the cluster, in one atomic write where that is possible.
 //!
-//! It is not possible if the file is larger than a change set. Services may then see old and new values side by side,
-//! so that prints a warning, even with `--quiet`.
+//! It is not possible if the file changes more than a change set holds.
+
+use std::collections::BTreeSet;
 
 use cli_core::{Failure, ImportArgs, Session};
 use client::{Client, ClientError};
@@ -15,6 +16,9 @@ use crate::commands::{rollouts, secret_writes::describe_written};
 pub(super) const CALL_SECRETS_MAX: usize = 1000;
 const CALL_BYTES_MAX: usize = 4 << 20;
 
+pub(super) const TOO_LARGE_FOR_ROLLOUT: &str =
+    "the file is too large for one rollout, so nothing was written: import a smaller one, or use --now";
+
 /// Builds as few calls as possible, with the rollout plan from the command line.
 pub(super) fn split_into_calls(
     store: &v1::StoreRef,
@@ -24,9 +28,7 @@ pub(super) fn split_into_calls(
     let batches = split_puts(puts);
     let plan = rollouts::choose_plan(&arguments.staging);
     if batches.len() > 1 && rollouts::has_stages(plan.as_ref()) {
-        return Err(Failure::usage(
-            "the file is too large for one rollout, so nothing was written: import a smaller one",
-        ));
+        return Err(Failure::usage(TOO_LARGE_FOR_ROLLOUT));
     }
 
     let build_call = |put: Vec<v1::SecretPut>| {
@@ -42,6 +44,39 @@ pub(super) fn split_into_calls(
         }
     };
     Ok(batches.into_iter().map(build_call).collect())
+}
+
+/// Names the secrets that already have what a put asks for, as far as the caller may know. Takes any number of puts.
+pub(crate) async fn find_unchanged(
+    client: &Client,
+    store: &v1::StoreRef,
+    mut puts: Vec<v1::SecretPut>,
+) -> Result<BTreeSet<String>, ClientError> {
+    // An ingredient may be in another part.
+    puts.iter_mut().for_each(|put| put.built_from.clear());
+
+    let mut unchanged = BTreeSet::new();
+    for put in split_puts(puts) {
+        let request = v1::WriteSecretsRequest {
+            store: Some(store.clone()),
+            put,
+            dry_run: true,
+            skip_unchanged: true,
+            plan: Some(v1::RolloutPlan::default()),
+            ..Default::default()
+        };
+        let mut reply = client.write_secrets(request.clone()).await;
+        if reply.as_ref().is_err_and(|error| error.error.reason == "built_value_outdated") {
+            reply = client.write_secrets(v1::WriteSecretsRequest { leave_outdated: true, ..request }).await;
+        }
+        let rows = match reply {
+            Err(error) if error.kind() == ErrorKind::Denied => Vec::new(),
+            reply => reply?.plan.unwrap_or_default().changes,
+        };
+        unchanged
+            .extend(rows.into_iter().filter(|row| row.action() == v1::ChangeAction::Unchanged).map(|row| row.name));
+    }
+    Ok(unchanged)
 }
 
 /// Keeps the order of the puts.

@@ -104,6 +104,10 @@ impl<'a> Comparer<'a> {
         std::iter::once(record.current).chain(staged).find(has_value)
     }
 
+    pub(super) fn is_empty(&self, id: SecretId, record: &SecretRecord) -> bool {
+        self.open_unchecked(id, record, record.current).is_some_and(|value| value.expose().is_empty())
+    }
+
     /// Says whether a value is one line of text. A writer may know that much, or its import would delete a value that no
     /// file can hold.
     pub(super) fn find_shape(&self, id: SecretId, record: &SecretRecord) -> Unlistable {
@@ -116,21 +120,27 @@ impl<'a> Comparer<'a> {
         }
     }
 
-    /// Whether importing `value` would put back a retained version that the caller may read. It may, if its own import
-    /// of a whole file wrote the current one: the change is then in the caller's file, as after a revert in Git.
-    pub(super) fn would_undo_change(&self, id: SecretId, record: &SecretRecord, value: &[u8]) -> bool {
-        let writer = self.caller.principal();
+    /// Whether an import by this caller may undo somebody's change. It undoes none if the caller's own import of a whole
+    /// file wrote the current value: the change is then in its file, as after a revert in Git. Whether a file is whole
+    /// cannot be told for a caller who may not read, so any write of theirs counts.
+    pub(super) fn may_undo_change(&self, id: SecretId, record: &SecretRecord) -> bool {
+        let is_own = if self.may_read(id, record) { value_ids::is_imported_by } else { value_ids::is_written_by };
         let served = self.state.served_version(id, record).ok().and_then(|served| record.version(served));
-        if served.is_some_and(|entry| value_ids::is_imported_by(self.state, entry.value_id, id, writer)) {
-            return false;
-        }
+        !served.is_some_and(|entry| is_own(self.state, entry.value_id, id, self.caller.principal()))
+    }
 
-        let was_current = |version: &Version| {
-            record.candidate != Some(*version) && matches!(self.state.dropped(id, *version), Ok(None))
+    /// Whether the caller knows an older version that has this value, and was once current.
+    pub(super) fn had_value(&self, id: SecretId, record: &SecretRecord, value: &[u8]) -> bool {
+        let may_read = self.may_read(id, record);
+        let is_known = |version: &Version| {
+            record.candidate != Some(*version)
+                && matches!(self.state.dropped(id, *version), Ok(None))
+                && (may_read || self.has_written(id, record, *version))
         };
-        let mut versions = record.versions.iter().map(|entry| entry.version).filter(was_current);
-        self.may_read(id, record)
-            && versions.any(|version| self.open_unchecked(id, record, version).is_some_and(|old| old.expose() == value))
+        let has_value = |version| self.open_unchecked(id, record, version).is_some_and(|old| old.expose() == value);
+
+        record.versions.iter().map(|entry| entry.version).filter(is_known).any(has_value)
+            && !self.state.served_version(id, record).is_ok_and(has_value)
     }
 
     /// If a built value already contains new values for its ingredients, returns the ingredients that it has after their
@@ -186,9 +196,12 @@ impl<'a> Comparer<'a> {
             let built = self.open(id, record, self.state.served_version(id, record).ok()?)?;
 
             let [part, built, value] = [part.expose(), built.expose(), value].map(|text| str::from_utf8(text).ok());
-            let (part, built, value) = (part.filter(|part| !part.is_empty())?, built?, value?);
+            let part = part.filter(|part| !part.is_empty())?;
+            let built = built?;
+            let value = value?;
             let is_replaced = |(at, _)| {
-                let (before, after) = (&built[..at], &built[at + part.len()..]);
+                let before = &built[..at];
+                let after = &built[at + part.len()..];
                 built != part && value.strip_prefix(before).is_some_and(|rest| rest.ends_with(after))
             };
             Some(built.match_indices(part).any(is_replaced))

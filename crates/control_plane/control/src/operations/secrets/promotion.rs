@@ -104,6 +104,8 @@ struct Promotion {
     items: Vec<Item>,
     /// The source versions that the target already gets, each with the secret that has it there.
     equal: BTreeMap<VersionRef, (StoreId, SecretId)>,
+    /// A secret of the target that has the source's value, but only as a rollout's candidate.
+    repeated: Option<SecretName>,
     base: Base,
     notes: Vec<v1::SecretChange>,
     leaves_outdated: bool,
@@ -137,6 +139,7 @@ impl Request {
             target: target.consumer,
             items: Vec::new(),
             equal: BTreeMap::new(),
+            repeated: None,
             base: Base::default(),
             notes: Vec::new(),
             leaves_outdated: self.leaves_outdated,
@@ -148,6 +151,11 @@ impl Request {
 
         caller.trace_reach(promotion.store.reach());
         promotion.base.check(&self.base)?;
+
+        // Such a value would reach some edges later than the others, or never.
+        if let Some(secret) = promotion.repeated.clone().filter(|_| !promotion.items.is_empty()) {
+            return Err(from_rejection(Reason::SecretInRollout { secret }.into()));
+        }
         Ok(promotion)
     }
 }
@@ -208,6 +216,12 @@ impl Promotion {
         };
         self.notes.push(describe_target(state, self.store.id, name.as_str(), supplier, action)?);
         if let (Some(true), Some((id, record))) = (is_equal, supplier) {
+            if state.staged(id)?.is_some() {
+                if own.is_none() {
+                    return Err(from_rejection(Reason::SecretInRollout { secret: record.name.clone() }.into()));
+                }
+                self.repeated = Some(name);
+            }
             self.equal.insert(find_current_version(&source), (record.store, id));
             return Ok(());
         }

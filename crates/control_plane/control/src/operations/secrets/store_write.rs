@@ -122,7 +122,8 @@ impl Request {
         if waiting.is_some() {
             call.lock_trace().change_permit = None;
             let counter = self.prepare_counter(core, call);
-            response.live = Some(Box::pin(counter.wait(core, call, reply.position, self.wait_ms)).await?);
+            let position = response.receipt.and_then(|receipt| receipt.position).map_or(reply.position, Into::into);
+            response.live = Some(Box::pin(counter.wait(core, call, position, self.wait_ms)).await?);
         }
         Ok(response)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use display::changes::REWRITE_NOTE;
-use import_file::Entry;
+use import_file::{Entry, ExportMark};
 use maud::{Markup, html};
 use types::{join_first, variables::name_variable};
 use wire::{
@@ -11,7 +11,7 @@ use wire::{
     v1::{self, ChangeAction},
 };
 
-use super::{make_confirmed_request, to_request_scopes};
+use super::{make_confirmed_request, read_previewed, to_request_scopes};
 use crate::{
     problem::{LEAVE_OUTDATED, Problem},
     request::PageRequest,
@@ -33,17 +33,20 @@ impl ImportPlan {
     pub(super) async fn fetch<'a>(
         request: &PageRequest,
         entries: impl Iterator<Item = &'a Entry>,
-        is_plain: impl Fn(&String) -> bool,
+        existing: &BTreeMap<String, v1::Secret>,
     ) -> Result<Option<Self>, Problem> {
         // An export also has shared values, and may spell a name otherwise. Only an update recognises those.
-        let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
-        let mark = import_file::find_export_mark(&read_text_or_file(&request.form)?, &store.id);
+        let mark = find_export_mark(request).await?;
         if mark.is_some() && !request.form.has("update") {
             let message = "This is an export of this app. To import your edits, tick \"Overwrite existing secrets\".";
             return Err(Problem::invalid("update", message));
         }
 
-        let message = v1::WriteSecretsRequest { dry_run: true, ..make_request(request, entries, is_plain) };
+        let is_plain = |name: &String| existing.get(name).is_some_and(|secret| secret.plain);
+        let mut message = v1::WriteSecretsRequest { dry_run: true, ..make_request(request, entries, is_plain) };
+        if mark.is_some() {
+            add_conditions(&mut message, |name| Some(existing.get(name)?.etag.clone()));
+        }
         if message.put.is_empty() {
             return Ok(None);
         }
@@ -120,5 +123,22 @@ pub(super) fn make_request<'a>(
 /// Makes the changes that the preview has listed, or none.
 pub(super) async fn write(request: &PageRequest, entries: &[Entry]) -> Result<v1::WriteSecretsReply, Problem> {
     let base = request.form.text("base");
-    request.call(v1::WriteSecretsRequest { base, ..make_confirmed_request(request, entries) }).await
+    let mut message = v1::WriteSecretsRequest { base, ..make_confirmed_request(request, entries) };
+    if find_export_mark(request).await?.is_some() {
+        let mut etags = read_previewed(request);
+        add_conditions(&mut message, |name| etags.remove(name));
+    }
+    request.call(message).await
+}
+
+async fn find_export_mark(request: &PageRequest) -> Result<Option<ExportMark>, Problem> {
+    let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
+    Ok(import_file::find_export_mark(&read_text_or_file(&request.form)?, &store.id))
+}
+
+/// An export's own comment shows whether it is outdated. Conditions tell the server that its edits are deliberate.
+fn add_conditions(message: &mut v1::WriteSecretsRequest, mut find_etag: impl FnMut(&str) -> Option<String>) {
+    for put in &mut message.put {
+        put.etag = find_etag(&put.name).unwrap_or_default();
+    }
 }

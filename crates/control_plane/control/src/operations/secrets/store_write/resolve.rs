@@ -69,6 +69,8 @@ struct Resolver<'a, 'b> {
     app: Option<ConsumerRef>,
     /// The secrets that an import gives older values, as an outdated export would.
     restored: Vec<String>,
+    /// Those that have a destroyed version, whose value the import may have.
+    unchecked: Vec<String>,
     resolved: Resolved<'a>,
 }
 
@@ -96,7 +98,8 @@ impl Request {
             prepared: Vec::new(),
         };
         let comparer = Comparer::new(core, state, caller);
-        Resolver { request: self, state, comparer, app, restored: Vec::new(), resolved }.resolve()
+        Resolver { request: self, state, comparer, app, restored: Vec::new(), unchecked: Vec::new(), resolved }
+            .resolve()
     }
 
     pub(super) fn check_conditions(&self, state: &State, store: &ResolvedStore) -> Result<(), ApiError> {
@@ -149,13 +152,22 @@ impl<'a> Resolver<'a, '_> {
     }
 
     fn check_nothing_is_restored(&self) -> Result<(), ApiError> {
-        if self.restored.is_empty() {
-            return Ok(());
+        let reject = |reason, names: &[String], what: &str| {
+            let names = join_first(names, NAMED_MAX);
+            let message = format!("this import {what} of {names}, and so undo a later change");
+            let error = ApiError::new(ErrorKind::Precondition, message).with_reason(reason);
+            Err(error.with_argument("store", &self.resolved.store.record.name).with_argument("secrets", names))
+        };
+        if !self.restored.is_empty() {
+            return reject(reason::IMPORT_UNDOES_CHANGE, &self.restored, "would put back an older value");
         }
-        let names = join_first(&self.restored, NAMED_MAX);
-        let message = format!("this import would put back an older value of {names}, and so undo a later change");
-        let error = ApiError::new(ErrorKind::Precondition, message).with_reason(reason::IMPORT_UNDOES_CHANGE);
-        Err(error.with_argument("store", &self.resolved.store.record.name).with_argument("secrets", names))
+
+        // A file that lists only what it changes is a rotation, which nothing may block.
+        let is_whole_file = self.resolved.updates.iter().any(|update| update.found.is_from_whole_file);
+        if !self.unchecked.is_empty() && is_whole_file {
+            return reject(reason::IMPORT_MAY_UNDO_CHANGE, &self.unchecked, "may put back a destroyed value");
+        }
+        Ok(())
     }
 
     /// Lets a client that writes one secret at a time replace a password: it writes the URL first.
@@ -214,7 +226,7 @@ impl<'a> Resolver<'a, '_> {
         let mut action = ChangeAction::Added;
         match supplier {
             Some((Origin::OwnStore, found)) if skips_unchanged => return self.add_update(put, found.id, found.record),
-            Some((_, ref found)) if skips_unchanged && self.has_value(found, put) => action = ChangeAction::Unchanged,
+            Some((_, ref found)) if skips_unchanged && self.has_value(found, put)? => action = ChangeAction::Unchanged,
             _ => self.resolved.creations.push(put.to_new_item(name)),
         }
 
@@ -231,15 +243,24 @@ impl<'a> Resolver<'a, '_> {
             .map(|found| (found.source.origin, found.source.secret)))
     }
 
-    /// Whether a secret of another store has all that the put asks for on some edge, and the caller may know that.
-    fn has_value(&self, found: &BoundSecret, put: &Put) -> bool {
+    /// Whether a secret of another store has all that the put asks for, and the caller may know that. Fails if only its
+    /// rollout has the value, which an abort would take away.
+    fn has_value(&self, found: &BoundSecret, put: &Put) -> Result<bool, ApiError> {
         let lacks_type = put.is_plain && !self.state.is_plain(found.id)
             || put.is_json_object && !self.state.is_json_object(found.record.store, found.id);
         let wants_own_secret =
             put.new.comment.is_some() || put.new.scopes.is_some() || put.new.version > 1 || lacks_type;
-        !wants_own_secret
-            && self.comparer.may_read(found.id, &found.record)
-            && self.comparer.find_same_version(found.id, &found.record, &put.new.value).is_some()
+        if wants_own_secret || !self.comparer.may_read(found.id, &found.record) {
+            return Ok(false);
+        }
+
+        let Some(version) = self.comparer.find_same_version(found.id, &found.record, &put.new.value) else {
+            return Ok(false);
+        };
+        if self.state.staged(found.id)?.is_some_and(|staged| staged.version == version) {
+            return Err(from_rejection(Reason::SecretInRollout { secret: found.record.name.clone() }.into()));
+        }
+        Ok(true)
     }
 
     fn add_update(&mut self, put: &'a Put, id: SecretId, record: SecretRecord) -> Result<(), ApiError> {
@@ -284,8 +305,12 @@ impl<'a> Resolver<'a, '_> {
         let Some(record) = planned else { return Ok(()) };
         // A condition shows that the caller has seen the current value, and means to replace it.
         let is_blind = self.request.skips_unchanged && put.condition == Condition::None && put.new.expect.is_none();
-        if is_blind && !is_served && self.comparer.would_undo_change(id, &record, &put.new.value) {
-            self.restored.push(record.name.to_string());
+        if is_blind && !is_served && self.comparer.may_undo_change(id, &record) {
+            if self.comparer.had_value(id, &record, &put.new.value) {
+                self.restored.push(record.name.to_string());
+            } else if self.state.destroyed_versions(id)?.is_some() {
+                self.unchecked.push(record.name.to_string());
+            }
         }
 
         let has_written =
@@ -339,13 +364,24 @@ impl<'a> Resolver<'a, '_> {
 
         let is_skipped =
             |update: &mut Update<'_>| update.is_unchanged && (update.rollout == Rollout::None || !ends_rollout);
-        let has_unchanged = updates.iter().any(|update| update.is_unchanged);
+        let has_unchanged = updates.iter().any(|update| update.is_unchanged && update.put.condition == Condition::None);
         skipped.extend(updates.extract_if(.., is_skipped));
 
-        // A rotation lists only what it changes. A file that is kept in Git also has the rest.
+        // A rotation lists only what it changes. A file that is kept in Git also has the rest. So has an edited
+        // export, but with conditions.
         let is_whole_file = has_unchanged || updates.len() + deletions.len() >= self.state.count_secrets(store.id)?;
         updates.iter_mut().for_each(|update| update.found.is_from_whole_file = is_whole_file);
         Ok(())
+    }
+
+    fn keeps_a_value(&self, name: &SecretName) -> Result<bool, ApiError> {
+        let found = match self.state.secret_by_name(self.resolved.store.id, name)? {
+            None => self.find_supplier(name.as_str())?.map(|(_, found)| (found.id, found.record)),
+            own => own,
+        };
+        let blanks_it = |put: &Put| put.address.name() == Some(name) && put.new.value.is_empty();
+        Ok(found.is_some_and(|(id, record)| !self.comparer.is_empty(id, &record))
+            && !self.request.puts.iter().any(blanks_it))
     }
 
     /// A reference sees only its own file, so its default would take the place of a value that the store has.
@@ -356,9 +392,7 @@ impl<'a> Resolver<'a, '_> {
             let Some(own_name) = put.address.name().or_else(updated) else { continue };
             for name in put.defaults_for.iter().take(state::limits::INGREDIENTS_MAX) {
                 let Ok(secret) = SecretName::new(name.as_str()) else { continue };
-                let is_known = self.state.secret_by_name(self.resolved.store.id, &secret)?.is_some()
-                    || self.find_supplier(name)?.is_some();
-                if is_known && secret != *own_name {
+                if secret != *own_name && self.keeps_a_value(&secret)? {
                     hidden.insert(format!("{name} in {own_name}"));
                 }
             }
@@ -368,7 +402,8 @@ impl<'a> Resolver<'a, '_> {
             return Ok(());
         }
         let message = format!(
-            "a default would be used although {} has the variable, because references see only their own file: {}",
+            "a default or nothing would be inserted although {} has a value, because references see only their own \
+             file: {}",
             self.resolved.store.record.name,
             join_first(&Vec::from_iter(hidden), NAMED_MAX)
         );

@@ -79,6 +79,10 @@ impl Request {
             secrets.push(shown);
         }
 
+        // A value that needed no write may not be current yet.
+        let mut skipped = resolved.into_iter().flat_map(|resolved| &resolved.skipped);
+        let rollout = rollout.or_else(|| skipped.find_map(|update| Some(state.staged(update.found.id).ok()??.rollout)));
+
         let receipt = Some(position.into());
         Ok(v1::WriteSecretsReply { secrets, receipt, rollout: rollout.map(Into::into), ..Default::default() })
     }
