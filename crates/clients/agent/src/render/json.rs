@@ -1,39 +1,113 @@
 //! Gives templates the fields of a JSON value without changing any of them.
 //!
-//! Jinja's own values would print a null as `None`, `1.10` as `1.1`, and an object in Python's syntax. So those keep
-//! their JSON text, and print that.
+//! Jinja's own values would print a null as `None`, `1.10` as `1.1`, and an object in Python's syntax. So their JSON text
+//! is kept, and printed instead.
 
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use minijinja::{
-    Error, Value,
+    Error, ErrorKind, Value,
     value::{Enumerator, Object, ObjectRepr, ValueKind},
 };
+use parking_lot::Mutex;
 use serde::{Serialize, Serializer, ser::Error as _};
 use serde_json::value::RawValue;
 
 use super::filters::REJECTED;
 
-pub(super) const NULL_IS_NO_TEXT: &str = "a value is null: test it with `is none`, or write it with `tojson`";
+const NULL_IS_NO_TEXT: &str = "a value is null: test it with `is none`, or write it with `tojson`";
+const NUMBER_IS_AMBIGUOUS: &str =
+    "two equal numbers are written differently, such as 1.1 and 1.10: store them as strings";
 
-const TEXT_IS_NO_NUMBER: &str = "a number such as 1.10 keeps its JSON text: to compare it, add `| float`";
+/// Turns values into text during one run of a template.
+#[derive(Debug, Default)]
+pub(super) struct Printer {
+    /// Operators and built-in filters turn a null into text without a way to fail.
+    has_printed_null: AtomicBool,
+    /// The JSON text of each fraction that was parsed, by its value, which must stay a number to be compared. `None` if
+    /// it has several.
+    fractions: Mutex<BTreeMap<String, Option<String>>>,
+}
 
-/// Notices that a null has become text, or that a number's text was compared. Operators and built-in filters do that
-/// without a way to fail.
-#[derive(Clone, Debug, Default)]
-pub(super) struct MisuseWatch(Arc<OnceLock<&'static str>>);
-
-impl MisuseWatch {
-    fn note(&self, misuse: &'static str) {
-        self.0.get_or_init(|| misuse);
+impl Printer {
+    /// Call this after the template has run.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        if self.has_printed_null.load(Ordering::Relaxed) { Err(Error::new(REJECTED, NULL_IS_NO_TEXT)) } else { Ok(()) }
     }
 
-    pub(super) fn check(&self) -> Result<(), Error> {
-        self.0.get().map_or(Ok(()), |misuse| Err(Error::new(REJECTED, *misuse)))
+    /// Writes a value as `get --field` prints it. A missing field and a null fail: Jinja would turn them into an empty
+    /// string or `None`, which a service would then use as its password.
+    pub(super) fn print(&self, value: &Value) -> Result<String, Error> {
+        match value.kind() {
+            ValueKind::Undefined => Err(ErrorKind::UndefinedError.into()),
+            _ if is_null(value) => Err(Error::new(REJECTED, NULL_IS_NO_TEXT)),
+            ValueKind::Bool => Ok(value.is_true().to_string()),
+            ValueKind::Number => {
+                let text = value.to_string();
+                let original = self.fractions.lock().get(&text).cloned().unwrap_or(Some(text));
+                original.ok_or_else(|| Error::new(REJECTED, NUMBER_IS_AMBIGUOUS))
+            }
+            _ => Ok(value.to_string()),
+        }
+    }
+
+    pub(super) fn parse(self: &Arc<Self>, text: &str) -> Result<Value, Error> {
+        // Parsing it as a tree first limits the depth. Discard the parser's message, because it could quote the value.
+        let parsed = serde_json::from_str::<serde_json::Value>(text).and_then(|_| serde_json::from_str(text));
+        parsed.and_then(|raw| self.convert(raw)).map_err(|_| Error::new(REJECTED, "the value is not JSON"))
+    }
+
+    fn convert(self: &Arc<Self>, raw: &RawValue) -> serde_json::Result<Value> {
+        let text = raw.get();
+        let content = match text.as_bytes().first() {
+            Some(b'n') => Content::Null(Arc::clone(self)),
+            Some(b'[') => {
+                let items: Vec<&RawValue> = serde_json::from_str(text)?;
+                Content::Array(items.into_iter().map(|item| self.convert(item)).collect::<Result<_, _>>()?)
+            }
+            Some(b'{') => {
+                let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
+                let converted = fields.into_iter().map(|(name, field)| Ok((name, self.convert(field)?)));
+                Content::Object(converted.collect::<serde_json::Result<_>>()?)
+            }
+            _ => return self.convert_scalar(text),
+        };
+        Ok(Value::from_object(Json { text: raw.to_owned(), content }))
+    }
+
+    fn convert_scalar(&self, text: &str) -> serde_json::Result<Value> {
+        let value = Value::from_serialize(serde_json::from_str::<serde_json::Value>(text)?);
+        if !is_fraction(&value) {
+            return Ok(value);
+        }
+        // The parser makes fractions of large integers, and of -0.
+        if let Ok(integer) = text.parse::<i128>()
+            && integer != 0
+        {
+            return Ok(Value::from(integer));
+        }
+
+        let mut fractions = self.fractions.lock();
+        let known = fractions.entry(value.to_string()).or_insert_with(|| Some(text.to_owned()));
+        known.take_if(|known| known != text);
+        Ok(value)
+    }
+
+    /// Returns `None` if Jinja's own `tojson` writes the value exactly.
+    pub(super) fn encode_if_exact(&self, value: &Value, is_indented: bool) -> Option<Result<String, Error>> {
+        if !has_exact_part(value) {
+            return None;
+        }
+        let encode = if is_indented { serde_json::to_string_pretty } else { serde_json::to_string };
+        let encoded = encode(&Exact { value: value.clone(), printer: self });
+        Some(encoded.map_err(|_| Error::new(REJECTED, "the value cannot be written as JSON")))
     }
 }
 
@@ -45,22 +119,15 @@ struct Json {
 
 #[derive(Debug)]
 enum Content {
-    Null(MisuseWatch),
-    /// A number that Jinja would print differently.
-    Number(MisuseWatch),
+    Null(Arc<Printer>),
     Array(Vec<Value>),
     Object(BTreeMap<String, Value>),
 }
 
 impl Object for Json {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
-        match &self.content {
+        match self.content {
             Content::Null(_) => ObjectRepr::Plain,
-            // Jinja would order it by this kind, and not by its value.
-            Content::Number(watch) => {
-                watch.note(TEXT_IS_NO_NUMBER);
-                ObjectRepr::Plain
-            }
             Content::Array(_) => ObjectRepr::Seq,
             Content::Object(_) => ObjectRepr::Map,
         }
@@ -68,7 +135,7 @@ impl Object for Json {
 
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         match &self.content {
-            Content::Null(_) | Content::Number(_) => None,
+            Content::Null(_) => None,
             Content::Array(items) => items.get(key.as_usize()?).cloned(),
             Content::Object(fields) => fields.get(key.as_str()?).cloned(),
         }
@@ -76,7 +143,7 @@ impl Object for Json {
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
         match &self.content {
-            Content::Null(_) | Content::Number(_) => Enumerator::NonEnumerable,
+            Content::Null(_) => Enumerator::NonEnumerable,
             Content::Array(items) => Enumerator::Seq(items.len()),
             Content::Object(fields) => Enumerator::Values(fields.keys().map(Value::from).collect()),
         }
@@ -85,100 +152,57 @@ impl Object for Json {
     fn is_true(self: &Arc<Self>) -> bool {
         match &self.content {
             Content::Null(_) => false,
-            Content::Number(_) => self.text.get().parse() != Ok(0.0_f64),
             Content::Array(items) => !items.is_empty(),
             Content::Object(fields) => !fields.is_empty(),
         }
     }
 
     fn render(self: &Arc<Self>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Content::Null(watch) = &self.content {
-            watch.note(NULL_IS_NO_TEXT);
+        if let Content::Null(printer) = &self.content {
+            printer.has_printed_null.store(true, Ordering::Relaxed);
         }
         f.write_str(self.text.get())
     }
-}
-
-pub(super) fn parse(text: &str, watch: &MisuseWatch) -> Result<Value, Error> {
-    // Parsing it as a tree first limits the depth. Discard the parser's message, because it could quote the value.
-    let parsed = serde_json::from_str::<serde_json::Value>(text).and_then(|_| serde_json::from_str(text));
-    parsed.and_then(|text| convert(text, watch)).map_err(|_| Error::new(REJECTED, "the value is not JSON"))
-}
-
-fn convert(raw: &RawValue, watch: &MisuseWatch) -> serde_json::Result<Value> {
-    let text = raw.get();
-    let content = match text.as_bytes().first() {
-        Some(b'n') => Content::Null(watch.clone()),
-        Some(b'[') => {
-            let items: Vec<&RawValue> = serde_json::from_str(text)?;
-            Content::Array(items.into_iter().map(|item| convert(item, watch)).collect::<Result<_, _>>()?)
-        }
-        Some(b'{') => {
-            let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
-            let converted = fields.into_iter().map(|(name, field)| Ok((name, convert(field, watch)?)));
-            Content::Object(converted.collect::<serde_json::Result<_>>()?)
-        }
-        _ => {
-            let value = match text.parse::<i128>() {
-                Ok(integer) if i64::try_from(integer).is_err() => Value::from(integer),
-                _ => Value::from_serialize(serde_json::from_str::<serde_json::Value>(text)?),
-            };
-            if value.kind() != ValueKind::Number || value.to_string() == text {
-                return Ok(value);
-            }
-            Content::Number(watch.clone())
-        }
-    };
-    Ok(Value::from_object(Json { text: raw.to_owned(), content }))
 }
 
 pub(super) fn is_null(value: &Value) -> bool {
     value.is_none() || value.downcast_object_ref::<Json>().is_some_and(|json| matches!(json.content, Content::Null(_)))
 }
 
-/// Returns the text of a number that Jinja would print differently.
-pub(super) fn find_number_text(value: &Value) -> Option<&str> {
-    let json = value.downcast_object_ref::<Json>()?;
-    matches!(json.content, Content::Number(_)).then(|| json.text.get())
-}
-
-/// Returns `None` if Jinja's own `tojson` writes the value exactly.
-pub(super) fn encode_if_exact(value: &Value, is_indented: bool) -> Option<Result<String, Error>> {
-    if !has_exact_part(value) {
-        return None;
-    }
-    let encode = if is_indented { serde_json::to_string_pretty } else { serde_json::to_string };
-    Some(encode(&Exact(value.clone())).map_err(|_| Error::new(REJECTED, "the value cannot be written as JSON")))
+fn is_fraction(value: &Value) -> bool {
+    value.is_number() && !value.is_integer()
 }
 
 fn has_exact_part(value: &Value) -> bool {
-    if find_number_text(value).is_some() {
-        return true;
-    }
     let mut parts = value.try_iter().into_iter().flatten();
     match value.kind() {
         ValueKind::Seq | ValueKind::Iterable => parts.any(|item| has_exact_part(&item)),
         ValueKind::Map => parts.any(|key| value.get_item(&key).is_ok_and(|field| has_exact_part(&field))),
-        _ => value.downcast_object_ref::<Json>().is_some(),
+        _ => is_fraction(value) || value.downcast_object_ref::<Json>().is_some(),
     }
 }
 
-struct Exact(Value);
+struct Exact<'a> {
+    value: Value,
+    printer: &'a Printer,
+}
 
-impl Serialize for Exact {
+impl Serialize for Exact<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let value = &self.0;
-        if let Some(json @ Json { content: Content::Null(_) | Content::Number(_), .. }) = value.downcast_object_ref() {
-            return json.text.serialize(serializer);
-        }
-
+        let Self { value, printer } = self;
+        let wrap = |value| Self { value, printer };
         let parts = value.try_iter().into_iter().flatten();
         match value.kind() {
-            ValueKind::Seq | ValueKind::Iterable => serializer.collect_seq(parts.map(Self)),
+            ValueKind::Seq | ValueKind::Iterable => serializer.collect_seq(parts.map(wrap)),
             ValueKind::Map => {
-                serializer.collect_map(parts.map(|key| (key.clone(), Self(value.get_item(&key).unwrap_or_default()))))
+                serializer.collect_map(parts.map(|key| (key.clone(), wrap(value.get_item(&key).unwrap_or_default()))))
             }
             ValueKind::Undefined => Err(S::Error::custom("a field is missing")),
+            ValueKind::Number => {
+                let text = printer.print(value).map_err(S::Error::custom)?;
+                RawValue::from_string(text).map_err(S::Error::custom)?.serialize(serializer)
+            }
+            _ if is_null(value) => serializer.serialize_none(),
             _ => value.serialize(serializer),
         }
     }

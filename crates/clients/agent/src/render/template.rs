@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use super::{
     filters::{self, REJECTED},
-    json::MisuseWatch,
+    json::Printer,
 };
 
 /// A secret as a template names it: `DB`, or `STORE/NAME`.
@@ -56,8 +56,8 @@ pub(super) fn fill(
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
     environment.set_keep_trailing_newline(true);
-    let watch = MisuseWatch::default();
-    filters::add_all(&mut environment, &watch);
+    let printer = Arc::new(Printer::default());
+    filters::add_all(&mut environment, &printer);
 
     for (function, previous) in [("secret", false), ("previous", true)] {
         let values = Arc::clone(values);
@@ -71,7 +71,7 @@ pub(super) fn fill(
     }
 
     let filled = environment.template_from_named_str("template", source).and_then(|template| template.render(()));
-    let filled = filled.and_then(|text| watch.check().map(|()| text));
+    let filled = filled.and_then(|text| printer.check().map(|()| text));
     let requested = std::mem::take(&mut *requested.lock());
     let unreadable = requested.iter().find_map(|secret| {
         let failure = values.get(secret)?.as_ref().err()?;

@@ -211,9 +211,9 @@ async fn template_prints_json_as_it_is_and_fails_on_a_null() {
 
     assert_eq!(render("{{ [db.tls, db.api] | join(',') }}").await, (true, "false,1.10".to_owned()));
     let body =
-        "{{ db.api | float < 2 }} {{ db.id > 2 }} {{ 'v' ~ db.api }} {{ db.api | urlencode }} {{ [db.api] | tojson }}";
-    assert_eq!(render(body).await, (true, "true true v1.10 1.10 [1.10]".to_owned()));
-    assert!(!render("{{ db.api < 2 }}").await.0);
+        "{{ db.api < 2 }} {{ db.api == 1.1 }} {{ db.id > 2 }} {{ 'v' ~ db.api | string }} {{ [db.api] | tojson }}";
+    assert_eq!(render(body).await, (true, "true true true v1.10 [1.10]".to_owned()));
+    assert!(!render("{{ ('[1.1]' | fromjson)[0] }}").await.0, "1.1 and 1.10 cannot be told apart");
     let body = "{{ db.tls }} {{ db.id }} {{ db.api | tojson }} {{ db.in }} {{ db.password | tojson }} {{ db.password is none }}";
     let expected = r#"false 123456789012345678901234567890 1.10 {"k":null} null true"#;
     assert_eq!(render(body).await, (true, expected.to_owned()));
