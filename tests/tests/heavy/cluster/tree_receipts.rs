@@ -58,7 +58,7 @@ async fn heavy_receipts_and_doctor_include_edges_behind_relays() {
     assert!(report["findings"].as_array().unwrap().iter().all(|finding| finding["kind"] != "edge_silent"), "{report}");
 
     let missed = fleet.cli.expect(7, &["--timeout", "1s", "secret", "rollback", &name, "22", "--wait"]).await.stderr;
-    assert!(missed.contains("behind: middle, leaf. All of them are downstream of top, which is silent"), "{missed}");
+    assert!(missed.contains("behind: middle, leaf (downstream of top, which is silent"), "{missed}");
     let drawn = fleet.cli.ok(&["status", "--tree"]).await.stdout;
     assert!(drawn.contains("   └─ leaf") && drawn.contains("unknown: last seen through this relay"), "{drawn}");
 

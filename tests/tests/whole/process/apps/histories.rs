@@ -6,8 +6,14 @@ use std::{
 };
 
 use futures::future::join_all;
-use proptest::{collection, prelude::*, sample, strategy::ValueTree, test_runner::TestRunner};
-use tests::{process::Fleet, support::apps::AppCluster};
+use proptest::{
+    collection,
+    prelude::*,
+    sample,
+    strategy::ValueTree,
+    test_runner::{RngAlgorithm, TestRng, TestRunner},
+};
+use tests::{drill_parameter, process::Fleet, support::apps::AppCluster};
 use wire::v1::{self, ChangeAction};
 
 const STEPS: usize = 90;
@@ -121,7 +127,8 @@ async fn observe(cluster: &AppCluster) -> Observation {
     operator.client.write_secrets(barrier).await.unwrap();
 
     let read = async |app: &'static str, edge: &'static str| {
-        let (socket, token) = (cluster.fleet.socket(edge), cluster.token_file(app));
+        let socket = cluster.fleet.socket(edge);
+        let token = cluster.token_file(app);
         let line = format!("exec {app} --edge {} --token-file {} -- /usr/bin/env", socket.display(), token.display());
         let run = cluster.pipe("", &line).await;
         let pairs = run.stdout.lines().filter(|line| line.starts_with("V_")).filter_map(|line| line.split_once('='));
@@ -306,10 +313,9 @@ impl History {
     }
 }
 
-/// Runs the same history at a feature level, until it ends or has the `enough` violations.
-async fn run_history(level: u32, enough: usize) -> History {
+/// Runs a history at a feature level, until it ends or has `enough` violations.
+async fn run_history(mut runner: TestRunner, level: u32, enough: usize) -> History {
     let mut history = History::start(level).await;
-    let mut runner = TestRunner::deterministic();
     for number in 0..STEPS {
         history.run(number, &any_step().new_tree(&mut runner).unwrap().current()).await;
         if history.violations.len() >= enough {
@@ -321,15 +327,25 @@ async fn run_history(level: u32, enough: usize) -> History {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_of_a_random_history_has_a_whole_result() {
-    let history = run_history(12, 1).await;
+    let history = run_history(TestRunner::deterministic(), 12, 1).await;
     assert!(history.violations.is_empty(), "{}", history.log);
     assert!((STEPS / 3..STEPS).contains(&history.successes), "{}", history.log);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_histories_of_other_seeds_have_whole_results() {
+    let first: u64 = drill_parameter("CINNABAR_DRILL_SEED", 1);
+    for seed in first..first + drill_parameter("CINNABAR_DRILL_ROUNDS", 4) {
+        let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_be_bytes().repeat(4));
+        let history = run_history(TestRunner::new_with_rng(ProptestConfig::default(), random), 12, 1).await;
+        assert!(history.violations.is_empty(), "seed {seed}:\n{}", history.log);
+    }
 }
 
 /// Level 11 lacks these three rules, so this shows that the history can tell.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_history_finds_the_half_results_of_level_11() {
     let expected = [Violation::SplitWrite, Violation::SharedValueUncovered, Violation::AppStopped];
-    let history = run_history(11, expected.len()).await;
+    let history = run_history(TestRunner::deterministic(), 11, expected.len()).await;
     assert_eq!(history.violations, expected.into(), "{}", history.log);
 }
