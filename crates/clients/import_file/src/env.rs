@@ -25,11 +25,20 @@ use crate::{
     references::{Uses, expand, has_reference, take_reference},
 };
 
+/// The length of a key of 16 bytes in Base64. Its padding would make it a name with an empty value.
+const KEY_DIGITS_MIN: usize = 24;
+
 pub(super) fn parse(text: &str, form: FileForm, references: Option<References>) -> ParsedFile {
     // Normalise line breaks, so that a value does not depend on the editor that wrote the file.
     let text = Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n"));
     let mut rest = Cursor { text: &text, line: 1 };
     let mut parsed = ParsedFile::default();
+    if text.trim().len() >= KEY_DIGITS_MIN && ends_like_base64(text.trim()) {
+        let what = "this is one value in Base64, not NAME=VALUE: store it with `cinnabar secret create STORE/NAME`";
+        parsed.errors.push(ParseError::new(1, what));
+        return parsed;
+    }
+
     let mut strays = StrayLines::default();
 
     loop {
@@ -181,7 +190,7 @@ fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
     let is_base64 = name.contains(['/', '+']) && matches!(value.trim_end(), "" | "=");
     if name.is_empty()
         || !is_name(name) && (!is_namelike || is_base64)
-        || (after_stray || looks_random(name)) && ends_like_base64(line.trim_end())
+        || after_stray && ends_like_base64(line.trim_end())
     {
         return None;
     }
@@ -199,12 +208,6 @@ fn strip_export(line: &str) -> Option<&str> {
 
 fn is_name(text: &str) -> bool {
     types::SecretName::new(text).is_ok()
-}
-
-/// Returns whether the text could be a key of 16 bytes or more.
-fn looks_random(text: &str) -> bool {
-    let kinds = [char::is_ascii_uppercase, char::is_ascii_lowercase, char::is_ascii_digit];
-    text.len() >= 22 && kinds.iter().all(|is_of_kind| text.chars().any(|c| is_of_kind(&c)))
 }
 
 /// Returns whether the line could be the end of a value in Base64, with `=` as its padding.

@@ -112,6 +112,8 @@ impl From<PublicError> for Problem {
         let offer = html! {
             @if error.reason == "built_value_outdated" {
                 (checkbox("Leave them outdated: I will write them next", LEAVE_OUTDATED, "yes", false))
+            } @else if error.reason == "import_may_undo_change" {
+                p { "If the values are new, save them on their own pages first." }
             }
         };
         Self { field: field.to_owned(), request_id: error.request_id.clone(), offer, ..Self::new(error.kind, message) }

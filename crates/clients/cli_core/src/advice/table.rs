@@ -116,7 +116,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (
         &[reason::IMPORT_UNDOES_CHANGE],
         "Export again, or remove those names from the file. To go back on purpose, run `cinnabar secret rollback \
-         {store}/NAME VERSION`.",
+         {store}/NAME VERSION` or `cinnabar app rollback`.",
     ),
     (&[reason::DEFAULT_HIDES_VARIABLE], "Give that variable its value in the file, or write the default in place of the reference."),
     (

@@ -40,7 +40,9 @@ impl AwayEdges {
 
         // If a name was withdrawn before and then granted again, an edge may still have the first grant.
         let mut withdrawals = Vec::new();
-        if let Some(withdrawal) = withdrawal.filter(|_| !rows.is_empty()) {
+        if let Some(withdrawal) = withdrawal
+            && !rows.is_empty()
+        {
             withdrawals = state.list_namesakes(position, &withdrawal.names)?;
             withdrawals.push((position, withdrawal.granted));
         }

@@ -515,7 +515,8 @@ impl Checker {
             let bytes = audit_head_signing_bytes(format, cluster, node, first, claimed_head);
             self.verify_signature(begin, node, &bytes, &signature)
         };
-        let (newer, older) = (verify(ExportFormat::V2), verify(ExportFormat::V1));
+        let newer = verify(ExportFormat::V2);
+        let older = verify(ExportFormat::V1);
         self.knows_all_fields = newer.is_some();
         let signed_by = newer.or(older);
         match &signed_by {

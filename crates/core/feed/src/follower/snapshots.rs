@@ -228,11 +228,7 @@ impl FollowerCore {
 
             let report = |what, error: &(dyn std::error::Error + 'static)| {
                 metrics::counter!("cinnabar_feed_damaged_total", "what" => what).increment(1);
-                tracing::error!(
-                    what,
-                    error,
-                    "a file of the replica is damaged; writing a snapshot file to take its place"
-                );
+                tracing::error!(what, error, "a file of the replica is corrupt; writing a snapshot file to replace it");
             };
             log.inspect_err(|error| report("log", error)).is_ok()
                 & snapshot.inspect_err(|error| report("snapshot", error)).is_ok()

@@ -95,7 +95,8 @@ impl Supervisor {
     pub async fn start(&self) -> Result<Started, FeedError> {
         match self.open().await {
             Err(error) if is_read_only(&error) => {
-                let (options, handoff) = (self.core.clone(), Arc::clone(&self.handoff));
+                let options = self.core.clone();
+                let handoff = Arc::clone(&self.handoff);
                 let parts = self.build_core_parts(Arc::clone(&self.keys));
                 let publish = move || FollowerCore::publish_read_only(options, parts, handoff);
                 run_bulk(&*self.offload, publish).await.map_err(|_| FeedError::Lost)??;

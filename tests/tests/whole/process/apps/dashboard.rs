@@ -216,7 +216,8 @@ async fn import_preview_names_the_secret_that_another_spelling_replaces() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_filter_finds_a_secret_in_every_account_that_has_it() {
-    let (first, second) = (SharedCluster::join().await, SharedCluster::join().await);
+    let first = SharedCluster::join().await;
+    let second = SharedCluster::join().await;
     let store = format!("s{}", first.account);
     first.create_store(&store, "KEY=1\n").await;
     second.create_store(&store, "KEY=1\n").await;

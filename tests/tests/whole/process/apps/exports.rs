@@ -188,4 +188,5 @@ async fn key_in_base64_does_not_become_a_name() {
     for key in ["c2VjcmV0IHRoYXQgaGFzIDMyIGJ5dGVzIGluIGFsbCE=", "c2l4dGVlbiBieXRlcyAxNg=="] {
         assert!(!cluster.expect(2, key, "secret import shop -").await.contains(&key[..8]));
     }
+    cluster.expect(0, "B=1\nS3BucketSecretAccessKey=\n", "secret import shop -").await;
 }

@@ -82,7 +82,9 @@ impl Import<'_> {
         let store = fetch::store(self.client, self.store.clone()).await?;
         let mark = file.and_then(|file| import_file::find_export_mark(file, &store.id));
         let mut draft = self.make_draft(entries, mark.as_ref()).await?;
-        if let Some(mark) = mark.as_ref().filter(|_| draft.is_too_large()) {
+        if let Some(mark) = &mark
+            && draft.is_too_large()
+        {
             self.drop_unedited(&mut draft, &store.name, mark).await;
         }
         if draft.is_too_large()
@@ -155,7 +157,11 @@ impl Import<'_> {
     /// The server cannot compare a value with a destroyed one. A condition tells it that the user means the change.
     async fn confirm_unchecked(&self, draft: &mut Draft, error: &ClientError) -> Result<(), Failure> {
         let what = format!("{}. Check that the file is up to date", error.error.message);
-        self.session.prompt_to_continue(&what, self.arguments.yes)?;
+        if self.arguments.dry_run {
+            self.session.out.warn(&format!("warning: {what}"));
+        } else {
+            self.session.prompt_to_continue(&what, self.arguments.yes)?;
+        }
 
         let etags = self.stored.iter().map(|(name, secret)| (name.clone(), secret.etag.clone()));
         let etags_before = std::mem::replace(&mut draft.etags, etags.collect());

@@ -153,7 +153,9 @@ impl Request {
         promotion.base.check(&self.base)?;
 
         // Such a value would reach some edges later than the others, or never.
-        if let Some(secret) = promotion.repeated.clone().filter(|_| !promotion.items.is_empty()) {
+        if let Some(secret) = promotion.repeated.take()
+            && !promotion.items.is_empty()
+        {
             return Err(from_rejection(Reason::SecretInRollout { secret }.into()));
         }
         Ok(promotion)
