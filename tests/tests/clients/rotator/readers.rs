@@ -431,7 +431,8 @@ async fn heavy_rollout_claims_only_what_each_reader_shows() {
             );
             fixture
                 .run(&format!(
-                    "printf %s {url} | cinnabar secret set {name}/DATABASE_URL --stages canary=true --soak 8s {options}
+                    "cinnabar rollout default {name} --stages canary=true --soak 8s {options}
+                     printf %s {url} | cinnabar secret set {name}/DATABASE_URL
                      cinnabar secret create default/SYNC_{name}_{is_good} --wait <<<value"
                 ))
                 .await;
