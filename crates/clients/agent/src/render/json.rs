@@ -29,6 +29,9 @@ const NUMBER_IS_AMBIGUOUS: &str =
 /// Turns values into text during one run of a template.
 #[derive(Debug, Default)]
 pub(super) struct Printer {
+    /// Whether a null becomes Jinja's own `none`.
+    uses_none: bool,
+    has_parsed_null: AtomicBool,
     /// Operators and built-in filters turn a null into text without a way to fail.
     has_printed_null: AtomicBool,
     /// The JSON text of each fraction that was parsed, by its value, which must stay a number to be compared. `None` if
@@ -37,9 +40,20 @@ pub(super) struct Printer {
 }
 
 impl Printer {
-    /// Call this after the template has run.
-    pub(super) fn check(&self) -> Result<(), Error> {
-        if self.has_printed_null.load(Ordering::Relaxed) { Err(Error::new(REJECTED, NULL_IS_NO_TEXT)) } else { Ok(()) }
+    /// Jinja would print its own `none` unnoticed, but `== none` is false for anything else. So a template that parses a
+    /// null runs with both kinds, and must give one result.
+    pub(super) fn run(render: impl Fn(&Arc<Self>) -> Result<String, Error>) -> Result<String, Error> {
+        let printer = Arc::new(Self::default());
+        let text = render(&printer)?;
+        if !printer.has_parsed_null.load(Ordering::Relaxed) {
+            return Ok(text);
+        }
+
+        let with_none = Arc::new(Self { uses_none: true, ..Self::default() });
+        if printer.has_printed_null.load(Ordering::Relaxed) || render(&with_none)? != text {
+            return Err(Error::new(REJECTED, NULL_IS_NO_TEXT));
+        }
+        Ok(text)
     }
 
     /// Writes a value as `get --field` prints it. A missing field and a null fail: Jinja would turn them into an empty
@@ -67,7 +81,11 @@ impl Printer {
     fn convert(self: &Arc<Self>, raw: &RawValue) -> serde_json::Result<Value> {
         let text = raw.get();
         let content = match text.as_bytes().first() {
-            Some(b'n') => Content::Null(Arc::clone(self)),
+            Some(b'n') if self.uses_none => return Ok(Value::from(())),
+            Some(b'n') => {
+                self.has_parsed_null.store(true, Ordering::Relaxed);
+                Content::Null(Arc::clone(self))
+            }
             Some(b'[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(text)?;
                 Content::Array(items.into_iter().map(|item| self.convert(item)).collect::<Result<_, _>>()?)
@@ -178,7 +196,7 @@ fn has_exact_part(value: &Value) -> bool {
     match value.kind() {
         ValueKind::Seq | ValueKind::Iterable => parts.any(|item| has_exact_part(&item)),
         ValueKind::Map => parts.any(|key| value.get_item(&key).is_ok_and(|field| has_exact_part(&field))),
-        _ => is_fraction(value) || value.downcast_object_ref::<Json>().is_some(),
+        _ => is_fraction(value) || is_null(value),
     }
 }
 

@@ -52,26 +52,27 @@ pub(super) fn fill(
     wanted: &mut BTreeSet<TemplateSecret>,
 ) -> Result<Zeroizing<Vec<u8>>, ContentError> {
     let requested = Arc::new(Mutex::new(Vec::new()));
-    let mut environment = Environment::new();
-    environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_auto_escape_callback(|_| AutoEscape::None);
-    environment.set_keep_trailing_newline(true);
-    let printer = Arc::new(Printer::default());
-    filters::add_all(&mut environment, &printer);
+    let render = |printer: &Arc<Printer>| {
+        let mut environment = Environment::new();
+        environment.set_undefined_behavior(UndefinedBehavior::Strict);
+        environment.set_auto_escape_callback(|_| AutoEscape::None);
+        environment.set_keep_trailing_newline(true);
+        filters::add_all(&mut environment, printer);
 
-    for (function, previous) in [("secret", false), ("previous", true)] {
-        let values = Arc::clone(values);
-        let requested = Arc::clone(&requested);
-        environment.add_function(function, move |name: String| {
-            let secret = TemplateSecret { name, previous };
-            let text = look_up(&values, &secret);
-            requested.lock().push(secret);
-            text
-        });
-    }
+        for (function, previous) in [("secret", false), ("previous", true)] {
+            let values = Arc::clone(values);
+            let requested = Arc::clone(&requested);
+            environment.add_function(function, move |name: String| {
+                let secret = TemplateSecret { name, previous };
+                let text = look_up(&values, &secret);
+                requested.lock().push(secret);
+                text
+            });
+        }
+        environment.template_from_named_str("template", source)?.render(())
+    };
 
-    let filled = environment.template_from_named_str("template", source).and_then(|template| template.render(()));
-    let filled = filled.and_then(|text| printer.check().map(|()| text));
+    let filled = Printer::run(render);
     let requested = std::mem::take(&mut *requested.lock());
     let unreadable = requested.iter().find_map(|secret| {
         let failure = values.get(secret)?.as_ref().err()?;

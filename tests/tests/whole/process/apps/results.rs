@@ -214,10 +214,12 @@ async fn template_prints_json_as_it_is_and_fails_on_a_null() {
         "{{ db.api < 2 }} {{ db.api == 1.1 }} {{ db.id > 2 }} {{ 'v' ~ db.api | string }} {{ [db.api] | tojson }}";
     assert_eq!(render(body).await, (true, "true true true v1.10 [1.10]".to_owned()));
     assert!(!render("{{ ('[1.1]' | fromjson)[0] }}").await.0, "1.1 and 1.10 cannot be told apart");
+    let body = "{{ [db.password, 1] | tojson }} {{ db.in | tojson }} {{ db.password | default('x', true) }}";
+    assert_eq!(render(body).await, (true, r#"[null,1] {"k":null} x"#.to_owned()));
     let body = "{{ db.tls }} {{ db.id }} {{ db.api | tojson }} {{ db.in }} {{ db.password | tojson }} {{ db.password is none }}";
     let expected = r#"false 123456789012345678901234567890 1.10 {"k":null} null true"#;
     assert_eq!(render(body).await, (true, expected.to_owned()));
-    for filter in ["", "| urlencode", "| dotenv", "| quote", "| b64encode", "| upper", "~ 'x'"] {
+    for filter in ["", "| urlencode", "| dotenv", "| quote", "| b64encode", "| upper", "~ 'x'", "== none"] {
         assert_eq!(render(&format!("{{{{ db.password {filter} }}}}")).await, (false, expected.to_owned()), "{filter}");
     }
 }
