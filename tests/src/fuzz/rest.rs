@@ -116,7 +116,7 @@ fn part_seeds() -> Vec<Vec<u8>> {
         &[
             r#"[{"name":"KEY","value":"v","scopes":["workers"]}]"#,
             r#"{"name":"KEY","value":"a\nb","scopes":["workers","ai-gateway"],"comment":"of the shop"}"#,
-            r#"[{"name":"A","value":"1","scopes":["dex"],"comment":null},{"name":"B","value":"2","scopes":["access","containers","websearch"],"x":[1]}]"#,
+            r#"[{"name":"A","value":"1","scopes":["dex"],"comment":null},{"name":"B","value":"2","scopes":["access","containers","websearch"],"tag":[1]}]"#,
         ],
         &[r#"{"value":"new","scopes":["access"],"comment":""}"#, r#"{"comment":"c"}"#, "{}"],
         &[r#"{"name":"COPY","scopes":["workers"],"comment":""}"#, r#"{"name":"COPY"}"#],
