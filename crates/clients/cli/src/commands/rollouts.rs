@@ -319,6 +319,17 @@ pub(super) async fn report_or_follow_unchanged(
     let versions: BTreeMap<_, _> = unchanged.map(|row| (row.name.clone(), row.old_version)).collect();
     let secrets = fetch::named_secrets(client, store, &Vec::from_iter(versions.keys().cloned())).await?;
 
+    // Its rollout may have been rolled back since the plan was made.
+    let is_replaced = |secret: &&v1::Secret| {
+        versions
+            .get(&secret.name)
+            .is_some_and(|version| ![secret.current_version, secret.staged_version].contains(version))
+    };
+    if wait && let Some(secret) = secrets.iter().find(is_replaced) {
+        let message = format!("{} was rolled back or changed just now: run the command again", secret.name);
+        return Err(Failure::with_kind(wire::ErrorKind::Precondition, message));
+    }
+
     let mut followed = Vec::new();
     for secret in secrets.iter().filter(|secret| versions.get(&secret.name) == Some(&secret.staged_version)) {
         let request = v1::ShowRolloutRequest { secret: Some(session.secret_by_id(secret)?), id: None };

@@ -138,13 +138,20 @@ impl State {
         Ok(recorded.or(is_unknown.then_some(WithdrawalRecord { granted: ALWAYS, names: BTreeSet::new() })))
     }
 
-    /// Lists the earlier withdrawals of any of these names, each with the creation time of what it withdrew.
+    /// Lists the earlier withdrawals of any of these names, each with the creation time of what it withdrew. Those
+    /// that are forgotten count as one, at the oldest position that is still known.
     pub fn list_namesakes(
         &self,
         position: Position,
         names: &BTreeSet<u64>,
     ) -> Result<Vec<(Position, UnixMillis)>, RecordError> {
         let mut namesakes = Vec::new();
+        if !names.is_empty()
+            && let Some(revision) = self.position().revision.get().checked_sub(WITHDRAWALS_KEPT_FOR)
+        {
+            namesakes.push((Position { revision: types::Revision::new(revision), ..self.position() }, ALWAYS));
+        }
+
         let prefix = Prefix::keyspace(Keyspace::Withdrawal);
         for key in self.keys_of::<key::Withdrawal>(&prefix).take_while(|key| key.position < position) {
             let at = key.position;

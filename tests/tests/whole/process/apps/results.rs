@@ -283,6 +283,15 @@ async fn repeated_wait_follows_the_rollout_of_the_first_run() {
     let import = format!("secret import shop {} --update", cluster.dir.join("new.env").display());
     for command in [&import, "app promote source shop PW USER_NAME"] {
         cluster.ok(command).await;
+        if command != import {
+            let app =
+                |name: &str| Some(tests::process::consumer_ref(&cluster.account, wire::v1::ConsumerKind::Worker, name));
+            let (source, target) = (app("source"), app("shop"));
+            let again =
+                wire::v1::PromoteAppRequest { source, target, variables: vec!["PW".into()], ..Default::default() };
+            assert!(cluster.fleet.operator().client.promote_app(again).await.unwrap().rollout.is_some());
+        }
+
         let line = format!("{command} --wait");
         let words: Vec<_> = line.split(' ').collect();
         let config = contexts(&cluster.fleet).display().to_string();

@@ -141,9 +141,9 @@ impl Import<'_> {
             unchanged.pop_first();
         }
 
-        // The write may end the rollout of a staged value, and must then have it.
-        let is_unchanged =
-            |entry: &mut Entry| unchanged.contains(&entry.name) && self.stored[&entry.name].staged_version == 0;
+        // The write may end the rollout of a staged value, and must then have it. A built value's links may be new.
+        let is_needed = |entry: &Entry| self.stored[&entry.name].staged_version != 0 || !entry.built_from.is_empty();
+        let is_unchanged = |entry: &mut Entry| unchanged.contains(&entry.name) && !is_needed(entry);
         draft.unchanged.extend(draft.entries.extract_if(.., is_unchanged).map(|entry| entry.name));
         Ok(())
     }

@@ -16,7 +16,7 @@ use state::{
     record::{SecretRecord, VersionRef},
 };
 use types::{
-    ConsumerRef, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId,
+    ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId,
     variables::{Origin, Source, Status, Variable, name_variable},
 };
 use wire::{
@@ -78,13 +78,14 @@ async fn promote(core: Arc<Core>, call: Call, message: v1::PromoteAppRequest) ->
     let find = |state: &State, caller: &Caller| request.resolve(&core, state, caller);
     let plan = |state: &State, _: Principal, promotion: &Promotion| promotion.plan(&core, state);
     let (promotion, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
+    let running = promotion.as_ref().and_then(|promotion| promotion.repeated.as_ref()).map(|(_, rollout)| *rollout);
     let position = match promotion.filter(|promotion| promotion.items.is_empty()) {
         Some(idle) => skip_withdrawals(&core.consensus.local_state(), reply.position, idle.base.find_last_change()),
         None => reply.position,
     };
 
     let ReplyBody::SecretsWritten { rollout, .. } = reply.body else { return Err(wrong_reply()) };
-    let rollout = rollout.map(Into::into);
+    let rollout = rollout.or(running).map(Into::into);
     Ok(v1::AppWriteReply { receipt: Some(position.into()), rollout, ..Default::default() })
 }
 
@@ -104,8 +105,8 @@ struct Promotion {
     items: Vec<Item>,
     /// The source versions that the target already gets, each with the secret that has it there.
     equal: BTreeMap<VersionRef, (StoreId, SecretId)>,
-    /// A secret of the target that has the source's value, but only as a rollout's candidate.
-    repeated: Option<SecretName>,
+    /// A secret of the target that has the source's value, but only as a rollout's candidate, and that rollout.
+    repeated: Option<(SecretName, Position)>,
     base: Base,
     notes: Vec<v1::SecretChange>,
     leaves_outdated: bool,
@@ -153,7 +154,7 @@ impl Request {
         promotion.base.check(&self.base)?;
 
         // Such a value would reach some edges later than the others, or never.
-        if let Some(secret) = promotion.repeated.take()
+        if let Some((secret, _)) = promotion.repeated.clone()
             && !promotion.items.is_empty()
         {
             return Err(from_rejection(Reason::SecretInRollout { secret }.into()));
@@ -218,11 +219,11 @@ impl Promotion {
         };
         self.notes.push(describe_target(state, self.store.id, name.as_str(), supplier, action)?);
         if let (Some(true), Some((id, record))) = (is_equal, supplier) {
-            if state.staged(id)?.is_some() {
+            if let Some(staged) = state.staged(id)? {
                 if own.is_none() {
                     return Err(from_rejection(Reason::SecretInRollout { secret: record.name.clone() }.into()));
                 }
-                self.repeated = Some(name);
+                self.repeated = Some((name, staged.rollout));
             }
             self.equal.insert(find_current_version(&source), (record.store, id));
             return Ok(());
