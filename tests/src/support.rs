@@ -28,6 +28,7 @@ pub mod repair;
 pub mod restarts;
 pub mod restores;
 pub mod rollouts;
+pub mod services;
 pub mod shell;
 pub mod stalls;
 pub mod supervisor;

@@ -539,3 +539,28 @@ fn source_files_follow_length_and_header_rules() {
 
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
+
+/// Lists the tracked files under `dir` that have `text` outside their unit tests.
+fn find_in_sources(dir: &str, text: &str) -> Vec<String> {
+    let has_text = |file: &String| {
+        let source = fs::read_to_string(root().join(file)).unwrap();
+        source.split("#[cfg(test)]\nmod tests {").next().unwrap().contains(text)
+    };
+    let files = list_tracked_files().into_iter().filter(|file| file.starts_with(dir) && file.ends_with(".rs"));
+    files.filter(has_text).collect()
+}
+
+#[test]
+fn no_source_file_lifts_the_ban_on_unsafe_code() {
+    assert_eq!(find_in_sources("", "unsafe_code"), ["tests/tests/architecture.rs"]);
+}
+
+/// Any other child would start with blocked signals, and with our credentials.
+#[test]
+fn product_starts_children_in_one_place() {
+    let mut files = find_in_sources("crates/", "Command::new(");
+    files.retain(|file| !file.starts_with("crates/tools/") && !file.contains("/tests"));
+    // These have clap's type of the same name.
+    files.retain(|file| !file.ends_with("cli_core/src/arguments.rs") && !file.ends_with("cli_core/src/overview.rs"));
+    assert_eq!(files, ["crates/core/runtime/src/child.rs"]);
+}

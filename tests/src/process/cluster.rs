@@ -236,7 +236,8 @@ impl Cluster {
         let identity =
             certificate.map(|files| Identity { certificate_pem: read(&files.cert), key_pem: read(&files.key).into() });
         with_token(
-            Config::tls([address.to_string()], Tls { ca_pem: self.ca_pem(), identity, server_name: None }),
+            Config::tls([address.to_string()], Tls { ca_pem: self.ca_pem(), identity, server_name: None })
+                .only_configured_addresses(),
             token,
         )
     }

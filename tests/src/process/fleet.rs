@@ -659,7 +659,10 @@ impl Fleet {
         let addresses = names.iter().map(|name| self.nodes[*name].grpc.to_string());
         let (ca_pem, token) = self.credentials();
         let tls = Tls { ca_pem, identity: None, server_name: None };
-        Config::tls(addresses, tls).token(Token::new(token).expect("a token")).timeout(OPERATOR_TIMEOUT)
+        Config::tls(addresses, tls)
+            .only_configured_addresses()
+            .token(Token::new(token).expect("a token"))
+            .timeout(OPERATOR_TIMEOUT)
     }
 
     /// Returns the default consumer on an edge's socket, authenticated by uid. It does not retry.

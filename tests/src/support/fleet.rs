@@ -47,7 +47,10 @@ pub fn client_without_retries(fleet: &Fleet, node: &str, token: Option<&str>) ->
     let context = context(fleet);
     let tls = Tls { ca_pem: context.ca.clone(), identity: None, server_name: None };
     let token = Token::new(token.map_or(context.token.clone(), str::to_owned)).unwrap();
-    let config = Config::tls([config_value(fleet, node, "grpc")], tls).token(token).retries(Retries::NONE);
+    let config = Config::tls([config_value(fleet, node, "grpc")], tls)
+        .token(token)
+        .retries(Retries::NONE)
+        .only_configured_addresses();
     Client::new(config).unwrap()
 }
 

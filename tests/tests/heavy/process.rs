@@ -8,3 +8,4 @@ mod packages;
 mod rendering;
 mod restarts;
 mod root_rotation;
+mod services;

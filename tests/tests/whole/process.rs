@@ -20,6 +20,7 @@ mod prompts;
 mod reloading;
 mod rendering;
 mod restarts;
+mod services;
 mod setup;
 mod sign_in;
 mod supervisor;

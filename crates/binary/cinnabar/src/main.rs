@@ -25,6 +25,7 @@ use server::Allocator;
 static ZEROING: zeroizing_alloc::ZeroAlloc<Allocator> = zeroizing_alloc::ZeroAlloc(Allocator);
 
 fn main() -> ExitCode {
+    runtime::child::initialize();
     let Cli { global, command } = match agent::read_command_line() {
         Ok(cli) => cli,
         Err(failure) => return report(&failure),

@@ -9,7 +9,7 @@ use std::{
     net::SocketAddr,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     time::Duration,
 };
 
@@ -84,9 +84,8 @@ impl Voter {
         }
 
         let log = OpenOptions::new().create(true).append(true).open(self.log_file())?;
-        // This path works even after a build has replaced the binary.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0(CHILD_NAME).args(["server", "control", "--config"]).arg(&self.file);
+        let mut command = runtime::child::prepare_own(CHILD_NAME)?;
+        command.args(["server", "control", "--config"]).arg(&self.file);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         // Only the parent handles Ctrl-C and reports to systemd.
         command.process_group(0).env_remove("NOTIFY_SOCKET");

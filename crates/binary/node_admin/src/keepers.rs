@@ -11,7 +11,7 @@ use keeper::{CallError, EXIT_REJECTED, KeeperError, KeeperTestResult, KeyStore, 
 use runtime::{
     DataLock,
     config::{self, ConfigError, ControlConfig, EdgeConfig},
-    process::{self, Hangup},
+    signals,
 };
 use serde::Serialize;
 
@@ -127,8 +127,7 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
 /// Cancels `work` on Ctrl-C. A keeper's program runs in its own process group, so the terminal's signal does not reach
 /// it.
 pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, KeeperError>>) -> Result<T, Failure> {
-    let signals = process::cancelled_by_signals(Hangup::Ends).map_err(failed)?;
-    signals
+    signals::listen_for_stop()
         .run_until_cancelled(Box::pin(work))
         .await
         .ok_or_else(|| Failure::failed("stopped by a signal"))?

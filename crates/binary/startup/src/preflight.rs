@@ -221,8 +221,7 @@ fn require_secret(path: &Path, bytes_min: usize) -> Outcome {
 
 /// Checks that `program` can be run. A name without a slash is looked up in `search`, or else in `PATH`.
 pub fn find_program(program: &Path, search: Option<OsString>) -> Outcome {
-    let dirs = search.or_else(|| runtime::variable("PATH")).unwrap_or_default();
-    match runtime::process::find_program(program, &dirs) {
+    match runtime::child::find_program(program.as_ref(), search.as_deref()) {
         Ok(_) => Ok(()),
         Err(_) => Err(format!("{} is missing or not executable", program.display()).into()),
     }

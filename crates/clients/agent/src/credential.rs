@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use cli_core::{Failure, Session, job_identity::GitHub, trust, value};
+use cli_core::{Failure, Session, job_identity::GitHub, value};
 use wire::{ErrorKind, v1};
 
 pub(crate) const TOKEN_FILE_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN_FILE";
@@ -47,7 +47,6 @@ impl Credential {
                     Ok(reply) => reply,
                     Err(error) => return Err(session.suggest_app(&[&consumer.name], error.into()).await),
                 };
-                trust::refresh(session).await;
                 return Ok(reply);
             }
         };

@@ -1,18 +1,14 @@
 //! Reads the secrets of one consumer from an edge, for `get`, `exec` and `render`.
 //!
 //! A token may be replaced while a command runs, so when the edge rejects it, the reader fetches the token again and
-//! retries. Long-running commands poll through [`Following`], which warns when reads start failing and when they
+//! retries. Long-running commands poll through [`Following`], which warns while reads fail and when they
 //! recover.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use cli_core::{EdgeArgs, Failure, Output, Session, misused, rejects_caller};
+use cli_core::{EdgeArgs, Failure, Following, Session, misused, rejects_caller};
 use client::{Client, ClientError, Config, Token};
 use parking_lot::Mutex;
-use runtime::{
-    RealClock,
-    follow::{Follower, Notice},
-};
 use tokio::time::Instant;
 use wire::{ErrorKind, PublicError, ReaderKind, v1};
 use zeroize::Zeroizing;
@@ -142,7 +138,7 @@ impl EdgeReader {
     pub(crate) fn follow(&self, session: &Session, interval: Duration) -> Following {
         let client = &mut self.connection.lock().client;
         *client = client.impatient().timeout(if self.is_remote { self.timeout } else { FOLLOWING_TIMEOUT });
-        Following { follower: Follower::new(Arc::new(RealClock::new()), interval), out: session.out }
+        Following::new(session, interval, "watch for new values", "resumed watching for new values")
     }
 
     /// Lists the secrets that the consumer may read, from one consistent state. Each has a tag, which changes when the
@@ -251,24 +247,5 @@ impl EdgeReader {
         connection.client = connection.client.token(token);
         connection.client.require_position(receipt.and_then(|receipt| receipt.position));
         Ok(std::mem::replace(&mut connection.token, text.into()) != connection.token)
-    }
-}
-
-/// Paces and retries the reads of a long-running command.
-pub(crate) struct Following {
-    follower: Follower<Failure>,
-    out: Output,
-}
-
-impl Following {
-    /// Waits for the poll interval, then calls `read` until it succeeds. Warns once on failure and once on recovery,
-    /// even with `--quiet`.
-    pub(crate) async fn next<T>(&mut self, read: impl AsyncFnMut() -> Result<T, Failure>) -> T {
-        let out = self.out;
-        let report = |notice: Notice<'_, Failure>| match notice {
-            Notice::Lost(failure) => out.warn(&format!("cannot watch for new values; retrying: {failure}")),
-            Notice::Regained => out.warn("resumed watching for new values"),
-        };
-        self.follower.next(read, report).await
     }
 }

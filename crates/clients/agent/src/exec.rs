@@ -5,22 +5,21 @@
 
 use cli_core::{ExecArgs, Failure, OnChange, Session};
 
-use crate::{
-    in_use,
-    launch::{self, Launch},
-    supervise,
-};
+use crate::{in_use, launch::Launch, supervise};
 
 pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Failure> {
     if arguments.on_change == OnChange::Restart {
         return supervise::run(session, &arguments).await;
     }
 
-    if arguments.check.is_some() {
-        return Err(Failure::usage("`--check` requires `--on-change restart`"));
-    }
-    if arguments.all_changes {
-        return Err(Failure::usage("`--all-changes` requires `--on-change restart`"));
+    let supervisor_options = [
+        ("--check", arguments.check.is_some()),
+        ("--all-changes", arguments.all_changes),
+        ("--stop-signal", arguments.stop_signal.is_some()),
+        ("--stop-timeout", arguments.stop_timeout.is_some()),
+    ];
+    if let Some((option, _)) = supervisor_options.into_iter().find(|(_, is_given)| *is_given) {
+        return Err(Failure::usage(format!("`{option}` requires `--on-change restart`")));
     }
 
     let instance = in_use::systemd_unit_name().unwrap_or_default();
@@ -35,7 +34,5 @@ pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
         );
     }
 
-    runtime::process::restore_inherited()
-        .map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
-    Err(launch::become_command(&arguments.command, launch.environment()))
+    Err(launch.become_command(&arguments.command))
 }

@@ -56,7 +56,7 @@ impl InUse {
         attempt
     }
 
-    fn set_restart_blocked(&self, is_blocked: bool) {
+    pub(crate) fn set_restart_blocked(&self, is_blocked: bool) {
         let was_blocked = self.is_restart_blocked.swap(is_blocked, Ordering::Relaxed);
         self.report.send_if_modified(|_| was_blocked != is_blocked);
     }

@@ -9,12 +9,12 @@ use std::{
     ffi::{OsStr, OsString},
     fs::File,
     io::{self, Read},
-    os::unix::{ffi::OsStrExt, process::CommandExt},
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use cli_core::{ExecArgs, Failure, Output, Session};
+use runtime::child::{self, NOT_RUNNABLE};
 use wire::{ErrorKind, ReaderKind, v1};
 use zeroize::Zeroizing;
 
@@ -24,21 +24,12 @@ use crate::{
     variables::{self, Variable, VariableChoice},
 };
 
-const PROXY_VARIABLE: &str = "CINNABAR_PROXY";
-
-/// The environment variable that marks the supervisor's intermediate processes. The command must not inherit it.
-pub(crate) const HANDOVER: &str = "CINNABAR_EXEC_BELOW_SUPERVISOR";
-
 /// The maximum number of skipped secrets to list.
 const SKIPPED_SHOWN: usize = 10;
 /// A message about a full environment names this many of the largest secrets.
 const LARGEST_SHOWN: usize = 3;
 /// The space reserved for the paths of the program and its interpreter, which the kernel adds to the arguments.
 const PATHS_BYTES: usize = 2 * 4096;
-
-/// Shells use these exit codes when a program does not exist or cannot be run.
-const NOT_FOUND: u8 = 127;
-const NOT_RUNNABLE: u8 = 126;
 
 /// The secrets to pass to one start of the command, and the reason for each secret that was skipped.
 #[derive(Default)]
@@ -274,15 +265,11 @@ impl Launch {
     /// Checks that the program, and its interpreter if it is a script, still exists and is executable.
     fn check_program(&self, command: &[OsString]) -> Result<(), Failure> {
         let program = command.first().map_or(OsStr::new(""), OsString::as_os_str);
-        let mapped = self.environment().find(|(name, _)| *name == "PATH").map(|(_, value)| value.to_owned());
-        // The C library's default when PATH is unset.
-        let dirs = mapped.or_else(|| std::env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
-        let found = runtime::process::find_program(program.as_ref(), &dirs)
-            .map_err(|error| explain_failed_start(program, &error))?;
+        let dirs = self.environment().find(|(name, _)| *name == "PATH").map(|(_, value)| value);
+        let found = child::find_program(program, dirs).map_err(|error| explain_failed_start(program, &error))?;
 
         let Some(interpreter) = read_interpreter(&found) else { return Ok(()) };
-        runtime::process::check_runnable(&interpreter)
-            .map_err(|error| explain_failed_start(interpreter.as_os_str(), &error))
+        child::check_runnable(&interpreter).map_err(|error| explain_failed_start(interpreter.as_os_str(), &error))
     }
 
     /// Warns even with `--quiet`, because the command may need a skipped secret.
@@ -324,6 +311,15 @@ impl Launch {
             .filter(|named| self.has_variable(&named.name))
             .map(|named| named.candidate.clone())
             .collect()
+    }
+
+    /// Replaces this process with the command. Returns only on failure.
+    pub(crate) fn become_command(&self, words: &[OsString]) -> Failure {
+        let Some(program) = words.first() else { return Failure::usage("specify a command after `--`") };
+        let error = child::become_program(words, |command| {
+            command.envs(self.environment());
+        });
+        explain_failed_start(program, &error)
     }
 
     pub(crate) fn environment(&self) -> impl Iterator<Item = (&OsStr, &OsStr)> {
@@ -377,26 +373,8 @@ fn read_interpreter(script: &Path) -> Option<PathBuf> {
         .map(|word| OsStr::from_bytes(word).into())
 }
 
-/// Replaces this process with the command. Returns only on failure.
-pub(crate) fn become_command<'a>(
-    command: &[OsString],
-    environment: impl Iterator<Item = (&'a OsStr, &'a OsStr)>,
-) -> Failure {
-    let Some((program, rest)) = command.split_first() else { return Failure::usage("specify a command after `--`") };
-
-    let mut command = Command::new(program);
-    command.args(rest).env_remove(HANDOVER).env_remove(crate::credential::TOKEN_VARIABLE);
-    // The proxy's URL may contain a password.
-    if runtime::text_variable(PROXY_VARIABLE).is_some_and(|url| url.contains('@')) {
-        command.env_remove(PROXY_VARIABLE);
-    }
-
-    let error = command.envs(environment).exec();
-    explain_failed_start(program, &error)
-}
-
-fn explain_failed_start(program: &OsStr, error: &io::Error) -> Failure {
-    let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE };
+pub(crate) fn explain_failed_start(program: &OsStr, error: &io::Error) -> Failure {
+    let code = child::choose_exit_code(error);
     let program = program.display().to_string();
 
     // The user may have written NAME=VALUE before the command, as in a shell. Do not print it: it may be a secret.
@@ -412,7 +390,9 @@ fn explain_failed_start(program: &OsStr, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt};
+    use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+    use runtime::child::NOT_FOUND;
 
     use super::*;
 

@@ -18,6 +18,8 @@
 //!    that fails while it holds a rollout candidate: it restarts with the old value ([`rollout_health`]).
 //! 4. The front never holds a value or a token. The supervisor holds values only from reading them until the next
 //!    start, briefly whenever it checks a candidate's status, and for as long as it runs a health [check].
+//! 5. A restart for new values waits for the command, unless the user has set a deadline. A long wait is logged, and
+//!    reported to the edge.
 //!
 //! **Failure**: While no edge responds, or a secret is no longer bound, the command keeps running with its current
 //! values.
@@ -31,25 +33,31 @@ mod signals;
 mod systemd;
 mod tree;
 
-use std::{convert::Infallible, ffi::OsStr, io, time::Duration};
+use std::{convert::Infallible, io, time::Duration};
 
-use cli_core::{ExecArgs, Failure, Output, Session};
-use rustix::process::{Signal, WaitStatus};
+use cli_core::{ExecArgs, Failure, Following, Output, Session};
+use runtime::{
+    child::{self, Role},
+    follow::REMINDER_INTERVAL,
+};
+use rustix::process::{Pid, Signal, WaitStatus};
+use rustix_libc_wrappers::process::SignalExt;
 use tokio::{sync::oneshot, time::Instant};
 use wire::{ReaderKind, v1};
 
 pub use self::handover::read_command_line;
 use self::{
     check::{CheckEvent, HealthCheck},
-    handover::{Handover, Role},
+    handover::{Handover, PIPE_VARIABLE},
+    restart::Restart,
     rollout_health::RolloutHealth,
     signals::{SignalClassifier, SignalEvent},
-    tree::{ProcessTree, STOP_TIMEOUT},
+    tree::{DEFAULT_DEADLINE, ProcessTree},
 };
 use crate::{
-    edge_reader::{EdgeReader, Following},
+    edge_reader::EdgeReader,
     in_use::{self, InUse},
-    launch::Launch,
+    launch::{Launch, explain_failed_start},
     variables::Variable,
 };
 
@@ -57,10 +65,12 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A command that fails this soon after a restart is reported, because its new values may be the cause.
 const EARLY_EXIT: Duration = Duration::from_secs(60);
+/// A command that takes longer than this to stop for a restart is reported.
+const SLOW_STOP: Duration = Duration::from_secs(30);
+/// For this long after SIGINT or SIGQUIT, the command is expected to exit, and is not restarted.
+const INTERRUPT_PAUSE: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), Failure> {
-    // The command must start with the user's umask and limits. This process still cannot be traced or dump core.
-    runtime::process::restore_inherited().map_err(explain)?;
     let status = match Handover::find() {
         None => front::run(session.out).await.map_err(explain)?,
         Some(handover) => supervise(session, arguments, handover).await?,
@@ -85,7 +95,7 @@ fn explain(error: io::Error) -> Failure {
 
 /// Runs the command until it should no longer be restarted. Returns its last exit status.
 async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) -> Result<WaitStatus, Failure> {
-    let mut supervisor = Supervisor::new(handover, session.out).map_err(explain)?;
+    let mut supervisor = Supervisor::new(handover, arguments, session.out).map_err(explain)?;
     let instance = in_use::new_instance_name();
     let (edge, launch) = tokio::select! {
         biased;
@@ -126,7 +136,7 @@ async fn run_and_restart(
         health.record_start(launch.list_candidates());
         in_use.set(launch.describe_use(&arguments.command));
         check.record_start(&launch, in_use);
-        supervisor.start_command(arguments, launch).map_err(explain)?;
+        supervisor.start_command(arguments, launch)?;
 
         // Run until the command exits, or has been stopped because new values are ready.
         let (exit_sender, child_exit) = oneshot::channel();
@@ -135,12 +145,17 @@ async fn run_and_restart(
         let next_start = Box::pin(service.prepare_restart(&mut following, &mut health, &mut check));
         let outcome = tokio::select! {
             biased;
-            outcome = supervisor.monitor_command(next_start, exit_sender) => outcome,
+            outcome = supervisor.monitor_command(next_start, exit_sender, in_use) => outcome,
             never = early_report => match never {},
         };
         let status = match outcome {
-            Ok(next) => {
-                launch = next;
+            Ok(restart) => {
+                let refreshed = Box::pin(restart.refresh(service, &mut health));
+                launch = tokio::select! {
+                    biased;
+                    failure = supervisor.wait_for_fatal_signal() => return Err(failure),
+                    launch = refreshed => launch,
+                };
                 restarted_at = Some(Instant::now());
                 continue;
             }
@@ -196,12 +211,14 @@ impl Service<'_> {
         following: &mut Following,
         health: &mut RolloutHealth,
         check: &mut HealthCheck<'_>,
-    ) -> Launch {
+    ) -> Restart {
         let Self { out, edge, arguments, held, in_use, .. } = self;
         loop {
             let event = tokio::select! {
                 biased;
-                launch = Box::pin(restart::prepare_next(self, following, health)) => return launch,
+                launch = Box::pin(restart::prepare_next(self, following, health)) => {
+                    return Restart::new(launch, arguments.stop_timeout);
+                }
                 event = Box::pin(check.next_event(edge, in_use)) => event,
             };
 
@@ -212,7 +229,8 @@ impl Service<'_> {
                         "the health check keeps failing during a rollout; restarting the command with the old value",
                     );
                     match Box::pin(restart::prepare_fallback(out, edge, following, arguments, held, health)).await {
-                        Ok(launch) => return launch,
+                        // The service is broken, and may never respond to a signal.
+                        Ok(launch) => return Restart::new(launch, arguments.stop_timeout.or(Some(DEFAULT_DEADLINE))),
                         Err(failure) => out.warn(&format!("cannot restart the command: {failure}")),
                     }
                 }
@@ -242,6 +260,7 @@ struct Supervisor {
     tree: ProcessTree,
     signals: SignalClassifier,
     desired: DesiredState,
+    stop_signal: Signal,
     out: Output,
 }
 
@@ -258,11 +277,12 @@ enum DesiredState {
 }
 
 impl Supervisor {
-    fn new(handover: Handover, out: Output) -> io::Result<Self> {
+    fn new(handover: Handover, arguments: &ExecArgs, out: Output) -> io::Result<Self> {
         Ok(Self {
-            tree: ProcessTree::new(out)?,
+            tree: ProcessTree::new(out, arguments.stop_timeout)?,
             signals: SignalClassifier::new(handover.into_relay()?)?,
             desired: DesiredState::Run,
+            stop_signal: arguments.stop_signal.and_then(Signal::from_raw).unwrap_or(Signal::TERM),
             out,
         })
     }
@@ -281,7 +301,7 @@ impl Supervisor {
         loop {
             match self.signals.next().await {
                 SignalEvent::FrontDied => return Failure::from_child_exit(1),
-                SignalEvent::Signal { signal, .. } if self.signals.is_fatal(signal) => {
+                SignalEvent::Signal { signal, .. } if signals::is_fatal(signal) => {
                     return Failure::from_child_exit(u8::try_from(128 + signal.as_raw()).unwrap_or(1));
                 }
                 SignalEvent::Signal { .. } => {}
@@ -289,14 +309,17 @@ impl Supervisor {
         }
     }
 
-    fn start_command(&mut self, arguments: &ExecArgs, launch: Launch) -> io::Result<()> {
+    fn start_command(&mut self, arguments: &ExecArgs, launch: Launch) -> Result<(), Failure> {
         launch.warn_about_skipped(self.out);
 
-        let command: Vec<&OsStr> = arguments.command.iter().map(AsRef::as_ref).collect();
-        let environment: Vec<&OsStr> = launch.environment().flat_map(<[_; 2]>::from).collect();
-        let (child, _) = handover::start(Role::Command, &[&command, &environment], systemd::claim_pid_variables())?;
+        let Some((program, rest)) = arguments.command.split_first() else {
+            return Err(Failure::usage("specify a command after `--`"));
+        };
+        let explain = |error| explain_failed_start(program, &error);
+        let mut command = child::prepare(program, Role::Service, launch.environment()).map_err(explain)?;
+        command.args(rest).env_remove(PIPE_VARIABLE).envs(child::claim_pid_variables());
 
-        self.tree.watch_child(child);
+        self.tree.watch_child(Pid::from_child(&command.spawn().map_err(explain)?));
         self.signals.record_command_start();
         Ok(())
     }
@@ -306,10 +329,12 @@ impl Supervisor {
     /// processes behind, its status is sent to `exit_sender` immediately.
     async fn monitor_command(
         &mut self,
-        mut next_start: impl Future<Output = Launch> + Unpin,
+        mut next_start: impl Future<Output = Restart> + Unpin,
         exit_sender: oneshot::Sender<WaitStatus>,
-    ) -> Result<Launch, WaitStatus> {
-        let mut prepared = None;
+        in_use: &InUse,
+    ) -> Result<Restart, WaitStatus> {
+        let mut prepared: Option<Restart> = None;
+        let mut next_reminder = None;
         let mut exit_sender = Some(exit_sender);
 
         loop {
@@ -335,14 +360,25 @@ impl Supervisor {
                 event = self.signals.next() => self.handle_signal_event(event),
                 outcome = self.tree.advance(may_sweep) => if let Some(status) = outcome {
                     return match prepared {
-                        Some(launch) if self.desired == DesiredState::Run => Ok(launch),
+                        Some(restart) if self.desired == DesiredState::Run => Ok(restart),
                         _ => Err(status),
                     };
                 },
                 () = signals::sleep_until(interrupt_expiry) => self.desired = DesiredState::Run,
-                launch = &mut next_start, if may_restart => {
-                    prepared = Some(launch);
-                    self.tree.stop_all();
+                () = signals::sleep_until(next_reminder) => {
+                    let waited = prepared.as_ref().map(Restart::age).unwrap_or_default();
+                    self.out.warn(&format!(
+                        "the command still has its old values, because it has not stopped after {}. Stop it \
+                         yourself, or set `--stop-timeout`",
+                        types::roughly(waited)
+                    ));
+                    in_use.set_restart_blocked(true);
+                    next_reminder = Some(Instant::now() + REMINDER_INTERVAL);
+                }
+                restart = &mut next_start, if may_restart => {
+                    self.tree.stop_all(self.stop_signal, restart.deadline);
+                    prepared = Some(restart);
+                    next_reminder = Some(Instant::now() + SLOW_STOP);
                 }
             }
         }
@@ -351,18 +387,18 @@ impl Supervisor {
     fn handle_signal_event(&mut self, event: SignalEvent) {
         let SignalEvent::Signal { signal, reached_group } = event else {
             self.desired = DesiredState::Stop;
-            return self.tree.stop_all();
+            return self.tree.abandon();
         };
 
         self.tree.pass_signal(signal, reached_group);
         match signal {
-            _ if !self.signals.is_fatal(signal) => {}
+            _ if !signals::is_fatal(signal) => {}
             Signal::TERM => {
                 self.desired = DesiredState::Stop;
                 self.tree.spread_termination(reached_group);
             }
             Signal::INT | Signal::QUIT if self.desired != DesiredState::Stop => {
-                self.desired = DesiredState::Interrupted { until: Instant::now() + STOP_TIMEOUT }
+                self.desired = DesiredState::Interrupted { until: Instant::now() + INTERRUPT_PAUSE }
             }
             _ => {}
         }

@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -59,7 +60,7 @@ pub enum ContextError {
 }
 
 /// A cluster, and the token for it.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
     /// The address of a control node, as HOST:PORT.
@@ -100,7 +101,7 @@ impl Context {
 }
 
 /// An edge on this machine that `get`, `exec` and `render` can use. The first is the default.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EdgeContext {
     /// The name for `--edge`.
@@ -219,7 +220,12 @@ impl Contexts {
                  remove a context",
             )));
         }
-        disk::replace_file(&file, text.as_bytes(), None).map_err(disk)
+
+        // Any command may save what it has learned, so one that runs under `sudo` must not take the file from its user.
+        let foreign = fs::metadata(&file).ok().filter(|old| rustix::process::geteuid().is_root() && old.uid() != 0);
+        let access =
+            foreign.map(|old| disk::FileAccess { mode: 0o600, owner: Some(old.uid()), group: Some(old.gid()) });
+        disk::replace_file(&file, text.as_bytes(), access).map_err(disk)
     }
 
     /// Returns the context called `name`, or the current one.

@@ -91,6 +91,11 @@ impl Failure {
         self.kind.is_some_and(ErrorKind::retryable)
     }
 
+    /// Whether a server was unavailable or did not respond in time.
+    pub fn is_outage(&self) -> bool {
+        self.is_transient() || self.kind == Some(ErrorKind::DeadlineExceeded)
+    }
+
     /// Returns whether there is no message to print.
     pub fn is_silent(&self) -> bool {
         self.code == SIGPIPE_EXIT_CODE || self.message.is_empty()

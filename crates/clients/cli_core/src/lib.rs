@@ -15,6 +15,7 @@ mod context;
 mod destination;
 mod empty_arguments;
 mod failure;
+mod following;
 mod grammar;
 pub mod job_identity;
 mod keyboard;
@@ -36,6 +37,7 @@ pub mod value;
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused, rejects_caller};
+pub use following::Following;
 pub use grammar::{
     AccessCommand, AccessTarget, AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand,
     AppCreate, AppDelete, AppExport, AppPromote, AppRollback, ApplyArgs, AuditCommand, AuditExport, AuditFilters,

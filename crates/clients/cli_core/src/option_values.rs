@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 /// Parses a duration. The error never quotes the input, which may be a misplaced secret.
 pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     humantime::parse_duration(text)
@@ -36,4 +38,30 @@ pub(crate) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
         return Err("a lifetime cannot be zero: omit the option for the default");
     }
     Ok(lifetime)
+}
+
+/// Parses a signal's name, with or without `SIG`, and returns its number.
+pub(crate) fn parse_stop_signal(text: &str) -> Result<i32, &'static str> {
+    let name = text.to_ascii_uppercase();
+    let signal = match name.strip_prefix("SIG").unwrap_or(&name) {
+        "TERM" => Signal::TERM,
+        "INT" => Signal::INT,
+        "QUIT" => Signal::QUIT,
+        "HUP" => Signal::HUP,
+        "USR1" => Signal::USR1,
+        "USR2" => Signal::USR2,
+        "WINCH" => Signal::WINCH,
+        "KILL" => Signal::KILL,
+        _ => return Err("expected TERM, INT, QUIT, HUP, USR1, USR2, WINCH or KILL"),
+    };
+    Ok(signal.as_raw())
+}
+
+/// Zero could mean both "at once" and "no deadline".
+pub(crate) fn parse_stop_timeout(text: &str) -> Result<Duration, &'static str> {
+    let timeout = parse_duration(text)?;
+    if timeout.is_zero() || timeout > Duration::from_hours(365 * 24) {
+        return Err("the deadline must be above zero and at most 365d: omit the option to wait without one");
+    }
+    Ok(timeout)
 }

@@ -5,7 +5,6 @@
 
 use std::{io, time::Duration};
 
-use rustix::process::{Signal, getpid, kill_process};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -36,7 +35,7 @@ pub(crate) fn read_hidden_line(prompt: &str) -> Result<Zeroizing<Vec<u8>>, Failu
 
     if input.is_interrupted {
         // Exit by the signal, as without the prompt, unless it is ignored or handled.
-        let _ = kill_process(getpid(), Signal::INT);
+        runtime::signals::interrupt();
         return Err(Failure::with_code(130, "interrupted, so nothing was done"));
     }
     if input.has_more_lines() || input.is_incomplete() {

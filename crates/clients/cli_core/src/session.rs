@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -25,7 +25,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Creates a client with a short timeout.
 pub fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
     let token = if context.token.is_empty() { None } else { Some(read_token(context)?) };
-    Client::new(configure(context, addresses, token)?.timeout(RESPONSE_TIMEOUT)).map_err(explain_bad_context)
+    let config = configure(context, addresses, token)?.only_configured_addresses();
+    Client::new(config.timeout(RESPONSE_TIMEOUT)).map_err(explain_bad_context)
 }
 
 fn configure(context: &Context, addresses: Vec<String>, token: Option<Token>) -> Result<Config, Failure> {
@@ -55,8 +56,6 @@ fn read_token(context: &Context) -> Result<Token, Failure> {
 pub struct Session {
     pub global: Global,
     pub out: Output,
-    /// The highest version of the trusted CA list that a server has reported.
-    pub trust: Arc<AtomicU32>,
     /// True once a control node has applied a write from this session.
     pub changed: Arc<AtomicBool>,
     /// The time until the token expires. Stays zero until a control node reports that it expires soon.
@@ -64,7 +63,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Runs `command` in a new session. On success, updates the context's trusted CAs and prints any pending notices.
+    /// Runs `command` in a new session. On success, prints any pending notices.
     ///
     /// The future is boxed so that a command is compiled only in its own crate. Every crate that awaits an `async fn`
     /// compiles it again.
@@ -80,7 +79,6 @@ impl Session {
             let session = Self::new(global);
             command(&session).await.map_err(|failure| failure.with_options_of(global))?;
 
-            trust::refresh(&session).await;
             session.print_changed_cluster();
             session.warn_of_token_expiry();
             Ok(())
@@ -107,31 +105,10 @@ impl Session {
         Ok(Self::new(&Global { context: Some(self.context_name()?), ..self.global.clone() }))
     }
 
-    /// Changes this session's context in the user's file.
-    pub(crate) fn change_context(&self, change: impl FnOnce(&mut Context)) -> Result<(), Failure> {
-        Ok(Contexts::change(&Contexts::path()?, |contexts| {
-            contexts.choose_mut(self.global.context.as_deref()).map(change)
-        })?)
-    }
-
-    /// Stores the addresses of the control nodes in the context, so that later commands reach the cluster when one node
-    /// is down. If the file cannot be written, the command still succeeds.
-    pub fn remember_members(&self, members: impl Iterator<Item = String>) {
-        let members: Vec<String> = members.filter(|address| !address.is_empty()).collect();
-        if self.context().is_ok_and(|context| context.members == members) {
-            return;
-        }
-
-        if let Err(error) = self.change_context(|context| context.members = members) {
-            self.out.say(&format!("cannot update the context's list of control nodes: {error}"));
-        }
-    }
-
     pub fn new(global: &Global) -> Self {
         Self {
             global: global.clone(),
             out: Output::new(global),
-            trust: Arc::default(),
             changed: Arc::default(),
             token_expires_in_ms: Arc::default(),
         }
@@ -144,11 +121,8 @@ impl Session {
 
     /// Fetches the cluster's CAs. This also works if the context has no token.
     pub async fn fetch_authorities(&self) -> Result<v1::ShowAuthorityReply, Failure> {
-        if self.context()?.token.is_empty() {
-            Ok(Box::pin(self.control_as(None)?.show_trust(v1::ShowTrustRequest {})).await?)
-        } else {
-            Ok(Box::pin(self.control()?.show_authority(v1::ShowAuthorityRequest {})).await?)
-        }
+        let client = if self.context()?.token.is_empty() { self.control_as(None)? } else { self.control()? };
+        Ok(client.fetch_authorities().await?)
     }
 
     /// Returns the address of a control node that responds, for programs that accept only one address. Falls back to
@@ -194,9 +168,15 @@ impl Session {
         let name = self.context_name()?;
         let context = self.context()?;
 
-        let config = configure(&context, context.addresses(), token)?.trust_seen(self.trust.clone()).control_only();
+        let config = self.configure_learning(&context, &context.control, token)?;
         let config = self.with_retries_until_timeout(config, format!("the control node of context {name}"));
         Ok(config.changes_seen(self.changed.clone()).expiry_seen(self.token_expires_in_ms.clone()))
+    }
+
+    /// Configures a client that follows the cluster's control nodes and CA, and saves them in the context.
+    fn configure_learning(&self, context: &Context, address: &str, token: Option<Token>) -> Result<Config, Failure> {
+        let config = configure(context, vec![address.to_owned()], token)?.members(context.members.clone());
+        Ok(config.control_only().on_update(trust::save_updates(self.context_name()?, context, self.out)))
     }
 
     /// Creates one client per control node, paired with its address. The clients do not retry.
@@ -205,10 +185,9 @@ impl Session {
 
         let mut clients = Vec::new();
         for address in context.addresses() {
-            let config = configure(&context, vec![address.clone()], Some(read_token(&context)?))?;
+            let config = self.configure_learning(&context, &address, Some(read_token(&context)?))?;
             let config = config
-                .trust_seen(self.trust.clone())
-                .control_only()
+                .only_configured_addresses()
                 .retries(Retries::NONE)
                 .timeout(attempt_timeout.min(self.global.timeout));
             clients.push((address, Client::new(config).map_err(explain_bad_context)?));

@@ -1,9 +1,12 @@
 //! Package defaults and helpers for the local machine, used by `init`, `join` and `app`.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use http_body_util::BodyExt;
-use runtime::http::HttpClient;
+use runtime::{
+    child::{self, Role},
+    http::HttpClient,
+};
 
 use crate::{Failure, failed};
 
@@ -15,7 +18,8 @@ pub const SERVICE_USER: &str = "cinnabar";
 
 /// Runs a system tool. A failure includes what it printed.
 pub fn run_tool(program: &str, arguments: &[&str]) -> Result<(), Failure> {
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
+    let command = child::prepare_plain(program, Role::Hook);
+    let output = command.and_then(|mut command| command.args(arguments).stdin(Stdio::null()).output());
     let output = output.map_err(|error| Failure::failed(format!("cannot run {program}: {error}")))?;
     if output.status.success() {
         return Ok(());

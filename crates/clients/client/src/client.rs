@@ -23,10 +23,10 @@ use wire::{ErrorKind, PublicError, REQUEST_ID_METADATA};
 use crate::{
     ClientError, Config, ConfigError, Retries, Token,
     config::{Patience, ReaderLabel, Remote, WarningHandler},
-    connect::{self, Route},
+    connect::{self, Route, Routes},
+    contact::Contact,
     error::{deadline_exceeded, to_public_error},
-    retry,
-    trust::{self, Trust},
+    retry, trust,
 };
 
 /// A client for one cluster. It connects either to control nodes or to edges. Clones share connections.
@@ -40,9 +40,7 @@ pub struct Client {
 }
 
 struct Shared {
-    trust: Trust,
-    /// The number of configured servers.
-    servers: usize,
+    contact: Contact,
     /// The index of the server that responded last. All calls use that server until it fails. For remote edges, the
     /// index keeps increasing instead of wrapping around.
     current: AtomicUsize,
@@ -172,7 +170,6 @@ impl Client {
         let token = config.token.clone().map(Arc::new);
         let timeout = config.timeout;
         let retries = config.retries;
-        let servers = config.servers();
         let reader = config.reader.clone();
         let patience = config.patience.clone();
         let changes_seen = config.changes_seen.clone();
@@ -180,21 +177,11 @@ impl Client {
         let remote = config.remote.clone();
         let poll_interval = config.trust_asked_every;
 
-        let trust = Trust::new(config)?;
+        let contact = Contact::new(config)?;
         let current = AtomicUsize::new(0);
         let turn = AtomicUsize::new(0);
-        let shared = Arc::new(Shared {
-            trust,
-            servers,
-            current,
-            turn,
-            remote,
-            reader,
-            retries,
-            patience,
-            changes_seen,
-            on_warning,
-        });
+        let shared =
+            Arc::new(Shared { contact, current, turn, remote, reader, retries, patience, changes_seen, on_warning });
         let client = Self::from_parts(shared, timeout, token.clone());
 
         if let Some(poll_interval) = poll_interval {
@@ -208,6 +195,17 @@ impl Client {
 
     const fn from_parts(shared: Arc<Shared>, timeout: Duration, token: Option<Arc<Token>>) -> Self {
         Self { shared, timeout, token, uses_retry_callback: true, expected_effects: None }
+    }
+
+    /// Returns a client with its own connections, which starts at the same server and has the same token.
+    pub(crate) fn reconnect_with(&self, config: Config) -> Result<Self, ConfigError> {
+        let client = Self { token: self.token.clone(), ..Self::new(config)? };
+        client.shared.current.store(self.shared.current.load(Ordering::Relaxed), Ordering::Relaxed);
+        Ok(client)
+    }
+
+    pub(crate) const fn has_token(&self) -> bool {
+        self.token.is_some()
     }
 
     /// Returns a client with a different timeout that shares this client's connections.
@@ -252,7 +250,7 @@ impl Client {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let deadline = Instant::now() + self.timeout;
-        let has_others = self.shared.servers > 1 || self.remote().is_some();
+        let has_others = self.count_servers() > 1 || self.remote().is_some();
         let failover = if has_others && policy.repeatable { policy.failover } else { Failover::Never };
         let mut attempts = 0;
         // A frozen server gets at most half of the time, so that another one can respond.
@@ -294,14 +292,13 @@ impl Client {
             let (error, unsent) = match outcome {
                 Some(Ok(response)) => {
                     trace("ok");
-                    self.note_trust(&response);
                     self.relay_warning_metadata(&response);
                     if policy.is_change()
                         && let Some(seen) = &self.shared.changes_seen
                     {
                         seen.store(true, Ordering::Relaxed);
                     }
-                    return Ok(response.into_inner());
+                    return Ok(self.learn_and_unwrap(response, deadline).await);
                 }
                 Some(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
                 None => (
@@ -335,7 +332,14 @@ impl Client {
 
             // A node that is down must not hide that all others are too old.
             if unsent {
-                old_servers.insert(server % self.shared.servers);
+                old_servers.insert(server % self.count_servers());
+            }
+
+            // A member that this client cannot reach must not use up the attempts that the configured servers would get.
+            if unsent && self.contact().routes(|routes| routes.is_learned(server)) && !left.is_zero() {
+                attempts -= 1;
+                self.fail_over_from(server);
+                continue;
             }
 
             // Switch servers for the next attempt or call.
@@ -375,9 +379,24 @@ impl Client {
 
     /// Fails over from a server that is too old for a request. Returns whether any other server may be new enough.
     fn leave_old_server(&self, server: usize, old_servers: &mut BTreeSet<usize>) -> bool {
-        old_servers.insert(server % self.shared.servers);
+        old_servers.insert(server % self.count_servers());
         self.fail_over_from(server);
-        old_servers.len() < self.shared.servers
+        old_servers.len() < self.count_servers()
+    }
+
+    async fn learn_and_unwrap<A>(&self, response: Response<A>, deadline: Instant) -> A {
+        if let Some(update) = self.learn_from(response.metadata()) {
+            // The call has succeeded, whatever becomes of the update.
+            let _ = timeout_at(deadline, update).await;
+        }
+        response.into_inner()
+    }
+
+    pub(crate) fn warn(&self, warning: &str) {
+        match &self.shared.on_warning {
+            Some(WarningHandler(handle)) => handle(warning),
+            None => tracing::warn!("{warning}"),
+        }
     }
 
     pub(crate) fn relay_warnings(&self, reply: &[u8]) {
@@ -421,17 +440,21 @@ impl Client {
         loop {
             let (server, route) = self.pick_route();
             attempts += 1;
-            let opened =
-                timeout_at(deadline, send(route.channel.clone(), self.build_request(&policy.id, request.clone())))
-                    .await;
+            let opening = send(route.channel.clone(), self.build_request(&policy.id, request.clone()));
+            let may_fail_over = self.count_servers() > 1 && self.remote().is_none();
+            let opened = tokio::select! {
+                biased;
+                opened = timeout_at(deadline, opening) => opened,
+                healthier = Box::pin(self.wait_for_healthier_server(server, &route, SILENCE_MAX.min(self.timeout / 2))), if may_fail_over => {
+                    self.shared.current.store(healthier, Ordering::Relaxed);
+                    continue;
+                }
+            };
             let outcome = if matches!(opened, Ok(Ok(_))) { "open" } else { "failed" };
             tracing::debug!(call, server = &*route.server, request = policy.id, outcome, "opened a stream");
 
             let (error, unsent) = match opened {
-                Ok(Ok(response)) => {
-                    self.note_trust(&response);
-                    return Ok((response.into_inner(), route));
-                }
+                Ok(Ok(response)) => return Ok((self.learn_and_unwrap(response, deadline).await, route)),
                 Ok(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
                 Err(_) => (deadline_exceeded(self.timeout), false),
             };
@@ -463,7 +486,7 @@ impl Client {
         Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let mut left = self.shared.servers;
+        let mut left = self.count_servers();
         loop {
             left -= 1;
             match self.open(call, request.clone(), &send).await {
@@ -492,14 +515,21 @@ impl Client {
 
     /// Returns the current server and one of its connections, chosen round-robin.
     fn pick_route(&self) -> (usize, Route) {
-        let Shared { trust, servers, current, turn, .. } = &*self.shared;
-        let server = current.load(Ordering::Relaxed);
-        trust.routes(|routes| {
-            let connection = turn.fetch_add(1, Ordering::Relaxed) % (routes.len() / servers);
-            // `routes` alternates between the servers. With servers A and B, the order is A0, B0, A1, B1, and so on.
-            // Every server has at least one connection.
-            (server, routes[connection * servers + server % servers].clone())
+        let Shared { contact, current, turn, .. } = &*self.shared;
+        contact.routes(|routes| {
+            let server = current.load(Ordering::Relaxed);
+            (server, routes.pick(server, turn.fetch_add(1, Ordering::Relaxed)).clone())
         })
+    }
+
+    fn count_servers(&self) -> usize {
+        self.contact().routes(Routes::count_servers)
+    }
+
+    /// Stays with the current server when the members change, unless it is no longer one of them.
+    pub(crate) fn follow_server(&self, old: &Routes, new: &Routes) {
+        let name = &old.pick(self.shared.current.load(Ordering::Relaxed), 0).server;
+        self.shared.current.store(new.find_server(name).unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Builds the error for a token that an earlier attempt created, and that the server does not return again.
@@ -523,8 +553,8 @@ impl Client {
         ClientError::new(call, &self.pick_route().1.server, error)
     }
 
-    pub(crate) fn trust(&self) -> &Trust {
-        &self.shared.trust
+    pub(crate) fn contact(&self) -> &Contact {
+        &self.shared.contact
     }
 
     #[cfg(test)]
@@ -543,9 +573,9 @@ impl Client {
             |next| self.shared.current.compare_exchange(server, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         if self.remote().is_some() {
             // Behind a load balancer, only a new connection leads to another edge.
-            self.trust().reconnect_if(|| advance(server + 1));
+            self.contact().reconnect_if(|| advance(server + 1));
         } else {
-            advance((server + 1) % self.shared.servers);
+            advance((server + 1) % self.count_servers());
         }
     }
 
@@ -586,7 +616,8 @@ fn round_up_to_millis(time: Duration) -> Duration {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let servers: Vec<_> = self.trust().routes(|routes| routes.iter().map(|route| route.server.clone()).collect());
+        let name_server = |server| self.contact().routes(|routes| routes.pick(server, 0).server.clone());
+        let servers: Vec<_> = (0..self.count_servers()).map(name_server).collect();
         f.debug_struct("Client").field("servers", &servers).field("timeout", &self.timeout).finish_non_exhaustive()
     }
 }

@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicU64},
+        atomic::{AtomicBool, AtomicU64},
     },
     time::Duration,
 };
@@ -15,7 +15,7 @@ use types::Position;
 use wire::ReaderKind;
 use zeroize::Zeroizing;
 
-use crate::{ClientError, ConfigError, Proxy, Retries};
+use crate::{ClientError, ConfigError, Proxy, Retries, Update};
 
 /// The default timeout of a call, including retries.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,6 +102,16 @@ impl fmt::Debug for WarningHandler {
     }
 }
 
+/// The callback that saves what the client learns. See [`Config::on_update`].
+#[derive(Clone)]
+pub(crate) struct UpdateHandler(pub(crate) Arc<dyn Fn(Update<'_>) + Send + Sync>);
+
+impl fmt::Debug for UpdateHandler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("UpdateHandler(..)")
+    }
+}
+
 /// How the client describes itself to edges. Set by [`Config::reader`].
 #[derive(Clone, Debug)]
 pub(crate) struct ReaderLabel {
@@ -132,7 +142,11 @@ pub struct Config {
     pub(crate) on_warning: Option<WarningHandler>,
     pub(crate) changes_seen: Option<Arc<AtomicBool>>,
     pub(crate) connections: usize,
-    pub(crate) trust_seen: Option<Arc<AtomicU32>>,
+    /// The control nodes, as the cluster last listed them.
+    pub(crate) members: Vec<String>,
+    pub(crate) calls_members: bool,
+    pub(crate) follows_bundle: bool,
+    pub(crate) on_update: Option<UpdateHandler>,
     pub(crate) expiry_seen: Option<Arc<AtomicU64>>,
     pub(crate) trust_file: Option<PathBuf>,
     pub(crate) trust_asked_every: Option<Duration>,
@@ -149,7 +163,7 @@ impl Config {
     }
 
     /// Connects to servers over TLS. Each address is `HOST:PORT`. A call that fails on one server is retried on the
-    /// next.
+    /// next. A client of control nodes also uses the other members, once a response has listed them.
     pub fn tls(addresses: impl IntoIterator<Item = impl Into<String>>, tls: Tls) -> Self {
         Self::new(Target::Tls { addresses: addresses.into_iter().map(Into::into).collect(), tls })
     }
@@ -164,7 +178,10 @@ impl Config {
             on_warning: None,
             changes_seen: None,
             connections: 1,
-            trust_seen: None,
+            members: Vec::new(),
+            calls_members: true,
+            follows_bundle: true,
+            on_update: None,
             expiry_seen: None,
             trust_file: None,
             trust_asked_every: None,
@@ -220,7 +237,8 @@ impl Config {
         self
     }
 
-    /// Calls `handle` with each warning about a successful change, such as a variable that an app will not get.
+    /// Calls `handle` with each warning about a successful change, such as a variable that an app will not get. It is
+    /// also called if a new CA cannot be verified or saved.
     #[must_use]
     pub fn on_warning(mut self, handle: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.on_warning = Some(WarningHandler(Arc::new(handle)));
@@ -234,12 +252,25 @@ impl Config {
         self
     }
 
-    /// Stores in `seen` the highest CA bundle version reported by a server, and disables automatic bundle updates. The
-    /// program must then update the bundle while the old one is still valid. By default, a client connected to control
-    /// nodes updates it automatically.
+    /// Sets the control nodes that an earlier client has learned. They are tried after the configured addresses.
     #[must_use]
-    pub fn trust_seen(mut self, seen: Arc<AtomicU32>) -> Self {
-        self.trust_seen = Some(seen);
+    pub fn members(mut self, members: Vec<String>) -> Self {
+        self.members = members;
+        self
+    }
+
+    /// Calls only the configured addresses, and never the other control nodes.
+    #[must_use]
+    pub fn only_configured_addresses(mut self) -> Self {
+        self.calls_members = false;
+        self
+    }
+
+    /// Calls `save` when the client has learned of other control nodes or another CA bundle. The call that reveals the
+    /// change returns only afterwards, so that a program which then exits has saved it.
+    #[must_use]
+    pub fn on_update(mut self, save: impl Fn(Update<'_>) + Send + Sync + 'static) -> Self {
+        self.on_update = Some(UpdateHandler(Arc::new(save)));
         self
     }
 
@@ -251,8 +282,8 @@ impl Config {
         self
     }
 
-    /// Persists the CA bundle in this file. The client starts with the file's bundle if it is newer than the configured
-    /// one, and saves newer bundles to it.
+    /// Saves the CA bundle and the control nodes in this file whenever they change. The client starts with the file's
+    /// control nodes, and with its bundle if that is newer than the configured one.
     ///
     /// Other programs may update the file, for example with a copy of a node's `identity/ca.pem`, including its first
     /// line. They must replace it atomically with a rename. A running client detects the change only if it
@@ -264,7 +295,7 @@ impl Config {
         self
     }
 
-    /// Polls the servers and the [`Config::trust_file`] for a newer CA bundle. The minimum interval is one second.
+    /// Polls the servers and the [`Config::trust_file`] for changes. The minimum interval is one second.
     ///
     /// A client that may be idle for long periods needs this to avoid missing a CA rotation: after a control node is
     /// revoked, the previous CA is trusted for only ten minutes. A client connected to edges also needs it, because it
@@ -291,11 +322,19 @@ impl Config {
         self
     }
 
-    /// Returns the number of servers. It is at least one.
-    pub(crate) fn servers(&self) -> usize {
+    /// Returns the trusted CAs as PEM. A UNIX socket has none.
+    pub(crate) fn bundle(&self) -> &str {
         match &self.target {
-            Target::Unix(_) => 1,
-            Target::Tls { addresses, .. } => addresses.len().max(1),
+            Target::Unix(_) => "",
+            Target::Tls { tls, .. } => &tls.ca_pem,
         }
+    }
+
+    pub(crate) fn with_bundle(&self, bundle: &str) -> Self {
+        let mut config = self.clone();
+        if let Target::Tls { tls, .. } = &mut config.target {
+            bundle.clone_into(&mut tls.ca_pem);
+        }
+        config
     }
 }

@@ -85,35 +85,76 @@ pub(crate) struct Route {
     pub(crate) server: Arc<str>,
 }
 
-/// Creates all connections of a configuration: the first one to each server, then the second one to each, and so on.
-pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
-    let mut routes = Vec::new();
-    match &config.target {
-        Target::Unix(socket) => {
-            for _ in 0..config.connections {
-                let channel = make_unix_channel(socket.clone())?;
-                routes.push(Route { uploads: channel.clone(), channel, server: socket.display().to_string().into() });
-            }
-        }
-        Target::Tls { addresses, tls } => {
-            if addresses.is_empty() {
-                return Err(ConfigError::NoAddress);
-            }
+/// All connections of a client.
+pub(crate) struct Routes {
+    /// Each server has at least one connection, and there is at least one server.
+    by_server: Vec<Vec<Route>>,
+    /// The number of configured servers. The others follow them, and were learned from the cluster.
+    configured: usize,
+}
 
-            let connector = TlsConnector::from(Arc::new(tls_config(tls, config.control_only)?));
-            for _ in 0..config.connections {
-                for address in addresses {
-                    let make = |keep_alive| {
-                        make_tcp_channel(address, tls.server_name.as_deref(), connector.clone(), config, keep_alive)
-                    };
-                    let channel = make(KEEP_ALIVE_TIMEOUT)?;
-                    let uploads = make(UPLOAD_KEEP_ALIVE_TIMEOUT)?;
-                    routes.push(Route { channel, uploads, server: address.as_str().into() });
-                }
+impl Routes {
+    pub(crate) fn new(config: &Config) -> Result<Self, ConfigError> {
+        let (addresses, tls) = match &config.target {
+            Target::Tls { addresses, .. } if addresses.is_empty() => return Err(ConfigError::NoAddress),
+            Target::Tls { addresses, tls } => (addresses, tls),
+            Target::Unix(socket) => {
+                let make = |_| {
+                    let channel = make_unix_channel(socket.clone())?;
+                    Ok(Route { uploads: channel.clone(), channel, server: socket.display().to_string().into() })
+                };
+                let routes = (0..config.connections).map(make).collect::<Result<_, ConfigError>>()?;
+                return Ok(Self { by_server: vec![routes], configured: 1 });
+            }
+        };
+
+        let connector = TlsConnector::from(Arc::new(tls_config(tls, config.control_only)?));
+        let connect_to = |address: &str, server_name: Option<&str>| {
+            let make_channel =
+                |keep_alive| make_tcp_channel(address, server_name, connector.clone(), config, keep_alive);
+            let make_route = |_| {
+                let channel = make_channel(KEEP_ALIVE_TIMEOUT)?;
+                Ok(Route { channel, uploads: make_channel(UPLOAD_KEEP_ALIVE_TIMEOUT)?, server: address.into() })
+            };
+            (0..config.connections).map(make_route).collect::<Result<Vec<_>, ConfigError>>()
+        };
+
+        let mut by_server = Vec::new();
+        for address in addresses {
+            by_server.push(connect_to(address, tls.server_name.as_deref())?);
+        }
+        for member in config.members.iter().filter(|member| config.calls_members && !addresses.contains(member)) {
+            by_server.push(connect_to(member, None)?);
+        }
+        Ok(Self { by_server, configured: addresses.len() })
+    }
+
+    pub(crate) const fn count_servers(&self) -> usize {
+        self.by_server.len()
+    }
+
+    /// Both numbers wrap around.
+    pub(crate) fn pick(&self, server: usize, connection: usize) -> &Route {
+        let routes = &self.by_server[server % self.by_server.len()];
+        &routes[connection % routes.len()]
+    }
+
+    pub(crate) const fn is_learned(&self, server: usize) -> bool {
+        server % self.by_server.len() >= self.configured
+    }
+
+    pub(crate) fn find_server(&self, name: &str) -> Option<usize> {
+        self.by_server.iter().position(|routes| &*routes[0].server == name)
+    }
+
+    /// Takes over the open connections to the servers that both have.
+    pub(crate) fn keep_connections_of(&mut self, old: &Self) {
+        for routes in &mut self.by_server {
+            if let Some(server) = old.find_server(&routes[0].server) {
+                routes.clone_from(&old.by_server[server]);
             }
         }
     }
-    Ok(routes)
 }
 
 fn make_unix_channel(socket: PathBuf) -> Result<Channel, ConfigError> {

@@ -2,8 +2,8 @@
 //!
 //! Create a [`Client`] from a [`Config`]. It connects on the first call, over a UNIX socket or TLS 1.3, and trusts only
 //! the cluster's CA. Every call has a deadline and a request id. Transient errors are retried with exponential backoff
-//! and jitter, as set by [`Retries`]. Over TLS, the client follows CA rotations without a restart. For lookups, use
-//! [`Client::get`], [`Client::get_many`], [`Client::watch`] or the pipelined [`Client::stream`].
+//! and jitter, as set by [`Retries`]. Over TLS, the client follows CA rotations and replaced control nodes. For lookups,
+//! use [`Client::get`], [`Client::get_many`], [`Client::watch`] or the pipelined [`Client::stream`].
 //!
 //! This reads the secret bound as `API_KEY` from the local edge, which identifies the caller by its uid:
 //!
@@ -41,6 +41,7 @@ mod calls;
 mod client;
 mod config;
 mod connect;
+mod contact;
 mod error;
 mod frames;
 mod lookup;
@@ -59,6 +60,7 @@ pub use backups::SavedParts;
 pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{Config, Identity, Tls, Token};
+pub use contact::Update;
 pub use error::{ClientError, ConfigError};
 pub use frames::Frames;
 pub use lookup::{Replies, Requests, Watch};
@@ -66,7 +68,7 @@ pub use pinned::{PinError, fetch_pinned_authority};
 pub use proxy::Proxy;
 pub use remote::{find_cluster, parse_edge_urls};
 pub use retry::Retries;
-pub use trust::{trust_pem, trust_version};
+pub use trust::{merge_authorities, trust_pem, trust_version};
 pub use types::{ClusterId, Generation, Position, Revision};
 pub use watch_all::{StoreWatch, Values, WatchAll};
 pub use wire::{ErrorKind, PublicError, ReaderKind, internal::RecoverRequest, v1};

@@ -350,7 +350,8 @@ async fn ca_bundle_that_verifies_no_server_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("ca.pem");
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
-    let client = Client::new(Config::tls([&server.address], tls).retries(QUICK).trust_file(&file)).unwrap();
+    let client =
+        Client::new(Config::tls([&server.address], tls).token(token()).retries(QUICK).trust_file(&file)).unwrap();
 
     server.script.set_bundle(7, &[&other]);
     let bundle_requests = || server.script.bundle_requests();
@@ -361,14 +362,58 @@ async fn ca_bundle_that_verifies_no_server_is_ignored() {
     client.create_store(create("")).await.unwrap();
     assert_eq!((client.trust_held(), file.exists()), (0, false));
 
-    // An invalid bundle and an older bundle are ignored too.
+    // An empty bundle is ignored too.
     server.script.set_bundle(8, &[]);
     client.create_store(create("")).await.unwrap();
     server.script.set_bundle(9, &[&other, &authority]);
     wait_for_bundle(&client, 9).await;
-    server.script.set_bundle(4, &[&other]);
+}
+
+#[tokio::test]
+async fn lower_bundle_version_of_a_restored_cluster_is_adopted() {
+    let authority = Authority::new();
+    let server = Server::tls(&authority, Script::default()).await;
+    let ca_pem = format!("cinnabar-trust-version: 9\n{}", authority.ca_pem());
+    let client =
+        Client::new(Config::tls([&server.address], Tls { ca_pem, ..Default::default() }).token(token())).unwrap();
+
+    server.script.set_bundle(4, &[&authority]);
+    wait_for_bundle(&client, 4).await;
+}
+
+#[tokio::test]
+async fn client_fails_over_to_a_learned_member_also_after_its_restart() {
+    let authority = Authority::new();
+    let old = Server::tls(&authority, Script::default()).await;
+    let new = Server::tls(&authority, Script::default()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
+    let config = Config::tls([&old.address], tls).retries(QUICK).trust_file(dir.path().join("trust.pem"));
+    let client = Client::new(config.clone()).unwrap();
+
+    *old.script.members.lock().unwrap() = vec![new.address.clone(), "not an address".into()];
     client.create_store(create("")).await.unwrap();
-    assert_eq!(client.trust_held(), 9);
+    assert!(new.script.seen().is_empty());
+
+    old.use_certificate_from(&Authority::new());
+    Client::new(config.clone()).unwrap().create_store(create("")).await.unwrap();
+    assert_eq!(new.script.seen().len(), 1);
+    Client::new(config.only_configured_addresses()).unwrap().create_store(create("")).await.unwrap_err();
+}
+
+/// Behind a load balancer, the members' own addresses may be out of reach.
+#[tokio::test]
+async fn unreachable_members_take_no_attempts_from_the_configured_server() {
+    let authority = Authority::new();
+    let busy = || Status::from(PublicError::new(ErrorKind::Unavailable, "no leader"));
+    let server = Server::tls(&authority, Script::failing([busy(), busy()])).await;
+    let impostor = Server::tls(&Authority::new(), Script::default()).await;
+
+    let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
+    let config = Config::tls([&server.address], tls).members(vec![impostor.address.clone()]);
+    let client = Client::new(config.retries(Retries { attempts_max: 3, ..QUICK })).unwrap();
+    client.create_store(create("")).await.unwrap();
+    assert!(impostor.script.seen().is_empty());
 }
 
 #[tokio::test]
@@ -377,7 +422,8 @@ async fn idle_client_polls_for_ca_bundle() {
     let other = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
-    let client = Client::new(Config::tls([&server.address], tls).trust_asked_every(Duration::ZERO)).unwrap();
+    let client =
+        Client::new(Config::tls([&server.address], tls).token(token()).trust_asked_every(Duration::ZERO)).unwrap();
 
     server.script.set_bundle(1, &[&other, &authority]);
     let held = async {

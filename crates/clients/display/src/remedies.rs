@@ -204,7 +204,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
             "Write it again. `cinnabar secret import APP FILE --update --references expand` changes both together",
         FindingKind::ReaderFailing => "Its log has the cause. If a new value is to blame, run `cinnabar secret rollback`",
         FindingKind::RolloutPlanUnusable => "Label an edge with `cinnabar node label`, or change the store's plan",
-        FindingKind::RestartBlocked => "Its log has the cause. Restore the secret, or change the options and restart it",
+        FindingKind::RestartBlocked => "Its log has the cause. Stop the command, restore the secret, or change the options",
         FindingKind::SecretsExposed =>
             "List the secrets with `cinnabar node exposure NODE`, and rotate each with `cinnabar secret set \
              STORE/NAME`",

@@ -5,7 +5,7 @@ use std::process::ExitStatus;
 
 use client::ClientError;
 
-/// Causes are kept as text so that errors can be compared: a persistent error is printed only once.
+/// Causes are kept as text so that errors can be compared: a persistent error is printed once a minute.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RotatorError {
     /// The message of a failed request, without the request id, which differs every time.

@@ -14,7 +14,9 @@ use std::{
 
 use cli_core::{Output, RotatorRunArgs};
 use client::Client;
+use runtime::follow::REMINDER_INTERVAL;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use wire::v1::{self, RecipeEvidence, step_rotator_request::Step};
 
 use crate::{
@@ -113,16 +115,19 @@ impl<'a> Rotator<'a> {
     }
 
     /// Polls the group's record in the cluster. Checks the database and takes the next rotation steps whenever a step
-    /// is due or `check_interval` has passed.
-    pub(crate) async fn run_forever(&self, check_interval: Duration) {
+    /// is due or `check_interval` has passed. Returns between two rounds, once `retire` is cancelled.
+    pub(crate) async fn run_until(&self, retire: &CancellationToken, check_interval: Duration) {
         let poll_interval = POLL_INTERVAL.min(check_interval);
         let mut next_check = Instant::now();
+        let mut reported_at = Instant::now();
         let mut last_result: Result<(), RotatorError> = Ok(());
 
         loop {
             let started = Instant::now();
             let is_check_due = started >= next_check;
-            let result = match self.fetch_and_sample(is_check_due, check_interval).await {
+            let sampling = Box::pin(self.fetch_and_sample(is_check_due, check_interval));
+            let Some(sampled) = retire.run_until_cancelled(sampling).await else { return };
+            let result = match sampled {
                 // If the last round failed, do not retry pending work until `check_interval` has passed.
                 Ok(record) if is_check_due || self.has_news(&record) => {
                     next_check = Instant::now() + check_interval;
@@ -132,7 +137,8 @@ impl<'a> Rotator<'a> {
                 Err(error) => Err(error),
             };
 
-            if result != last_result {
+            if result != last_result || (result.is_err() && reported_at.elapsed() >= REMINDER_INTERVAL) {
+                reported_at = Instant::now();
                 match &result {
                     Ok(()) => self.out.warn(&self.label("working again")),
                     Err(error) => self.out.warn(&self.label(error.describe_for_log())),
@@ -140,7 +146,7 @@ impl<'a> Rotator<'a> {
             }
             last_result = result;
 
-            pause(poll_interval.saturating_sub(started.elapsed())).await;
+            retire.run_until_cancelled(pause(poll_interval.saturating_sub(started.elapsed()))).await;
         }
     }
 

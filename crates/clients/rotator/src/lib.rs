@@ -1,7 +1,7 @@
 //! `cinnabar rotator run`, the service that replaces database passwords and API keys. It runs near the database, and
 //! changes users through a *recipe*: a program named in its configuration.
 //!
-//! The rotator keeps no state. Each pass reads a group's record from the cluster, compares it with the database, and
+//! The rotator keeps no state of a rotation. Each pass reads a group's record from the cluster, compares it with the database, and
 //! takes the steps that are due. The `state` crate decides whether a step is still valid.
 //!
 //! **Invariants**
@@ -16,6 +16,7 @@
 //! 6. While the recipe cannot see one of the database's servers, no time counts as watched, and nobody is locked.
 
 mod config;
+mod connection;
 mod error;
 mod group;
 mod listing;
@@ -24,15 +25,15 @@ mod template;
 mod users;
 mod watch;
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
-use cli_core::{Failure, Global, RotatorRunArgs, Session, failed, misused};
-use client::{Client, Config, Tls, Token};
+use cli_core::{Failure, Global, RotatorRunArgs, Session};
 use futures::future::{LocalBoxFuture, join_all};
-use runtime::process;
+use runtime::{process, signals};
+use tokio_util::sync::CancellationToken;
 
 pub use self::config::RotatorConfig;
-use self::group::Rotator;
+use self::{connection::Setup, group::Rotator};
 
 /// Rotates all configured groups concurrently, until a signal arrives. With `--once`, runs one round for each.
 pub fn run(global: &Global, arguments: RotatorRunArgs) -> LocalBoxFuture<'_, Result<(), Failure>> {
@@ -40,30 +41,55 @@ pub fn run(global: &Global, arguments: RotatorRunArgs) -> LocalBoxFuture<'_, Res
 }
 
 async fn run_groups(session: &Session, arguments: RotatorRunArgs) -> Result<(), Failure> {
-    let out = session.out;
-    let config: RotatorConfig = runtime::config::load(&arguments.config).map_err(misused)?;
-    let client = connect(&session.global, &config, &arguments)?;
-    let rotators: Vec<_> =
-        config.rotate.iter().map(|group| Rotator::new(out, &client, &config, group, &arguments)).collect();
-
-    for (rotator, group) in rotators.iter().zip(&config.rotate) {
-        if group.lacks_original_user() {
-            out.warn(&rotator.label("warning: without `original_user`, the login from before rotation is not tracked"));
-        }
-    }
+    let setup = Setup::load(session, &arguments)?;
 
     // A signal cancels the rotations and kills running recipes. That is safe, because a rotation tolerates a crash at
     // any step.
-    let stop = process::cancelled_by_signals(process::Hangup::Ends).map_err(failed)?;
+    let stop = signals::listen_for_stop();
     if arguments.once {
-        let result = stop.run_until_cancelled(run_each_once(&rotators)).await;
+        let result = stop.run_until_cancelled(run_each_once(&make_rotators(session, &setup, &arguments))).await;
         return result.unwrap_or_else(|| Err(Failure::failed("interrupted")));
     }
 
     process::notify_ready("rotating");
-    let loops = rotators.iter().map(|rotator| rotator.run_forever(config.check_every));
-    stop.run_until_cancelled(join_all(loops)).await;
-    Ok(())
+    stop.run_until_cancelled(Box::pin(keep_rotating(session, setup, &arguments))).await.map_or(Ok(()), Err)
+}
+
+fn make_rotators<'a>(session: &Session, setup: &'a Setup, arguments: &RotatorRunArgs) -> Vec<Rotator<'a>> {
+    let mut rotators = Vec::new();
+    for group in &setup.config.rotate {
+        let rotator = Rotator::new(session.out, &setup.client, &setup.config, group, arguments);
+        if group.lacks_original_user() {
+            let warning = "warning: without `original_user`, the login from before rotation is not tracked";
+            session.out.warn(&rotator.label(warning));
+        }
+        rotators.push(rotator);
+    }
+    rotators
+}
+
+/// Returns only if the cluster rejects the rotator, or has been unreachable for too long.
+async fn keep_rotating(session: &Session, mut setup: Setup, arguments: &RotatorRunArgs) -> Failure {
+    loop {
+        let rotators = make_rotators(session, &setup, arguments);
+        let retire = CancellationToken::new();
+        let rounds = join_all(rotators.iter().map(|rotator| rotator.run_until(&retire, setup.config.check_every)));
+
+        // Let each group finish its round first, so that a reload interrupts no rotation.
+        let replacement = async {
+            let next = setup.wait_for_replacement(session, arguments).await;
+            retire.cancel();
+            next
+        };
+        let next = tokio::join!(rounds, Box::pin(replacement)).1;
+
+        drop(rotators);
+        match next {
+            Ok(next) => setup = next,
+            Err(failure) => return failure,
+        }
+        session.out.say("reloaded the configuration");
+    }
 }
 
 async fn run_each_once(rotators: &[Rotator<'_>]) -> Result<(), Failure> {
@@ -76,32 +102,6 @@ async fn run_each_once(rotators: &[Rotator<'_>]) -> Result<(), Failure> {
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(Failure::failed(errors.join("\n"))) }
-}
-
-fn connect(global: &Global, config: &RotatorConfig, arguments: &RotatorRunArgs) -> Result<Client, Failure> {
-    let config_dir = arguments.config.parent().unwrap_or(Path::new(""));
-    let ca_file = config_dir.join(&config.ca_file);
-    let token_file = config_dir.join(&config.token_file);
-
-    let ca_pem = std::fs::read_to_string(&ca_file)
-        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", ca_file.display())))?;
-    let token = runtime::read_secret_file(&token_file).map_err(misused)?;
-    let token = Token::new(cli_core::value::decode("token", &token)?.trim().to_owned()).map_err(misused)?;
-
-    let addresses: Vec<String> = match &arguments.control {
-        Some(address) => vec![address.clone()],
-        None => config.control.iter().map(ToString::to_string).collect(),
-    };
-
-    // Retry requests until the timeout. Otherwise a brief leader election could make publishing a new password fail,
-    // and the rotation would have to start over.
-    let client_config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() })
-        .token(token)
-        .control_only()
-        .proxy(cli_core::read_proxy(global.proxy.as_deref())?)
-        .timeout(Duration::from_secs(30))
-        .patience(|_| true);
-    Client::new(client_config).map_err(misused)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the rotator is never simulated")]

@@ -3,8 +3,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use runtime::{OsEntropy, subprocess};
-use tokio::{process::Command, time::timeout};
+use runtime::{
+    OsEntropy,
+    child::{self, Role},
+    subprocess,
+};
+use tokio::time::timeout;
 use types::to_hex;
 use zeroize::Zeroizing;
 
@@ -155,10 +159,11 @@ impl Recipe<'_> {
         let Invocation { verb, user, password, .. } = invocation;
         let Some((program, arguments)) = self.group.command.split_first() else { return Ok(Printed::default()) };
 
-        let mut command = Command::new(program);
-        command.args(arguments).arg(verb).args(user);
-        self.set_environment(&mut command, invocation);
-        let child = subprocess::spawn(&mut command)
+        let child = child::prepare(program, Role::Confidential, self.list_variables(invocation))
+            .and_then(|mut command| {
+                command.args(arguments).arg(verb).args(user);
+                subprocess::spawn(command)
+            })
             .map_err(|error| RotatorError::RecipeSpawn { program: program.clone(), cause: error.to_string() })?;
 
         let input = Zeroizing::new(format!("{password}\n"));
@@ -209,8 +214,8 @@ impl Recipe<'_> {
         }
     }
 
-    /// Sets the recipe's environment variables. The group's `env` setting can override those before it.
-    fn set_environment(&self, command: &mut Command, invocation: Invocation<'_>) {
+    /// Lists the recipe's environment variables. The group's `env` setting can override those before it.
+    fn list_variables(&self, invocation: Invocation<'_>) -> Vec<(&str, String)> {
         let url = match invocation.template {
             Some(template) => template::split_url(template),
             None => self.group.values.values().find_map(|template| template::split_url(template)),
@@ -218,15 +223,17 @@ impl Recipe<'_> {
         let Invocation { user, password, .. } = invocation;
         let value = template::fill(invocation.template.unwrap_or_default(), user.unwrap_or_default(), password);
 
-        command
-            .envs(URL_VARIABLES.into_iter().zip(url.unwrap_or_default()))
-            .env("ROTATOR_URGENT", if self.is_urgent { "1" } else { "" })
-            .env("ROTATOR_SERVERS", self.list_servers())
-            .envs(&self.group.env)
-            .env("ROTATOR_PREFIX", &self.group.prefix)
-            .env("ROTATOR_ORIGINAL_USER", self.group.original_user.as_deref().unwrap_or_default())
-            .env("ROTATOR_VALUE", &*value)
-            .env("ROTATOR_WATCH", invocation.sample_time.as_secs().to_string());
+        let mut variables: Vec<_> = URL_VARIABLES.into_iter().zip(url.unwrap_or_default().map(str::to_owned)).collect();
+        variables.push(("ROTATOR_URGENT", if self.is_urgent { "1" } else { "" }.to_owned()));
+        variables.push(("ROTATOR_SERVERS", self.list_servers()));
+        variables.extend(self.group.env.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        variables.extend([
+            ("ROTATOR_PREFIX", self.group.prefix.clone()),
+            ("ROTATOR_ORIGINAL_USER", self.group.original_user.clone().unwrap_or_default()),
+            ("ROTATOR_VALUE", value.to_string()),
+            ("ROTATOR_WATCH", invocation.sample_time.as_secs().to_string()),
+        ]);
+        variables
     }
 }
 

@@ -65,6 +65,9 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the voters and learners, as this node knows them.
     fn membership(&self) -> Membership;
 
+    /// Identifies the log entry of the current membership by its term and index. This is cheap, unlike the membership.
+    fn identify_membership(&self) -> Option<(u64, u64)>;
+
     /// Returns the leader's view of each member's replication progress. A follower queries the leader.
     ///
     /// # Errors
@@ -224,6 +227,12 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
     fn membership(&self) -> Membership {
         self.members()
+    }
+
+    fn identify_membership(&self) -> Option<(u64, u64)> {
+        let metrics = self.raft.metrics();
+        let entry = *metrics.borrow_watched().membership_config.log_id();
+        entry.map(|entry| (entry.leader_id.term, entry.index))
     }
 
     fn overview(&self) -> BoxFuture<'_, Result<Overview, ReadError>> {

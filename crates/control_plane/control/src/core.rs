@@ -26,8 +26,8 @@ use crate::{
     backups::own::Backups,
     caches::{projects::ProjectCache, recent::RecentChanges, sorted::SortCache},
     cluster::{
-        doctor::memory::DoctorState, enrol::enrolment::Enrolment, lost_history::HistoryGuard, peers::Transport,
-        runners::Runners, scripts::Scripts, succession::Succession, unregistered::Unregistered,
+        doctor::memory::DoctorState, enrol::enrolment::Enrolment, lost_history::HistoryGuard, membership::MembersLabel,
+        peers::Transport, runners::Runners, scripts::Scripts, succession::Succession, unregistered::Unregistered,
         usage_reports::UsageReports, watermarks::PeerReports,
     },
     lookups::Lookups,
@@ -73,6 +73,7 @@ pub(crate) struct Parts {
     pub(crate) leader_confirmed_ms: AtomicU64,
     /// The last status report from each other control node.
     pub(crate) peer_reports: Arc<PeerReports>,
+    pub(crate) members_label: Mutex<MembersLabel>,
     pub(crate) doctor: DoctorState,
     pub(crate) unregistered: Unregistered,
     /// Set if the node is configured to serve lookups.

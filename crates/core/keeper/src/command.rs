@@ -13,12 +13,12 @@ use std::{collections::BTreeMap, ffi::OsString, path::PathBuf};
 
 use futures::future::BoxFuture;
 use runtime::{
+    child::{self, Role},
     config::KeeperConfig,
     subprocess::{exchange, last_line, spawn},
 };
 use seal::{KEY_BYTES, LockKey};
 use sha2::{Digest, Sha256};
-use tokio::process::Command;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -84,9 +84,11 @@ impl CommandKeeper {
     }
 
     async fn run(&self, verb: &str, context: Context, input: &[u8]) -> Result<Zeroizing<Vec<u8>>, CallError> {
-        let mut command = Command::new(&self.program);
-        command.args(&self.arguments).arg(verb).arg(context.to_string());
-        let child = spawn(command.envs(&self.env))
+        let child = child::prepare(&self.program, Role::Confidential, &self.env)
+            .and_then(|mut command| {
+                command.args(&self.arguments).arg(verb).arg(context.to_string());
+                spawn(command)
+            })
             .map_err(|error| CallError::Failed(format!("cannot run {}: {error}", self.program.display())))?;
 
         let (status, output, stderr) = exchange(child, input, WRAPPED_BYTES_MAX)

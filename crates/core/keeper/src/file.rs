@@ -3,6 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use futures::future::BoxFuture;
+use runtime::child::{self, Role};
 use seal::{KEY_BYTES, LockKey};
 use seams::Entropy;
 use zeroize::Zeroizing;
@@ -46,14 +47,14 @@ impl FileKeeper {
 /// Decrypts the keeper's credential by running `systemd-creds`. This is for setup and restore commands, which run as
 /// root outside the systemd unit and so do not receive the decrypted credential.
 async fn decrypt_credential() -> Result<Zeroizing<Vec<u8>>, CallError> {
-    let mut command = tokio::process::Command::new("systemd-creds");
-    let output =
-        command.args(["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, "-"]).kill_on_drop(true).output().await;
-
     let failed = |cause: &str| {
         CallError::Failed(format!("systemd-creds cannot decrypt {ENCRYPTED_CREDENTIAL}: {}", cause.trim()))
     };
-    let output = output.map_err(|error| failed(&error.to_string()))?;
+    let command = child::prepare_plain("systemd-creds", Role::Confidential);
+    let mut command = tokio::process::Command::from(command.map_err(|error| failed(&error.to_string()))?);
+    command.args(["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, "-"]).kill_on_drop(true);
+
+    let output = command.output().await.map_err(|error| failed(&error.to_string()))?;
     if output.status.success() {
         Ok(Zeroizing::new(output.stdout))
     } else {

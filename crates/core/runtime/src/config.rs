@@ -46,7 +46,7 @@ pub use keepers::{KeeperConfig, KeeperKind};
 pub use peers::{ConsumerPattern, PeerRule, UnitRule, parse_account, show_account};
 pub use rates::Rates;
 pub use relay::RelayConfig;
-pub use reload::{has_reload_failed, reload};
+pub use reload::{check_rereadable, has_reload_failed, reload};
 pub use sections::{
     CERTIFICATE_NAMES_MAX, ConnectionLimits, IDENTITY_DIR, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles,
     UnixListen,

@@ -1,7 +1,8 @@
-//! The retry loop that long-running commands use to watch their edge.
+//! The retry loop that long-running commands use to watch a server.
 //!
-//! While the edge is down or rejects its reads, such a command continues with the data it has. The outage must be
-//! reported without flooding the log, so a [`Follower`] retries until a read succeeds and reports only transitions:
+//! While the server is down or rejects its reads, such a command continues with the data it has. The outage must stay
+//! visible without flooding the log. So a [`Follower`] retries until a read succeeds, reports each transition, and
+//! repeats the cause every [`REMINDER_INTERVAL`]:
 //!
 //! ```text
 //! reads:    ok  down  down  rejected  rejected  ok        ok
@@ -13,7 +14,9 @@ use std::{sync::Arc, time::Duration};
 use seams::Clock;
 use types::Backoff;
 
-/// Backoff after failed reads. The edge is local, so frequent retries are cheap.
+/// How often a program repeats that it still cannot do its job.
+pub const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+/// Backoff after failed reads.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// A read error that can be compared with the previous one.
@@ -24,7 +27,7 @@ pub trait Cause {
 
 #[derive(Debug)]
 pub enum Notice<'a, E> {
-    /// Reads have begun to fail, or now fail for another cause.
+    /// Reads have begun to fail, now fail for another cause, or are still failing.
     Lost(&'a E),
     /// A read has succeeded after `Lost`.
     Regained,
@@ -36,14 +39,25 @@ pub struct Follower<E> {
     /// The pause before the next read.
     pause: Duration,
     backoff: Backoff,
-    reported: Option<E>,
+    outage: Option<Outage<E>>,
+}
+
+struct Outage<E> {
+    began: Duration,
+    cause: E,
+    reported_at: Duration,
 }
 
 impl<E: Cause> Follower<E> {
     /// Creates a follower that waits for `interval` after each successful read. The first read starts immediately. Pass
     /// zero if the read itself blocks until something changes.
     pub fn new(clock: Arc<dyn Clock>, interval: Duration) -> Self {
-        Self { clock, interval, pause: Duration::ZERO, backoff: RETRY, reported: None }
+        Self { clock, interval, pause: Duration::ZERO, backoff: RETRY, outage: None }
+    }
+
+    /// Returns for how long reads have been failing.
+    pub fn measure_outage(&self) -> Duration {
+        self.outage.as_ref().map_or(Duration::ZERO, |outage| self.clock.monotonic().saturating_sub(outage.began))
     }
 
     /// Calls `read` until it succeeds, and returns the result. Cancel safe if `read` is.
@@ -74,7 +88,7 @@ impl<E: Cause> Follower<E> {
 
         match read.await {
             Ok(state) => {
-                if self.reported.take().is_some() {
+                if self.outage.take().is_some() {
                     report(Notice::Regained);
                 }
                 self.backoff.reset();
@@ -82,9 +96,14 @@ impl<E: Cause> Follower<E> {
                 Some(state)
             }
             Err(error) => {
-                if !self.reported.as_ref().is_some_and(|earlier| error.is_same_cause(earlier)) {
+                let now = self.clock.monotonic();
+                let is_known = |outage: &Outage<E>| {
+                    error.is_same_cause(&outage.cause) && now < outage.reported_at + REMINDER_INTERVAL
+                };
+                if !self.outage.as_ref().is_some_and(is_known) {
                     report(Notice::Lost(&error));
-                    self.reported = Some(error);
+                    let began = self.outage.as_ref().map_or(now, |outage| outage.began);
+                    self.outage = Some(Outage { began, cause: error, reported_at: now });
                 }
                 self.pause = self.backoff.next_pause();
                 None
@@ -111,7 +130,7 @@ mod tests {
         }
 
         fn monotonic(&self) -> Duration {
-            Duration::ZERO
+            Duration::from_millis(self.0.lock().iter().sum::<u128>() as u64)
         }
 
         fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -145,5 +164,15 @@ mod tests {
         assert_eq!(states, [1, 2, 3, 4]);
         assert_eq!(notices, ["Lost('a')", "Lost('b')", "Regained", "Lost('b')", "Regained"]);
         assert_eq!(*clock.0.lock(), [5000, 250, 500, 1000, 2000, 2000, 5000, 5000, 250]);
+    }
+
+    #[tokio::test]
+    async fn lasting_outage_is_reported_every_minute() {
+        let mut follower = Follower::new(Arc::new(RecordingClock::default()), Duration::ZERO);
+        let mut notices = 0;
+        while follower.measure_outage() < Duration::from_secs(200) {
+            follower.try_next(async { Err::<(), _>('a') }, |_| notices += 1).await;
+        }
+        assert_eq!(notices, 4);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Other crates are written against the traits in `seams` and receive these implementations as arguments. A server's
 //! `main` loads its configuration ([`config`]), sets up TLS and listeners ([`tls`], [`listen`]), runs ([`process`],
-//! [`health`]), and drains its tasks on shutdown ([`TokioSpawn::drain`]).
+//! [`signals`], [`child`], [`health`]), and drains its tasks on shutdown ([`TokioSpawn::drain`]).
 //!
 //! **Invariants**
 //! 1. Loading a configuration validates it, without opening sockets or starting tasks.
@@ -17,6 +17,7 @@
 //!
 //! The crate `enrol` obtains certificates. [`tls::ServerTls::reload`] installs them without restarting listeners.
 
+pub mod child;
 mod clock;
 pub mod config;
 mod date;
@@ -39,6 +40,7 @@ pub mod process;
 #[cfg(target_os = "linux")]
 mod reserve;
 mod sampler;
+pub mod signals;
 pub mod subprocess;
 mod tasks;
 pub mod telemetry;

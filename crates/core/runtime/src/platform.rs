@@ -1,9 +1,10 @@
 //! All that the client does differently on Linux and macOS. `docs/reference/client.md` describes it for users.
 
-use std::io;
+use std::{io, path::PathBuf};
 
+use nix::sys::signal::Signal;
 use rustix::{
-    process::{Resource, Signal, getrlimit},
+    process::{Resource, getrlimit},
     time::ClockId,
 };
 
@@ -21,7 +22,7 @@ pub(crate) const BOOT_CLOCK: ClockId = cfg_select! {
 };
 
 pub(crate) const POWER_FAILURE: Option<Signal> = cfg_select! {
-    target_os = "linux" => { Some(Signal::POWER) }
+    target_os = "linux" => { Some(Signal::SIGPWR) }
     _ => { None }
 };
 
@@ -30,6 +31,18 @@ pub(crate) const POWER_FAILURE: Option<Signal> = cfg_select! {
 pub(crate) fn forbid_memory_access() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
+    Ok(())
+}
+
+/// On Linux, the path leads to the running program even after an upgrade has replaced its file.
+pub(crate) fn find_own_program() -> io::Result<PathBuf> {
+    if IS_LINUX { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
+}
+
+/// Has the kernel kill this process when the thread that started it exits, even by SIGKILL. macOS cannot do that.
+pub(crate) fn die_with_parent() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     Ok(())
 }
 

@@ -1,42 +1,11 @@
-//! The process itself: its signals and limits, its panics, and its messages to systemd.
+//! The process itself: its limits, its panics, and its messages to systemd.
 
-use std::{
-    ffi::OsStr,
-    io,
-    panic::PanicHookInfo,
-    path::{Path, PathBuf},
-    sync::OnceLock,
-};
+use std::{io, panic::PanicHookInfo};
 
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
 
 use crate::platform;
-
-/// The user's settings before [`harden`] changed them.
-struct Inherited {
-    umask: rustix::fs::Mode,
-    core: Rlimit,
-    files: Rlimit,
-}
-
-static INHERITED: OnceLock<Inherited> = OnceLock::new();
-
-/// Finds a program as a shell does: a name without a slash is looked up in `dirs`, which has the form of `PATH`.
-pub fn find_program(program: &Path, dirs: &OsStr) -> io::Result<PathBuf> {
-    if program.as_os_str().as_encoded_bytes().contains(&b'/') {
-        return check_runnable(program).map(|()| program.into());
-    }
-    let found = std::env::split_paths(dirs).map(|dir| dir.join(program)).find(|path| check_runnable(path).is_ok());
-    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "program not found in PATH"))
-}
-
-pub fn check_runnable(path: &Path) -> io::Result<()> {
-    rustix::fs::access(path, rustix::fs::Access::EXEC_OK)?;
-    if path.is_file() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
-}
 
 /// Protects the memory and files of the process. It turns off core dumps, keeps out debuggers of the same user, and
 /// makes new files unreadable for others. It also raises the soft limit of open files to the hard limit, because every
@@ -47,108 +16,9 @@ pub fn harden() -> io::Result<()> {
 
     setrlimit(Resource::Core, Rlimit { current: Some(0), ..core })?;
     platform::forbid_memory_access()?;
-    let umask = rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     setrlimit(Resource::Nofile, Rlimit { current: platform::choose_open_files_limit(), ..files })?;
-
-    INHERITED.get_or_init(|| Inherited { umask, core, files });
     Ok(())
-}
-
-/// Undoes [`harden`] before `exec`, so that the new program starts with the user's own settings.
-pub fn restore_inherited() -> io::Result<()> {
-    let Some(Inherited { umask, core, files }) = INHERITED.get() else { return Ok(()) };
-    rustix::process::umask(*umask);
-    setrlimit(Resource::Core, *core)?;
-    setrlimit(Resource::Nofile, *files)?;
-    Ok(())
-}
-
-/// Runs `start` under the user's original umask, so that a child process creates files as the user expects.
-pub fn with_inherited_umask<T>(start: impl FnOnce() -> T) -> T {
-    let Some(Inherited { umask, .. }) = INHERITED.get() else { return start() };
-    let hardened = rustix::process::umask(*umask);
-    let started = start();
-    rustix::process::umask(hardened);
-    started
-}
-
-/// How a process handles SIGHUP, which is sent both when a terminal closes and, by convention, to rotate logs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hangup {
-    /// Exit together with the terminal.
-    Ends,
-    /// Keep running, as a server does.
-    Ignored,
-    /// Keep running, and deliver the signal through [`Hangups`].
-    Reloads,
-}
-
-/// Receives SIGHUP. A signal that arrives before [`Hangups::wait`] is called is not lost.
-#[derive(Debug)]
-pub struct Hangups(tokio::signal::unix::Signal);
-
-impl Hangups {
-    /// Call this on a tokio runtime.
-    pub fn listen() -> io::Result<Self> {
-        signal(SignalKind::hangup()).map(Self)
-    }
-
-    /// Waits for the next signal. It is safe to cancel.
-    pub async fn wait(&mut self) {
-        if self.0.recv().await.is_none() {
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// Signals that start a graceful shutdown.
-const STOP_SIGNALS: [SignalKind; 3] = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()];
-/// Signals that are logged and ignored. Other servers treat them as commands, and without a handler each would kill the
-/// process.
-const IGNORED_SIGNALS: [SignalKind; 6] = [
-    SignalKind::user_defined1(),
-    SignalKind::user_defined2(),
-    SignalKind::alarm(),
-    SignalKind::io(),
-    SignalKind::from_raw(Signal::VTALARM.as_raw()),
-    SignalKind::from_raw(Signal::PROF.as_raw()),
-];
-
-/// Returns a token that SIGTERM, SIGINT and SIGQUIT cancel. A second such signal exits immediately with code 128 plus
-/// the signal number. Other commonly sent signals are only logged. Must be called on a tokio runtime.
-pub fn cancelled_by_signals(hangup: Hangup) -> io::Result<CancellationToken> {
-    let token = CancellationToken::new();
-    let sighup = (hangup != Hangup::Reloads).then_some(SignalKind::hangup());
-    let sigpwr = platform::POWER_FAILURE.map(|signal| SignalKind::from_raw(signal.as_raw()));
-
-    for kind in STOP_SIGNALS.into_iter().chain(IGNORED_SIGNALS).chain(sighup).chain(sigpwr) {
-        let mut signals = signal(kind)?;
-        let cancel = token.clone();
-        let stops = STOP_SIGNALS.contains(&kind) || (kind == SignalKind::hangup() && hangup == Hangup::Ends);
-        tokio::spawn(async move {
-            while signals.recv().await.is_some() {
-                if stops { stop_on_signal(kind, &cancel) } else { log_ignored_signal(kind) }
-            }
-        });
-    }
-    Ok(token)
-}
-
-fn stop_on_signal(kind: SignalKind, cancel: &CancellationToken) {
-    let number = kind.as_raw_value();
-    if cancel.is_cancelled() {
-        tracing::warn!(signal = number, "received a second signal; exiting immediately");
-        std::process::exit(128 + number);
-    }
-    tracing::info!(signal = number, "received a stop signal; shutting down gracefully");
-    cancel.cancel();
-}
-
-fn log_ignored_signal(kind: SignalKind) {
-    tracing::warn!(
-        signal = kind.as_raw_value(),
-        "ignored an unsupported signal; to apply a new configuration, restart the server"
-    );
 }
 
 /// Whether systemd started this process and expects a readiness notification. Such a process should wait for

@@ -13,18 +13,13 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-/// Variables that systemd sets for the node. A child that inherited them could act as the node towards systemd.
-const NOT_INHERITED: [&str; 4] = ["NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"];
 /// How many bytes from the end of the child's stderr are kept. Error messages quote the last line.
 const STDERR_BYTES_KEPT: usize = 4096;
 const LINE_CHARACTERS_MAX: usize = 400;
 
-pub fn spawn(command: &mut Command) -> io::Result<Child> {
-    for name in NOT_INHERITED {
-        command.env_remove(name);
-    }
-
-    command
+/// `command` comes from [`child::prepare`](crate::child::prepare).
+pub fn spawn(command: std::process::Command) -> io::Result<Child> {
+    Command::from(command)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

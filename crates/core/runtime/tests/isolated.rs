@@ -1,30 +1,6 @@
-//! Tests of signal handlers and the panic hook. Each needs its own process, which `scripts/test` provides.
+//! The test of the panic hook. It needs its own process, which `scripts/test` provides.
 
-use runtime::process::{Hangup, TABLE_THREADS, cancelled_by_signals, install_panic_hook};
-use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
-
-#[tokio::test]
-async fn sigterm_cancels_the_shutdown_token() {
-    let token = cancelled_by_signals(Hangup::Ignored).unwrap();
-    rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM).unwrap();
-    token.cancelled().await;
-}
-
-#[tokio::test]
-async fn unsupported_signals_do_not_stop_a_server() {
-    let token = cancelled_by_signals(Hangup::Ignored).unwrap();
-    let mut hangups = signal(SignalKind::hangup()).unwrap();
-    for ignored in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::PROF, Signal::IO, Signal::PIPE, Signal::HUP] {
-        rustix::process::kill_process(rustix::process::getpid(), ignored).unwrap();
-    }
-    hangups.recv().await;
-    assert!(!token.is_cancelled());
-
-    let token = cancelled_by_signals(Hangup::Ends).unwrap();
-    rustix::process::kill_process(rustix::process::getpid(), Signal::HUP).unwrap();
-    token.cancelled().await;
-}
+use runtime::process::{TABLE_THREADS, install_panic_hook};
 
 #[test]
 fn contained_panic_does_not_abort_the_process() {

@@ -25,6 +25,9 @@ pub const REQUEST_ID_METADATA: &str = "cinnabar-request-id";
 /// The metadata key for the CA bundle version. Responses have it once the CA has been rotated.
 pub const TRUST_METADATA: &str = "cinnabar-trust";
 
+/// The metadata key for the addresses of all control nodes, separated by commas. Responses to a valid token have it.
+pub const MEMBERS_METADATA: &str = "cinnabar-members";
+
 /// The metadata key for the milliseconds until the caller's token expires. Responses have it once the token is due for
 /// rotation.
 pub const TOKEN_EXPIRY_METADATA: &str = "cinnabar-token-expires-in-ms";

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use runtime::child::{self, Role};
 use rustix::fs::{MemfdFlags, memfd_create};
 use seams::{Clock, timeout};
 use tempfile::TempDir;
@@ -58,11 +59,11 @@ impl Process {
         clock: &dyn Clock,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Spawn { program: program.to_owned(), source };
-        let mut child = guarded_command(&find_program(program).map_err(failed)?)
+        let mut child = prepare_command(program)
+            .map_err(failed)?
             // The configuration contains secrets, so it is an in-memory file. With `--control-fd`, workerd reports each
             // socket that it listens on.
             .args(["serve", "/proc/self/fd/0", "--control-fd", "1"])
-            .env_clear()
             .stdin(config)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -106,29 +107,18 @@ impl Process {
 
 /// Returns `workerd`'s release date, such as `2026-04-26`. It supports all compatibility dates up to that one.
 pub(crate) async fn read_release_date(program: &Path, clock: &dyn Clock) -> Option<String> {
-    let mut command = Command::new(find_program(program).ok()?);
-    let output =
-        timeout(clock, START_TIMEOUT, command.arg("--version").env_clear().kill_on_drop(true).output()).await?.ok()?;
+    let mut command = prepare_command(program).ok()?;
+    let output = timeout(clock, START_TIMEOUT, command.arg("--version").kill_on_drop(true).output()).await?.ok()?;
 
     let is_date = |word: &&str| word.split('-').map(str::len).eq([4, 2, 2]);
     String::from_utf8_lossy(&output.stdout).split_whitespace().find(is_date).map(str::to_owned)
 }
 
-fn find_program(program: &Path) -> io::Result<PathBuf> {
-    runtime::process::find_program(program, &std::env::var_os("PATH").unwrap_or_default())
-}
-
-/// Arranges for a program to be killed when its parent dies, even by SIGKILL. Part of util-linux.
-const SETPRIV: &str = "/usr/bin/setpriv";
-
-fn guarded_command(program: &Path) -> Command {
-    if !Path::new(SETPRIV).is_file() {
-        return Command::new(program);
-    }
-
-    let mut command = Command::new(SETPRIV);
-    command.args(["--pdeathsig", "KILL", "--"]).arg(program);
-    command
+/// `workerd` gets an empty environment, because it runs untrusted code.
+fn prepare_command(program: &Path) -> io::Result<Command> {
+    let mut command = child::prepare_plain(child::find_program(program.as_ref(), None)?, Role::Confidential)?;
+    child::clear_variables(&mut command);
+    Ok(command.into())
 }
 
 /// Waits until `workerd` listens on all sockets. If it exits first, the error contains its messages.

@@ -81,19 +81,28 @@ impl Routing {
         }
     }
 
+    /// Replaces the `[[account]]` and `[[route]]` tables. Existing claims keep their age.
+    pub(crate) fn with_config(&self, config: &WorkersConfig, plan: &Plan) -> Self {
+        Self::new(config).claim_hosts(self, plan)
+    }
+
     pub(crate) fn with_plan(&self, plan: &Plan) -> Self {
         let owners = self.owners.clone();
         let confined = self.confined.clone();
         let configured = self.configured.clone();
-        let mut next = Self { owners, confined, configured, plan_count: self.plan_count + 1, ..Self::default() };
+        Self { owners, confined, configured, ..Self::default() }.claim_hosts(self, plan)
+    }
+
+    fn claim_hosts(self, earlier: &Self, plan: &Plan) -> Self {
+        let mut next = Self { plan_count: earlier.plan_count + 1, ..self };
 
         // If a host was already claimed in the previous plan, keep the claim's original `since`, because the oldest
         // claim wins.
-        let ages: HashMap<_, _> = self.claims.iter().map(|claim| (claim.subject(), claim.since)).collect();
+        let ages: HashMap<_, _> = earlier.claims.iter().map(|claim| (claim.subject(), claim.since)).collect();
         for (account, worker) in
             plan.accounts.iter().flat_map(|account| account.workers.iter().map(|worker| (&account.id, worker)))
         {
-            for kind in self.list_claim_kinds(account, worker) {
+            for kind in next.list_claim_kinds(account, worker) {
                 let mut claim = Claim {
                     worker: WorkerKey { account: account.clone(), name: worker.name.clone() },
                     kind,
@@ -110,7 +119,7 @@ impl Routing {
             };
             next.contested = next.claims.iter().map(Claim::sample_host).filter(is_contested).collect();
         }
-        for host in next.contested.difference(&self.contested) {
+        for host in next.contested.difference(&earlier.contested) {
             tracing::warn!(
                 host,
                 "several accounts claim this host; assign it to one with [[account]] in the configuration"

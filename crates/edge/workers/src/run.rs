@@ -41,6 +41,7 @@ pub struct Running {
     pub http: SocketAddr,
     /// The address that serves health checks and metrics.
     pub health: SocketAddr,
+    reloads: watch::Sender<WorkersConfig>,
     tasks: TaskTracker,
     cancel: CancellationToken,
     _dir: TempDir,
@@ -82,14 +83,21 @@ pub fn run(
         tasks.spawn(drained.clone().run_until_cancelled_owned(following));
         tasks.spawn(drained.clone().run_until_cancelled_owned(send_reports(edge.clone(), clock.clone(), reports)));
 
+        let reloads = watch::Sender::new(config.clone());
         let starter = Starter::new(Arc::new(config), edge, clock, dir.path().to_owned());
-        tasks.spawn(supervise(starter, plans, Outputs { table, report, check: readiness.check("workers") }, drained));
+        let outputs = Outputs { table, report, check: readiness.check("workers") };
+        tasks.spawn(supervise(starter, plans, reloads.subscribe(), outputs, drained));
 
-        Ok(Running { http: http_address, health: health_address, tasks, cancel, _dir: dir })
+        Ok(Running { http: http_address, health: health_address, reloads, tasks, cancel, _dir: dir })
     })
 }
 
 impl Running {
+    /// Applies the `[[route]]` and `[[account]]` tables of a validated configuration to all subsequent requests.
+    pub fn replace_routes(&self, config: &WorkersConfig) {
+        self.reloads.send_replace(config.clone());
+    }
+
     /// Stops accepting requests, drains those in flight, and stops all processes.
     pub async fn shutdown(self) {
         self.cancel.cancel();

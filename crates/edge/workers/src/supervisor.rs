@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use runtime::health::Check;
+use runtime::{config::WorkersConfig, health::Check};
 use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::Backoff;
@@ -90,6 +90,7 @@ struct Live {
 pub(crate) async fn supervise(
     starter: Starter,
     mut plans: watch::Receiver<Option<Plan>>,
+    mut reloads: watch::Receiver<WorkersConfig>,
     outputs: Outputs,
     stop: CancellationToken,
 ) {
@@ -107,6 +108,10 @@ pub(crate) async fn supervise(
         tokio::select! {
             () = stop.cancelled() => break,
             Ok(()) = plans.changed() => supervisor.set_plan(plans.borrow_and_update().clone()),
+            Ok(()) = reloads.changed() => {
+                let plan = plans.borrow().clone();
+                supervisor.replace_routes(&reloads.borrow_and_update(), plan.as_ref());
+            }
             _ = events.recv_many(&mut batch, EVENTS_MAX) => {
                 for (id, event) in batch.drain(..) {
                     supervisor.handle(id, event);
@@ -125,6 +130,10 @@ pub(crate) async fn supervise(
 }
 
 impl Supervisor {
+    fn replace_routes(&mut self, config: &WorkersConfig, plan: Option<&Plan>) {
+        self.routing = Arc::new(self.routing.with_config(config, plan.unwrap_or(&Plan::default())));
+    }
+
     fn set_plan(&mut self, plan: Option<Plan>) {
         self.has_plan = plan.is_some();
         let Some(plan) = plan else {

@@ -226,8 +226,10 @@ impl Fleet {
     pub fn client(&self, names: &[String], connections: usize) -> Result<Client> {
         let Credentials { ca_pem, token } = self.operator.clone().context("the cluster was not bootstrapped")?;
         let addresses = names.iter().filter_map(|name| self.nodes.get(name)).map(|node| node.grpc.to_string());
-        let config =
-            Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).token(Token::new(token)?).connections(connections);
+        let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() })
+            .only_configured_addresses()
+            .token(Token::new(token)?)
+            .connections(connections);
         Ok(Client::new(config)?)
     }
 

@@ -36,6 +36,7 @@ use runtime::{
     config::{LogConfig, LogFormat},
     process, telemetry,
 };
+use tokio::signal::unix::{SignalKind, signal};
 
 pub use fleet::Fleet;
 pub use grammar::Arguments;
@@ -48,6 +49,20 @@ pub use usage::{coarse_cpu_time, memory};
 use environment::Environment;
 use grammar::BenchCommand;
 
+/// Returns a future that completes at SIGINT, SIGTERM or SIGHUP.
+pub fn listen_for_interruption() -> std::io::Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    })
+}
+
 pub fn run(Arguments { command, format, quiet }: Arguments) -> LocalBoxFuture<'static, Result<(), Failure>> {
     Box::pin(async move {
         let failed = |error: &dyn std::error::Error| Failure::failed(types::with_causes(error));
@@ -55,7 +70,7 @@ pub fn run(Arguments { command, format, quiet }: Arguments) -> LocalBoxFuture<'s
         let filter = runtime::text_variable("CINNABAR_LOG").unwrap_or_else(|| "error".to_owned());
         telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter }).map_err(|error| failed(&error))?;
         let metrics = telemetry::init_metrics().map_err(|error| failed(&error))?;
-        let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(|error| failed(&error))?;
+        let interrupted = listen_for_interruption().map_err(|error| failed(&error))?;
 
         let common = match &command {
             BenchCommand::Lookup(arguments) => &arguments.common,
@@ -82,7 +97,7 @@ pub fn run(Arguments { command, format, quiet }: Arguments) -> LocalBoxFuture<'s
 
         let measured = tokio::select! {
             biased;
-            () = signals.cancelled() => None,
+            () = interrupted => None,
             report = measured => Some(report),
         };
         match measured {

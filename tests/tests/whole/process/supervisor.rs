@@ -62,3 +62,20 @@ async fn supervisor_postpones_restart_while_executable_is_missing() {
     until_stderr_has("restart cancelled", 1).await;
     assert_eq!(fixture.read("log"), "one two");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stop_signal_comes_first_and_the_deadline_then_stops_every_process() {
+    // The shell runs its traps only once its child has exited.
+    let script = "trap 'echo usr1 >>log' USR1; trap 'echo term >>log' TERM; echo $KEY >>log; sleep 1000; true";
+    let mut fixture = Fixture::start(&[("server.sh", script)]).await;
+    let line = fixture.supervise("sh server.sh").replace(" -- ", " --stop-signal usr1 --stop-timeout 1s -- ");
+    let front = fixture.run(&format!("exec {line} 2>said"));
+    fixture.until_logged("one").await;
+
+    fixture.cluster.operator().set("KEY", b"two").await;
+    fixture.until_logged("one usr1 term two").await;
+    assert!(fixture.read("said").contains("did not exit in time"), "{}", fixture.read("said"));
+
+    kill_process(front, Signal::TERM).unwrap();
+    assert_eq!(fixture.until_exit().await, 0);
+}

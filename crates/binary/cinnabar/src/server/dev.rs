@@ -78,7 +78,7 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     let filter = runtime::text_variable("CINNABAR_LOG")
         .unwrap_or_else(|| if global.verbose { "info".to_owned() } else { "error".to_owned() });
     let metrics = start_telemetry(&LogConfig { format: LogFormat::Pretty, filter })?;
-    let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(failed)?;
+    let signals = runtime::signals::listen_for_stop();
 
     let relays = match arguments.relays {
         0 => String::new(),

@@ -6,20 +6,20 @@ use cli_core::{Failure, Global, failed, misused, read_proxy};
 use gateway::GatewayConfig;
 use runtime::{
     config::{self, Checks},
-    process::{self, Hangup, Hangups},
+    process,
+    signals::{listen_for_stop, wait_for_reload},
 };
 
 use super::nodes::start_telemetry;
 
 /// Runs the gateway until it receives a shutdown signal.
 pub(crate) async fn run(global: &Global, file: &Path, edge: Option<PathBuf>) -> Result<(), Failure> {
-    let mut hangups = Hangups::listen().map_err(failed)?;
     let loaded: GatewayConfig = config::load(file).map_err(misused)?;
     let metrics = start_telemetry(&loaded.log)?;
     for warning in loaded.warnings() {
         tracing::warn!("{warning}");
     }
-    let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+    let signals = listen_for_stop();
 
     // `CINNABAR_EDGE` applies only if neither the command line nor the file chooses an edge.
     let edge = match edge {
@@ -32,7 +32,7 @@ pub(crate) async fn run(global: &Global, file: &Path, edge: Option<PathBuf>) -> 
     process::notify_ready(&format!("serving at http://{}", running.http));
     tracing::info!(http = %running.http, health = %running.health, "the gateway is serving requests");
 
-    while signals.run_until_cancelled(hangups.wait()).await.is_some() {
+    while signals.run_until_cancelled(wait_for_reload()).await.is_some() {
         config::reload(file, &loaded, |new| running.replace_upstreams(new));
     }
 

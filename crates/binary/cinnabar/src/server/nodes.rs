@@ -13,7 +13,7 @@ use runtime::{
     config::{Checks, ControlConfig, EdgeConfig, LogConfig, WorkersConfig},
     listen::PassedSockets,
     process,
-    process::{Hangup, Hangups},
+    signals::{listen_for_stop, wait_for_reload},
     telemetry,
     telemetry::Metrics,
 };
@@ -29,14 +29,13 @@ use crate::config::FileFindings;
 /// Runs a control node until it receives a shutdown signal or its voter stops.
 pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<(), Failure> {
     dev_cluster::voters::exit_with_parent();
-    let mut hangups = Hangups::listen().map_err(failed)?;
     let config: ControlConfig = config::load(&arguments.server.config).map_err(misused)?;
     let recovery_key =
         arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
     let store = KeyStore::control(&config).with_config_file(&arguments.server.config).with_recovery_key(recovery_key);
     let deadline = config.shutdown.deadline;
     let metrics = start_telemetry(&config.log)?;
-    let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+    let signals = listen_for_stop();
     tokio::spawn(log_while_disk_hangs(config.node.data_dir.clone()));
 
     // Decrypt the node's keys, and join the cluster if necessary.
@@ -80,7 +79,7 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
                 biased;
                 () = signals.cancelled() => break None,
                 reason = control.stopped() => break Some(reason),
-                () = hangups.wait() => {
+                () = wait_for_reload() => {
                     config::reload(&arguments.server.config, &config, |new| control.rules().replace(&new.peer, &[]))
                 }
             }
@@ -111,11 +110,10 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
 
 /// Runs an edge until it receives a shutdown signal or has to rejoin.
 pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Result<(), Failure> {
-    let mut hangups = Hangups::listen().map_err(failed)?;
     let config: EdgeConfig =
         reject_clients_on_failure(config::load(&arguments.config).map_err(misused), &passed).await?;
     let metrics = reject_clients_on_failure(start_telemetry(&config.log), &passed).await?;
-    let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+    let signals = listen_for_stop();
     tokio::spawn(log_while_disk_hangs(config.node.data_dir.clone()));
 
     let starting = async {
@@ -152,7 +150,7 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
             biased;
             () = signals.cancelled() => break false,
             () = edge.wait_until_revoked(), if may_rejoin => break true,
-            () = hangups.wait() => {
+            () = wait_for_reload() => {
                 config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit))
             }
         }

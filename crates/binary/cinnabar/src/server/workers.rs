@@ -6,7 +6,8 @@ use cli_core::{Failure, Global, Output, WorkerRun, failed, misused};
 use runtime::{
     RealClock,
     config::{self, WorkersConfig},
-    process::{self, Hangup},
+    process,
+    signals::{listen_for_stop, wait_for_reload},
 };
 use workers::EdgeSocket;
 
@@ -14,21 +15,28 @@ use super::nodes::start_telemetry;
 
 /// Runs Workers until the process receives a shutdown signal.
 pub(crate) async fn run(arguments: WorkerRun) -> Result<(), Failure> {
-    let WorkerRun { config, edge, workerd } = arguments;
-    let mut config: WorkersConfig = match config {
-        Some(file) => config::load(&file).map_err(misused)?,
+    let WorkerRun { config: file, edge, workerd } = arguments;
+    let loaded: WorkersConfig = match &file {
+        Some(file) => config::load(file).map_err(misused)?,
         None => WorkersConfig::default(),
     };
+    let mut config = loaded.clone();
     config.edge.socket = edge.unwrap_or(config.edge.socket);
     config.workerd.program = workerd.unwrap_or(config.workerd.program);
 
     let metrics = start_telemetry(&config.log)?;
-    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
+    let signals = listen_for_stop();
     let running = workers::run(config, Arc::new(RealClock::new()), metrics).await.map_err(failed)?;
     process::notify_ready(&format!("serving at http://{}", running.http));
     tracing::info!(http = %running.http, health = %running.health, "Workers are serving requests");
 
-    signals.cancelled().await;
+    while signals.run_until_cancelled(wait_for_reload()).await.is_some() {
+        match &file {
+            Some(file) => config::reload(file, &loaded, |new| running.replace_routes(new)),
+            None => tracing::info!("there is no configuration file to reload"),
+        }
+    }
+
     process::notify_stopping();
     running.shutdown().await;
     Ok(())

@@ -44,14 +44,31 @@ struct OldFile {
 
 /// The owners and the mode of a file that exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Access {
+struct Access {
     owner: u32,
     group: u32,
     mode: u32,
 }
 
-impl Access {
+/// Changes whenever anyone writes, replaces or removes a file, or changes its owners or mode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stamp {
+    access: Access,
+    inode: u64,
+    bytes: u64,
+    changed_at: (i64, i64),
+}
+
+impl Stamp {
     pub(super) fn read(path: &Path) -> Option<Self> {
+        let found = fs::symlink_metadata(path).ok()?;
+        let changed_at = (found.ctime(), found.ctime_nsec());
+        Some(Self { access: Access::from(&found), inode: found.ino(), bytes: found.len(), changed_at })
+    }
+}
+
+impl Access {
+    fn read(path: &Path) -> Option<Self> {
         fs::symlink_metadata(path).ok().as_ref().map(Self::from)
     }
 

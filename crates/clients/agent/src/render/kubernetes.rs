@@ -20,8 +20,10 @@ use wire::v1;
 
 use self::writer::{Keys, SecretWriter};
 use super::{
+    Mode,
     contents::{self, Basis, Content, Source},
     plan::Plan,
+    repairs::Repairs,
     secret_target::{SecretKey, SecretTarget},
     template::ContentError,
 };
@@ -35,11 +37,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a failed write is retried, and an unchanged Secret is checked for edits by others.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
-/// This many repairs within [`REPAIRS_PERIOD`] show that another writer wants other content.
-const REPAIRS_MAX: usize = 3;
-const REPAIRS_PERIOD: Duration = Duration::from_secs(300);
-/// The conflict with another writer counts as over after this long without a repair.
-const CONFLICT_ENDS_AFTER: Duration = Duration::from_secs(60);
 const KEYS_NAMED: usize = 10;
 /// How often the values are read again because a rollout has begun or ended meanwhile.
 const RENDERINGS_MAX: usize = 5;
@@ -72,14 +69,8 @@ struct SyncedSecret<'a> {
     written: Option<Vec<u64>>,
     /// The [`Keys::hash`] of what was last written. Having to write the same again is a repair.
     written_hash: Option<[u8; 32]>,
-    /// The repairs within [`REPAIRS_PERIOD`], oldest first.
-    repairs: Vec<Repair>,
+    repairs: Repairs,
     failure: Option<Failure>,
-}
-
-struct Repair {
-    at: Instant,
-    keys: String,
 }
 
 /// The result of reading a Secret's values from the edge.
@@ -97,7 +88,7 @@ pub(super) async fn render_secrets(
     plan: &Plan,
     edge: &EdgeReader,
     listed: v1::ListBoundReply,
-    is_watching: bool,
+    mode: Mode,
 ) -> Result<(), Failure> {
     let writer = SecretWriter::new(plan.service_account_dir.as_deref(), edge.name_consumer())?;
     let mut secrets = Vec::new();
@@ -114,7 +105,7 @@ pub(super) async fn render_secrets(
 
     // Exit if nothing works, so that the pod does not look healthy.
     let failures: Vec<_> = secrets.iter().filter_map(|secret| secret.failure.as_ref()).collect();
-    if !is_watching || failures.len() == secrets.len() {
+    if mode.must_exit(failures.len() == secrets.len()) {
         in_use::report_once(edge, describe_use(&secrets, &renderings)).await;
         let message = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         return failures.first().map_or(Ok(()), |first| Err(Failure::with_code(first.code(), message)));
@@ -213,7 +204,7 @@ impl<'a> SyncedSecret<'a> {
             skipped: Vec::new(),
             written: None,
             written_hash: None,
-            repairs: Vec::new(),
+            repairs: Repairs::default(),
             failure: None,
         }
     }
@@ -376,19 +367,13 @@ impl<'a> SyncedSecret<'a> {
                 let keys =
                     if changed.is_empty() { "its metadata".to_owned() } else { join_first(&changed, KEYS_NAMED) };
                 self.out.warn(&format!("repaired {name}: {keys}"));
-                self.repairs.push(Repair { at: Instant::now(), keys });
+                self.repairs.record(keys);
             }
             Some(_) => self.out.say(&format!("wrote {name}")),
             None => {}
         }
 
-        self.repairs.retain(|repair| repair.at.elapsed() < REPAIRS_PERIOD);
-        match self.repairs.last() {
-            Some(last) if self.repairs.len() >= REPAIRS_MAX && last.at.elapsed() < CONFLICT_ENDS_AFTER => {
-                Err(Failure::failed(format!("another writer keeps changing {}", last.keys)))
-            }
-            _ => Ok(()),
-        }
+        self.repairs.find_conflict().map_or(Ok(()), Err)
     }
 
     /// Like [`Self::write`], but warns once about each new failure, and once when it is over.

@@ -121,6 +121,12 @@ impl Plan {
         self
     }
 
+    /// Whether both plans read as the same consumer, from the same edge.
+    pub(super) fn reads_like(&self, other: &Self) -> bool {
+        (&self.consumer, &self.account, &self.edge, &self.ca_file, &self.token_file)
+            == (&other.consumer, &other.account, &other.edge, &other.ca_file, &other.token_file)
+    }
+
     pub(super) fn dir(&self) -> &Path {
         self.folder.as_deref().unwrap_or(Path::new(DEFAULT_DIR))
     }

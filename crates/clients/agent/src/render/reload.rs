@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runtime::process::with_inherited_umask;
+use runtime::child::{self, Role};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::{
     process::Command,
@@ -20,13 +20,13 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// on the terminal, as `sudo` does, so `keeps_terminal` leaves it in the current group.
 pub(super) async fn run_command(words: &[String], limit: Duration, keeps_terminal: bool) -> Result<(), String> {
     let Some((program, rest)) = words.split_first() else { return Ok(()) };
-    let mut command = Command::new(program);
+    let explain = |error| format!("cannot run {program}: {error}");
+    let mut command = Command::from(child::prepare_plain(program, Role::Hook).map_err(explain)?);
     if !keeps_terminal {
         command.process_group(0);
     }
 
-    let mut child = with_inherited_umask(|| command.args(rest).spawn())
-        .map_err(|error| format!("cannot run {program}: {error}"))?;
+    let mut child = command.args(rest).spawn().map_err(explain)?;
     let mut running =
         Running { process: child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)), is_group: !keeps_terminal };
 

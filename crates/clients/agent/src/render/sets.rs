@@ -5,26 +5,31 @@
 //! sets. While a set has rollout candidates, its health checks run after its commands, and then repeatedly.
 //! Otherwise, with `--watch`, they run after each change until they pass. Their failure is then only reported.
 
+mod repair;
+
 use std::{
+    cell::Cell,
     fs,
     io::{self, IsTerminal},
     pin::pin,
+    rc::Rc,
     time::Duration,
 };
 
 use cli_core::{Failure, Output};
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
-use runtime::follow::Cause;
-use tokio::time::{Instant, timeout_at};
+use runtime::follow::{Cause, REMINDER_INTERVAL};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use types::{Backoff, join_first};
 use wire::v1::{self, ReaderProblem};
 
 use super::{
-    RETRY,
+    POLL_INTERVAL, RETRY,
     contents::{Content, FileValues},
-    files::{self, Access, Prepared},
+    files::{self, Prepared, Stamp},
     plan::{Plan, Target},
     reload::{CHECK_INTERVAL, run_checks, run_command},
+    repairs::Repairs,
     suspects::Suspects,
     template::ContentError,
 };
@@ -46,15 +51,17 @@ pub(super) struct Sets<'a> {
     reloads: Vec<Reload<'a>>,
     running: FuturesUnordered<LocalBoxFuture<'a, Finished>>,
     reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
-    /// Rendered contents that are still to be written. A file set cannot be written while one of its commands is
-    /// running.
-    deferred: Option<DeferredPass>,
+    /// The last rendered contents, for repairs, and for a set that could not be written while its command was running.
+    last_pass: Rc<Pass>,
+    /// When to look for changes by other writers next.
+    inspect_at: Instant,
     passes: u64,
     out: Output,
     is_watching: bool,
 }
 
-struct DeferredPass {
+#[derive(Default)]
+struct Pass {
     contents: Vec<Content>,
     values: Vec<FileValues>,
 }
@@ -62,8 +69,11 @@ struct DeferredPass {
 struct FileSet<'a> {
     /// Each file with its index in the plan.
     files: Vec<(usize, &'a Target)>,
-    /// The owners and mode of each file, as seen after the last rendering or `on_change` command.
-    last_access: Vec<Option<Access>>,
+    /// Each file as it was after the last write or `on_change` command.
+    stamps: Vec<Option<Stamp>>,
+    repairs: Repairs,
+    /// A conflict with another writer. Unlike a failed write, it does not hold up the set's commands.
+    conflict: RetryState,
     /// Whether the last pass skipped this set because one of its commands was running.
     was_skipped: bool,
     /// The last failure to write this set. The set is blocked until the failure is cleared.
@@ -107,6 +117,13 @@ enum Task {
     Verify,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    NewValues,
+    /// Someone else has changed a file.
+    Repair,
+}
+
 struct Finished {
     /// The index in `Sets::reloads`.
     number: usize,
@@ -118,7 +135,7 @@ struct Finished {
 /// The last failure of a write or command, and when to retry it.
 struct RetryState {
     failure: Option<Failure>,
-    is_reported: bool,
+    reported_at: Option<Instant>,
     backoff: Backoff,
     retry_at: Option<Instant>,
 }
@@ -149,7 +166,8 @@ impl<'a> Sets<'a> {
             reloads,
             running,
             reports,
-            deferred: None,
+            last_pass: Rc::default(),
+            inspect_at: Instant::now(),
             passes: 0,
             out,
             is_watching,
@@ -160,19 +178,21 @@ impl<'a> Sets<'a> {
     /// files into place.
     pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
         self.passes += 1;
+        let is_skipped = |set| self.is_busy(set) || self.is_repair_enough(set, &contents);
         let prepared: Vec<_> =
-            (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, &contents))).collect();
+            (0..self.sets.len()).map(|set| (!is_skipped(set)).then(|| self.prepare_set(set, &contents))).collect();
 
         for (set, prepared) in prepared.into_iter().enumerate() {
-            self.sets[set].was_skipped = prepared.is_none();
+            self.sets[set].was_skipped = prepared.is_none() && self.is_busy(set);
             if let Some(prepared) = prepared {
-                self.replace_set(set, prepared);
+                self.replace_set(set, prepared, Reason::NewValues);
+            }
+            if !self.sets[set].was_skipped {
                 self.record_values(set, values);
             }
         }
 
-        self.deferred =
-            if self.has_skipped_set() { Some(DeferredPass { contents, values: values.to_vec() }) } else { None };
+        self.last_pass = Rc::new(Pass { contents, values: values.to_vec() });
     }
 
     /// Writes a file set that the last pass skipped, as soon as each of the set's commands has run once. Waiting for
@@ -184,20 +204,12 @@ impl<'a> Sets<'a> {
         if !is_ready {
             return;
         }
-        let Some(pass) = self.deferred.take() else { return };
+        let pass = self.last_pass.clone();
 
         self.passes += 1;
         self.sets[set].was_skipped = false;
-        self.replace_set(set, self.prepare_set(set, &pass.contents));
+        self.replace_set(set, self.prepare_set(set, &pass.contents), Reason::NewValues);
         self.record_values(set, &pass.values);
-
-        if self.has_skipped_set() {
-            self.deferred = Some(pass);
-        }
-    }
-
-    fn has_skipped_set(&self) -> bool {
-        self.sets.iter().any(|set| set.was_skipped)
     }
 
     fn record_values(&mut self, set: usize, values: &[FileValues]) {
@@ -245,7 +257,7 @@ impl<'a> Sets<'a> {
     }
 
     fn find_problem(&self) -> ReaderProblem {
-        if self.sets.iter().any(|set| set.retry.failure.is_some()) {
+        if self.sets.iter().any(|set| set.retry.failure.is_some() || set.conflict.failure.is_some()) {
             return ReaderProblem::WriteFailing;
         }
         self.reloads.iter().find_map(Reload::find_problem).unwrap_or(ReaderProblem::Unspecified)
@@ -266,12 +278,13 @@ impl<'a> Sets<'a> {
 
     /// Whether the files must be rendered again even if no value or template has changed.
     pub(super) fn need_writing(&self) -> bool {
-        let is_needed = |set: &FileSet<'_>| {
-            set.was_skipped
-                || set.retry.retry_at.is_some_and(|at| at <= Instant::now())
-                || set.last_access != set.read_access()
-        };
+        let is_needed =
+            |set: &FileSet<'_>| set.was_skipped || set.retry.retry_at.is_some_and(|at| at <= Instant::now());
         self.sets.iter().enumerate().any(|(number, set)| !self.is_busy(number) && is_needed(set))
+    }
+
+    pub(super) fn is_running_command(&self) -> bool {
+        self.reloads.iter().any(|reload| reload.is_running && reload.due_since.is_some())
     }
 
     pub(super) fn are_all_blocked(&self) -> bool {
@@ -313,21 +326,28 @@ impl<'a> Sets<'a> {
         }
     }
 
-    /// Awaits `work` while running due commands, retrying failed ones, and warning once about each new failure.
-    pub(super) async fn run_commands_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+    /// Awaits `work` while running due commands, retrying failed ones, and warning about failures. It also repairs
+    /// files while `may_repair` is set.
+    pub(super) async fn run_commands_during<T>(&mut self, work: impl Future<Output = T>, may_repair: &Cell<bool>) -> T {
         let mut work = pin!(work);
         let out = self.out;
 
         loop {
+            if self.inspect_at <= Instant::now() {
+                self.inspect_at = Instant::now() + POLL_INTERVAL;
+                if may_repair.get() {
+                    self.repair_changed_files();
+                }
+            }
             for retry in self.retry_states() {
-                retry.warn_once(out);
+                retry.warn_if_due(out);
             }
             self.in_use.set(self.describe_use());
 
             let now = Instant::now();
             self.start_due_commands();
-            let next_retry =
-                self.reloads.iter().filter_map(|reload| reload.retry.retry_at).filter(|at| *at > now).min();
+            let retries = self.reloads.iter().filter_map(|reload| reload.retry.retry_at).filter(|at| *at > now);
+            let wake_at = retries.fold(self.inspect_at, Instant::min);
 
             tokio::select! {
                 biased;
@@ -338,7 +358,7 @@ impl<'a> Sets<'a> {
                 }
                 Some(()) = self.reports.next() => {}
                 done = &mut work => return done,
-                _ = timeout_at(next_retry.unwrap_or(now), std::future::pending::<()>()), if next_retry.is_some() => {}
+                () = sleep_until(wake_at) => {}
             }
         }
     }
@@ -359,10 +379,10 @@ impl<'a> Sets<'a> {
         self.sets[set].files.iter().map(prepare).filter_map(Result::transpose).collect()
     }
 
-    fn replace_set(&mut self, number: usize, prepared: Result<Vec<Prepared<'a>>, Failure>) {
+    fn replace_set(&mut self, number: usize, prepared: Result<Vec<Prepared<'a>>, Failure>, reason: Reason) {
         let replaced = prepared.and_then(files::commit_files);
         let set = &mut self.sets[number];
-        set.last_access = set.read_access();
+        set.stamps = set.read_stamps();
         let names = name_files(set.files.iter().map(|(_, target)| *target));
         let replaced = match replaced {
             Ok(replaced) => replaced,
@@ -370,12 +390,18 @@ impl<'a> Sets<'a> {
         };
 
         for file in &replaced {
-            if file.is_new_content {
-                self.out.say(&format!("wrote {}", file.target.path.display()));
+            let path = file.target.path.display();
+            match reason {
+                _ if !file.is_new_content => {}
+                Reason::NewValues => self.out.say(&format!("wrote {path}")),
+                Reason::Repair => self.out.warn(&format!("repaired {path}, which something else had changed")),
             }
             if let Some(change) = file.describe_new_access() {
                 self.out.warn(&change);
             }
+        }
+        if reason == Reason::Repair && !replaced.is_empty() {
+            set.repairs.record(name_files(replaced.iter().map(|file| file.target)));
         }
         if set.retry.clear() {
             self.out.warn(&format!("resumed updating {names}"));
@@ -471,10 +497,11 @@ impl<'a> Sets<'a> {
             return;
         }
 
-        // Record the files' owners and modes again, because the command may have moved a file or changed its mode. That
-        // must not trigger a rendering pass, which would rerun the command.
+        // The command may have moved or edited a file. A repair would rerun the command, without end.
         let set = &mut self.sets[reload.set];
-        set.last_access = set.read_access();
+        if task == Task::Reload && !reload.words.is_empty() {
+            set.stamps = set.read_stamps();
+        }
         let names = name_files(reload.files.iter().copied());
 
         if self.is_watching {
@@ -572,7 +599,7 @@ impl<'a> Reload<'a> {
             }
             Err(reason) if since.elapsed() >= Target::command_timeout(&self.files) => {
                 retry.record(Failure::failed(format!("{names} may not work: {reason}")));
-                retry.warn_once(out);
+                retry.warn_if_due(out);
             }
             Err(_) => retry.retry_at = Some(Instant::now() + CHECK_INTERVAL),
         }
@@ -598,7 +625,9 @@ impl<'a> FileSet<'a> {
     fn new(files: Vec<(usize, &'a Target)>) -> Self {
         Self {
             files,
-            last_access: Vec::new(),
+            stamps: Vec::new(),
+            repairs: Repairs::default(),
+            conflict: RetryState::NONE,
             was_skipped: false,
             retry: RetryState::NONE,
             written: FileValues::default(),
@@ -606,26 +635,28 @@ impl<'a> FileSet<'a> {
         }
     }
 
-    fn read_access(&self) -> Vec<Option<Access>> {
-        self.files.iter().map(|(_, target)| Access::read(&target.path)).collect()
+    fn read_stamps(&self) -> Vec<Option<Stamp>> {
+        self.files.iter().map(|(_, target)| Stamp::read(&target.path)).collect()
     }
 }
 
 impl RetryState {
-    const NONE: Self = Self { failure: None, is_reported: false, backoff: RETRY, retry_at: None };
+    const NONE: Self = Self { failure: None, reported_at: None, backoff: RETRY, retry_at: None };
 
     fn record(&mut self, failure: Failure) {
-        self.is_reported &= self.failure.as_ref().is_some_and(|earlier| failure.is_same_cause(earlier));
+        if !self.failure.as_ref().is_some_and(|earlier| failure.is_same_cause(earlier)) {
+            self.reported_at = None;
+        }
         self.failure = Some(failure);
         self.retry_at = Some(Instant::now() + self.backoff.next_pause());
     }
 
-    fn warn_once(&mut self, out: Output) {
+    fn warn_if_due(&mut self, out: Output) {
         if let Some(failure) = &self.failure
-            && !self.is_reported
+            && self.reported_at.is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL)
         {
             out.warn(&failure.to_string());
-            self.is_reported = true;
+            self.reported_at = Some(Instant::now());
         }
     }
 

@@ -7,18 +7,15 @@
 //! Without candidates, nothing is rolled back. A check that does not pass in time is then reported as the service's
 //! problem, until it passes. Until then, the service also holds the values with which it last passed.
 
-use std::{ffi::OsStr, os::unix::ffi::OsStrExt, time::Duration};
+use std::{ffi::OsString, os::unix::process::CommandExt, process::Stdio, time::Duration};
 
 use cli_core::Output;
+use runtime::child::{self, Role};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::time::{Instant, sleep_until, timeout};
 use wire::v1::ReaderProblem;
-use zeroize::Zeroizing;
 
-use super::{
-    handover::{self, Role},
-    tree::HelperExits,
-};
+use super::{handover::PIPE_VARIABLE, systemd::NOTIFY_SOCKET, tree::HelperExits};
 use crate::{
     candidate::{Candidate, CandidateStatus},
     edge_reader::EdgeReader,
@@ -65,8 +62,7 @@ enum CheckResult {
 }
 
 struct CheckedService {
-    /// Names and values, alternating.
-    environment: Vec<Zeroizing<Vec<u8>>>,
+    environment: Vec<(OsString, OsString)>,
     tags: Vec<u64>,
     candidates: Vec<Candidate>,
     started: Instant,
@@ -92,8 +88,7 @@ impl<'a> HealthCheck<'a> {
             return;
         }
 
-        let words = launch.environment().flat_map(<[_; 2]>::from);
-        let environment = words.map(|word| Zeroizing::new(word.as_bytes().to_vec())).collect();
+        let environment = launch.environment().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let service = CheckedService {
             environment,
             tags: launch.variables().iter().map(|variable| variable.tag).collect(),
@@ -128,8 +123,8 @@ impl<'a> HealthCheck<'a> {
             }
 
             // Errors are expected while an ordinary start is in progress, so they are shown only for candidates.
-            let role = if service.candidates.is_empty() { Role::SilentCheck } else { Role::Check };
-            let result = service.run_check(script, role, &self.exits).await;
+            let stderr = if service.candidates.is_empty() { Stdio::null() } else { Stdio::inherit() };
+            let result = service.run_check(script, stderr, &self.exits).await;
             service.report(in_use, result == CheckResult::Passed);
             if result == CheckResult::Passed {
                 in_use.release_values(&service.list_replaced(&self.last_working));
@@ -155,7 +150,7 @@ impl<'a> HealthCheck<'a> {
             let is_hopeless = result == CheckResult::NotRunnable || Instant::now() >= deadline;
             if service.candidates.is_empty() && is_hopeless && !self.is_failing {
                 // Run it once more, to show its error.
-                if service.run_check(script, Role::Check, &self.exits).await == CheckResult::Passed {
+                if service.run_check(script, Stdio::inherit(), &self.exits).await == CheckResult::Passed {
                     continue;
                 }
                 self.is_failing = true;
@@ -195,12 +190,14 @@ impl CheckedService {
         }
     }
 
-    async fn run_check(&self, script: &str, role: Role, exits: &HelperExits) -> CheckResult {
-        let command = ["/bin/sh", "-c", script].map(OsStr::new);
-        let environment: Vec<_> = self.environment.iter().map(|word| OsStr::from_bytes(word)).collect();
-        let Ok((child, _)) = handover::start(role, &[&command, &environment], Vec::new()) else {
-            return CheckResult::Failed;
+    async fn run_check(&self, script: &str, stderr: Stdio, exits: &HelperExits) -> CheckResult {
+        let variables = self.environment.iter().map(|(name, value)| (name, value));
+        let Ok(mut command) = child::prepare("/bin/sh", Role::Service, variables) else {
+            return CheckResult::NotRunnable;
         };
+        command.args(["-c", script]).env_remove(PIPE_VARIABLE).env_remove(NOTIFY_SOCKET);
+        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
+        let Ok(child) = command.spawn().map(|child| Pid::from_child(&child)) else { return CheckResult::Failed };
 
         let mut group = KillGroupOnDrop(Some(child));
         let Ok(Ok(status)) = timeout(RUN_TIMEOUT, exits.watch(child)).await else { return CheckResult::Failed };

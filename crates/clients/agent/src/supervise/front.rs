@@ -6,7 +6,7 @@ use cli_core::Output;
 use rustix::process::{Signal, WaitStatus};
 
 use super::{
-    handover::{self, Role},
+    handover,
     signals::{self, SignalInbox},
     systemd::NotifyProxy,
     tree::{ProcessTree, list_children},
@@ -14,15 +14,14 @@ use super::{
 
 /// Starts the supervisor, and relays all signals to it. Returns its exit status.
 pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
-    let mut tree = ProcessTree::new(out)?;
+    let mut tree = ProcessTree::new(out, None)?;
     let inbox = SignalInbox::new()?;
 
     let arguments: Vec<_> = std::env::args_os().collect();
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
     let inherited = list_children();
     let proxy = NotifyProxy::bind()?;
-    let (supervisor, mut relay) =
-        handover::start(Role::Supervisor, &[&arguments], proxy.iter().map(NotifyProxy::variable).collect())?;
+    let (supervisor, mut relay) = handover::start_supervisor(&arguments, proxy.as_ref().map(NotifyProxy::variable))?;
     tree.watch_child(supervisor);
 
     loop {

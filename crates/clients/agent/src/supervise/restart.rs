@@ -6,15 +6,52 @@ use std::{
     time::Duration,
 };
 
-use cli_core::{ExecArgs, Failure, Output};
+use cli_core::{ExecArgs, Failure, Following, Output};
+use tokio::time::{Instant, timeout};
 
 use super::{POLL_INTERVAL, Service, rollout_health::RolloutHealth, tree};
 use crate::{
-    edge_reader::{EdgeReader, Following},
+    edge_reader::EdgeReader,
     in_use::InUse,
     launch::{Launch, choose_variables},
     variables::Variable,
 };
+
+/// How long reading the values again may keep a stopped service down.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A start that waits for the command to stop.
+pub(super) struct Restart {
+    launch: Launch,
+    prepared_at: Instant,
+    /// How long the command may take to stop.
+    pub(super) deadline: Option<Duration>,
+}
+
+impl Restart {
+    pub(super) fn new(launch: Launch, deadline: Option<Duration>) -> Self {
+        Self { launch, prepared_at: Instant::now(), deadline }
+    }
+
+    pub(super) fn age(&self) -> Duration {
+        self.prepared_at.elapsed()
+    }
+
+    /// Reads the values again after a slow stop, because they may have been replaced or rolled back meanwhile. If that
+    /// fails, the prepared ones are better than a service that stays down.
+    pub(super) async fn refresh(self, service: Service<'_>, health: &mut RolloutHealth) -> Launch {
+        if self.age() < POLL_INTERVAL {
+            return self.launch;
+        }
+
+        let Service { edge, arguments, held, .. } = service;
+        let read = async {
+            health.sync_with_edge(edge).await?;
+            Launch::read_again(edge, arguments, held, &health.failed).await
+        };
+        timeout(REFRESH_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or(self.launch)
+    }
+}
 
 /// Waits until the service's variables have changed, and the command can start with the new ones.
 pub(super) async fn prepare_next(

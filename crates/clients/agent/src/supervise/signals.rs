@@ -44,13 +44,14 @@ fn list_handled() -> SigSet {
     handled
 }
 
+/// Whether `signal` terminates a command that does not handle it.
+pub(super) fn is_fatal(signal: Signal) -> bool {
+    !HARMLESS.contains(&signal) && !runtime::child::was_ignored(signal.as_raw())
+}
+
 /// Blocks the signals in this thread, and in the threads and processes that it starts.
 pub(super) fn block_all() -> io::Result<()> {
     Ok(list_handled().thread_block()?)
-}
-
-pub(super) fn unblock_all() -> io::Result<()> {
-    Ok(list_handled().thread_unblock()?)
 }
 
 /// Performs the default action of SIGTSTP, so that a shell sees its job stop. Returns when the process continues.
@@ -114,20 +115,13 @@ pub(super) struct SignalClassifier {
     /// The front writes the number of each signal into this pipe. It is `None` once the front has died.
     relay: Option<pipe::Receiver>,
     unpaired: Unpaired,
-    /// Bit `n - 1` is set if signal `n` was ignored at the start.
-    ignored: u64,
 }
 
 impl SignalClassifier {
     pub(super) fn new(relay: File) -> io::Result<Self> {
         let own = SignalInbox::new()?;
         let relay = Some(pipe::Receiver::from_file(relay)?);
-        Ok(Self { own, relay, unpaired: Unpaired::default(), ignored: tree::read_ignored_signals()? })
-    }
-
-    /// Whether `signal` terminates a command that does not handle it.
-    pub(super) fn is_fatal(&self, signal: Signal) -> bool {
-        !HARMLESS.contains(&signal) && self.ignored >> (signal.as_raw() - 1) & 1 == 0
+        Ok(Self { own, relay, unpaired: Unpaired::default() })
     }
 
     pub(super) fn is_pending(&self, signal: Signal) -> bool {

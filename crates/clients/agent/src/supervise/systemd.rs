@@ -31,13 +31,6 @@ const MESSAGE_BYTES_MAX: usize = 4096;
 /// The buffer size for a message's credentials and descriptors. Linux passes at most 253 descriptors in one message.
 const ANCILLARY_BYTES: usize = rustix::cmsg_space!(ScmRights(253), ScmCredentials(1));
 
-/// Returns the systemd variables that hold the parent's PID, rewritten to this process's PID.
-pub(super) fn claim_pid_variables() -> Vec<(&'static str, OsString)> {
-    let parent = Some(std::os::unix::process::parent_id().to_string());
-    let names = ["LISTEN_PID", "WATCHDOG_PID"].into_iter().filter(|name| runtime::text_variable(name) == parent);
-    names.map(|name| (name, std::process::id().to_string().into())).collect()
-}
-
 pub(super) struct NotifyProxy {
     address: PathBuf,
     inbox: UnixDatagram,

@@ -3,9 +3,9 @@
 //! This process is a subreaper: it adopts every orphaned descendant, whatever its session or group. The tree is
 //! therefore exactly the descendants listed in `/proc`, and it is empty when no child is left to reap.
 //!
-//! The tree is stopped from the top, so that a server can let its workers finish their jobs. The child receives SIGTERM
-//! first. Any other process receives it when its parent has exited, or after [`PARENTS_GRACE`]. No process receives it
-//! twice. SIGKILL follows after [`STOP_TIMEOUT`].
+//! The tree is stopped from the top, so that a server can let its workers finish their jobs. The child is signalled
+//! first, and any other process when its parent has exited. No process is signalled twice. Only after a deadline do all
+//! receive SIGTERM, and SIGKILL follows after [`KILL_DELAY`].
 
 use std::{
     cell::RefCell,
@@ -27,17 +27,18 @@ use tokio::{
     time::Instant,
 };
 
-/// How long the tree may take to exit after the first SIGTERM.
-pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a process has to stop its own children before they receive SIGTERM directly. A shell script with a `trap`
-/// never stops its child, because the shell runs the trap only after the child has exited.
-const PARENTS_GRACE: Duration = Duration::from_secs(20);
+/// The deadline for whatever is left of a command that has exited or failed. It also reaches the child of a shell script
+/// with a `trap`, which the shell runs only after that child has exited.
+pub(super) const DEFAULT_DEADLINE: Duration = Duration::from_secs(20);
+pub(super) const KILL_DELAY: Duration = Duration::from_secs(10);
 /// How often to scan for new orphans while stopping. The kernel sends no notification for them.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ProcessTree {
     exits: unix::Signal,
     out: Output,
+    /// The deadline of a stop that is not for new values.
+    grace: Duration,
     run: Run,
     pub(super) helper_exits: HelperExits,
 }
@@ -72,21 +73,24 @@ struct Run {
     /// `None` once the child has been reaped, because its PID may then be reused.
     child: Option<Pid>,
     status: Option<WaitStatus>,
-    /// The processes that have already received SIGTERM.
+    /// The processes that have already been asked to stop.
     terminated: HashSet<Pid>,
+    /// The signal that asks a process to stop. It is set once the tree is stopping.
+    stop_signal: Option<Signal>,
     next_sweep: Option<Instant>,
     /// When to send SIGTERM even to processes whose parents are still running.
     grace_end: Option<Instant>,
-    deadline: Option<Instant>,
+    kill_at: Option<Instant>,
     is_killing: bool,
 }
 
 impl ProcessTree {
-    pub(super) fn new(out: Output) -> io::Result<Self> {
+    pub(super) fn new(out: Output, stop_timeout: Option<Duration>) -> io::Result<Self> {
         process::set_child_subreaper(Some(process::getpid()))?;
         Ok(Self {
             exits: unix::signal(SignalKind::child())?,
             out,
+            grace: stop_timeout.unwrap_or(DEFAULT_DEADLINE),
             run: Run::default(),
             helper_exits: HelperExits::default(),
         })
@@ -101,7 +105,7 @@ impl ProcessTree {
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.run.deadline.is_some()
+        self.run.stop_signal.is_some()
     }
 
     /// Sends a signal to the child, unless the child got it as a member of this process's group.
@@ -118,8 +122,8 @@ impl ProcessTree {
         let _ = process::kill_process(child, signal);
     }
 
-    /// Propagates an external SIGTERM to the whole tree. Sets no deadline, because the sender decides how long the
-    /// child may take.
+    /// Propagates an external SIGTERM to the whole tree. Plans no SIGKILL, because the sender decides how long
+    /// the child may take.
     pub(super) fn spread_termination(&mut self, reached_group: bool) {
         if reached_group {
             // The members of this process group have already received SIGTERM. If systemd sent it, processes in other
@@ -127,16 +131,21 @@ impl ProcessTree {
             let members = list_descendants().into_iter().map(|entry| entry.id).filter(|id| is_in_own_group(*id));
             self.run.terminated.extend(members);
         } else {
-            self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
+            self.run.grace_end.get_or_insert(Instant::now() + self.grace);
             self.terminate();
         }
         self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
     }
 
-    /// Starts stopping all processes.
-    pub(super) fn stop_all(&mut self) {
+    /// Starts stopping all processes. Without a `deadline`, they may take any time.
+    pub(super) fn stop_all(&mut self, signal: Signal, deadline: Option<Duration>) {
+        self.begin_stopping(signal, deadline);
         self.terminate();
-        self.set_deadline();
+    }
+
+    /// Stops all processes, because the command must not outlive `exec`.
+    pub(super) fn abandon(&mut self) {
+        self.stop_all(Signal::TERM, Some(self.grace));
     }
 
     /// Waits until a process exits or a scan for orphans is due. Once the child exits, the other processes are stopped
@@ -151,10 +160,16 @@ impl ProcessTree {
         if is_empty { self.run.status } else { None }
     }
 
-    fn set_deadline(&mut self) {
-        self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
-        self.run.deadline.get_or_insert(Instant::now() + STOP_TIMEOUT);
-        self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
+    fn begin_stopping(&mut self, signal: Signal, deadline: Option<Duration>) {
+        let now = Instant::now();
+        self.run.stop_signal.get_or_insert(signal);
+        self.run.next_sweep = Some(now + SWEEP_INTERVAL);
+        if let Some(deadline) = deadline
+            && self.run.kill_at.is_none()
+        {
+            self.run.grace_end.get_or_insert(now + deadline);
+            self.run.kill_at = Some(now + deadline + KILL_DELAY);
+        }
     }
 
     /// Reaps all exited children. Returns true if no child is left.
@@ -164,7 +179,9 @@ impl ProcessTree {
                 Ok(Some((id, status))) if Some(id) == self.run.child => {
                     self.run.child = None;
                     self.run.status = Some(status);
-                    self.set_deadline();
+                    if !self.is_stopping() {
+                        self.begin_stopping(Signal::TERM, Some(self.grace));
+                    }
                 }
                 Ok(Some((id, status))) => self.helper_exits.notify(id, status),
                 Err(Errno::INTR) => {}
@@ -174,21 +191,18 @@ impl ProcessTree {
         }
     }
 
-    /// Sends SIGTERM to new orphans, or SIGKILL to all processes after the deadline. Returns true if no process that
+    /// Signals new orphans, or sends SIGKILL to all processes when that is due. Returns true if no process that
     /// can be killed is left.
     fn sweep(&mut self) -> bool {
         self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
-        if self.run.deadline.is_none_or(|deadline| Instant::now() < deadline) {
+        if self.run.kill_at.is_none_or(|at| Instant::now() < at) {
             self.terminate();
             return false;
         }
 
         if !self.run.is_killing {
             self.run.is_killing = true;
-            self.out.warn(&format!(
-                "the command's processes did not exit within {} s; killing them",
-                STOP_TIMEOUT.as_secs()
-            ));
+            self.out.warn("the command's processes did not exit after SIGTERM; killing them");
         }
 
         let living = list_descendants()
@@ -206,19 +220,26 @@ impl ProcessTree {
         true
     }
 
-    /// Sends SIGTERM to the direct children, and to all descendants when the grace period ends. Sends SIGCONT to
-    /// suspended processes.
+    /// Signals the direct children, and all descendants when the grace period ends. Sends SIGCONT to suspended
+    /// processes.
     fn terminate(&mut self) {
         // Signal all descendants only once, when the grace period ends. A process that starts later may be cleaning up
         // for its parent.
         let is_grace_over = self.run.grace_end.take_if(|end| *end <= Instant::now()).is_some();
+        if is_grace_over {
+            self.out.warn("the command's processes did not exit in time; sending SIGTERM to all of them");
+            if self.run.stop_signal.is_some_and(|signal| signal != Signal::TERM) {
+                self.run.stop_signal = Some(Signal::TERM);
+                self.run.terminated.clear();
+            }
+        }
         let processes = list_descendants();
         let due = processes.iter().filter(|entry| entry.is_child || is_grace_over);
 
         // Add the child explicitly, because `/proc` may hide processes.
         for id in self.run.child.into_iter().chain(due.map(|entry| entry.id)) {
             if self.run.terminated.insert(id) {
-                let _ = process::kill_process(id, Signal::TERM);
+                let _ = process::kill_process(id, self.run.stop_signal.unwrap_or(Signal::TERM));
             }
         }
 
@@ -275,11 +296,6 @@ fn list_descendants() -> Vec<Process> {
 
 pub(super) fn is_parent_stopped() -> bool {
     Status::read("self").and_then(|own| Status::read(own.field("PPid"))).is_ok_and(|parent| parent.state() == 'T')
-}
-
-/// Returns the mask of the signals that this process ignores.
-pub(super) fn read_ignored_signals() -> io::Result<u64> {
-    Ok(u64::from_str_radix(Status::read("self")?.field("SigIgn"), 16).unwrap_or(0))
 }
 
 /// The text of `/proc/ID/status`.

@@ -109,10 +109,8 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
         ClusterCommand::Init(_) => return Err(Failure::failed("this is not an operator command")),
     }
 
-    // The members have changed, so update the context. Ignore a failure, because the change itself has succeeded.
-    if let Ok(reply) = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await {
-        session.remember_members(reply.members.into_iter().map(|member| member.address));
-    }
+    // The response to any further call saves the new members. Ignore a failure, because the change has succeeded.
+    let _ = session.control()?.who_am_i(v1::WhoAmIRequest {}).await;
     Ok(())
 }
 
@@ -139,9 +137,6 @@ async fn reset_time(session: &Session) -> Result<(), Failure> {
 
 async fn print_status(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.cluster_status(v1::ClusterStatusRequest {}).await?;
-    session.remember_members(
-        reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()),
-    );
 
     let members: Vec<StatusRow> =
         reply.members.into_iter().map(|status| StatusRow::new(status, reply.last_index)).collect();

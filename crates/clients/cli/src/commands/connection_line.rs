@@ -6,7 +6,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use cli_core::{Failure, Session, failed, read_proxy, system::quote_for_shell, trust::merge_authorities};
+use cli_core::{Failure, Session, failed, read_proxy, system::quote_for_shell};
 use client::{Client, Config, PinError, Proxy, Tls};
 use futures::{StreamExt, stream::FuturesUnordered};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -134,9 +134,9 @@ async fn fetch_bundle(
 ) -> Result<String, Failure> {
     let config = Config::tls(addresses.to_vec(), Tls { ca_pem: trusted.to_owned(), ..Tls::default() }).proxy(proxy);
     let config = session.with_retries_until_timeout(config.control_only(), "the control node".to_owned());
-    let client = Client::new(config.trust_seen(Default::default())).map_err(cli_core::misused)?;
+    let client = Client::new(config).map_err(cli_core::misused)?;
 
-    Ok(merge_authorities(trusted, &client.show_trust(v1::ShowTrustRequest {}).await?))
+    Ok(client::merge_authorities(trusted, &client.show_trust(v1::ShowTrustRequest {}).await?))
 }
 
 /// Whether two PEM bundles have a certificate in common. Text outside the certificates is ignored.

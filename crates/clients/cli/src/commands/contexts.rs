@@ -8,8 +8,10 @@ use serde::Serialize;
 
 use super::{
     connection_line::{self, NewTrust, TrustSource, share_authority},
-    environment, fetch,
+    environment,
 };
+
+const DISCOVERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct ContextRow {
@@ -127,7 +129,7 @@ async fn add(
     source: TrustSource,
     no_token: bool,
 ) -> Result<(), Failure> {
-    let client = make_quick_client(&context, context.addresses())?;
+    make_quick_client(&context, context.addresses())?;
 
     let (verb, is_current) = Contexts::change(path, |contexts| {
         let replaced = contexts.contexts.remove(&name);
@@ -140,10 +142,10 @@ async fn add(
     })?;
     let (context_flag, note) = if is_current { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
 
-    // Discover the other control nodes, if the cluster is already running.
-    if !no_token && let Ok(Some(addresses)) = fetch::control_addresses(&client).await {
+    // If the cluster is already running, any response saves its other control nodes.
+    if !no_token {
         let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
-        added.remember_members(addresses.into_iter());
+        let _ = added.control()?.impatient().timeout(DISCOVERY_TIMEOUT).who_am_i(wire::v1::WhoAmIRequest {}).await;
     }
 
     let (purpose, next) = if context.token.is_empty() { ("get a token", "login") } else { ("test it", "whoami") };

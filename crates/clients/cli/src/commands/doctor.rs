@@ -134,7 +134,6 @@ async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
                     && !summary.leader.is_empty()
                     && !is_removed(&reply)
                 {
-                    session.remember_members(summary.member_addresses.iter().cloned());
                     return Ok(reply.into());
                 }
                 leaderless.push(reply);

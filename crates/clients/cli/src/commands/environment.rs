@@ -10,12 +10,8 @@ use std::{
     fs::{self, DirBuilder},
     hash::{DefaultHasher, Hash, Hasher},
     io::{self, IsTerminal},
-    os::unix::{
-        fs::{DirBuilderExt, MetadataExt},
-        process::CommandExt,
-    },
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use cli_core::{Contexts, Failure, Session, system::quote_for_shell};
@@ -31,23 +27,19 @@ const CREDENTIAL_VARIABLES: [&str; 5] =
 
 /// Runs the command in place of this process.
 pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<(), Failure> {
-    let (program, arguments) = command.split_first().ok_or_else(|| Failure::usage("specify a command to run"))?;
+    let program = command.first().ok_or_else(|| Failure::usage("specify a command to run"))?;
     let file = Contexts::path()?;
     let name = session.context_name()?;
+    let variables = build_variables(session).await?;
 
-    let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .envs(build_variables(session).await?)
-        .env("CINNABAR_CONFIG", file)
-        .env("CINNABAR_CONTEXT", name);
-    for key in CREDENTIAL_VARIABLES {
-        command.env_remove(key);
-    }
-
-    runtime::process::restore_inherited()
-        .map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
-    let error = command.exec();
+    let error = runtime::child::become_program(&command, |command| {
+        command.envs(variables).env("CINNABAR_CONFIG", file).env("CINNABAR_CONTEXT", name);
+        // The command acts for the user, so a `cinnabar` that it runs needs the same proxy.
+        command.envs(session.global.proxy.iter().map(|proxy| ("CINNABAR_PROXY", proxy)));
+        for key in CREDENTIAL_VARIABLES {
+            command.env_remove(key);
+        }
+    });
     Err(Failure::failed(format!("cannot run {}: {error}", Path::new(program).display())))
 }
 
@@ -269,8 +261,11 @@ mod tests {
     #[test]
     fn shell_quoting_round_trips() {
         for value in ["plain", "it's", "$HOME `id` \\ \"x\"", "a\nb"] {
-            let run =
-                Command::new("sh").arg("-c").arg(format!("printf %s {}", quote_for_shell(value))).output().unwrap();
+            let run = std::process::Command::new("sh")
+                .arg("-c")
+                .arg(format!("printf %s {}", quote_for_shell(value)))
+                .output()
+                .unwrap();
             assert_eq!(String::from_utf8(run.stdout).unwrap(), value);
         }
     }

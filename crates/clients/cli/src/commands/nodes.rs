@@ -195,10 +195,6 @@ async fn create_token(
     let reply = client.create_join_token(request).await?;
     session.out.relay_warning(&reply.warning);
 
-    // The join token lists the control nodes. Save their addresses in the context, so that the CLI can fail over to
-    // them.
-    session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
-
     let advice = "pass it to `cinnabar join` on the new machine";
 
     let mut created =

@@ -4,7 +4,7 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
 
-use crate::option_values::parse_duration;
+use crate::option_values::{parse_duration, parse_stop_signal, parse_stop_timeout};
 
 #[derive(Debug, Clone, Args)]
 pub struct ExecArgs {
@@ -29,6 +29,13 @@ pub struct ExecArgs {
     /// `doctor` reports that, and a rollout is rolled back. Requires `--on-change restart`
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
+    /// The signal that asks the command to stop for a restart, such as QUIT. Defaults to TERM
+    #[arg(long, value_name = "SIGNAL", value_parser = parse_stop_signal)]
+    pub stop_signal: Option<i32>,
+    /// If the command takes longer than this to stop, send SIGTERM to all its processes, and SIGKILL 10 s later. By
+    /// default, a restart waits for the command
+    #[arg(long, value_name = "D", value_parser = parse_stop_timeout)]
+    pub stop_timeout: Option<Duration>,
     #[command(flatten)]
     pub source: EdgeArgs,
     /// The command and its arguments
@@ -77,6 +84,6 @@ pub struct RenderArgs {
 pub enum OnChange {
     /// Keep the command running with its original values
     Keep,
-    /// Stop the command and its child processes with SIGTERM, then restart it with the new values
+    /// Stop the command and its child processes, then restart it with the new values
     Restart,
 }

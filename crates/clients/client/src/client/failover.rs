@@ -34,9 +34,9 @@ impl Client {
 
             // Probe this server again, concurrently with all the others.
             let mut others = JoinSet::new();
-            for other in (0..self.shared.servers).filter(|other| *other != server) {
+            for other in (0..self.count_servers()).filter(|other| *other != server) {
                 let client = self.clone();
-                let channel = self.trust().routes(|routes| routes[other].channel.clone());
+                let channel = self.contact().routes(|routes| routes.pick(other, 0).channel.clone());
                 others.spawn(async move { (client.probe_health(channel, step).await, other) });
             }
             let own = self.probe_route(route, step).await;

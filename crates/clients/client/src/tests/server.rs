@@ -57,6 +57,8 @@ pub(super) struct Script {
     unhealthy: Option<Status>,
     /// The CA bundle. Responses carry its version.
     trust: Arc<Mutex<v1::ShowAuthorityReply>>,
+    /// The control nodes that responses list.
+    pub(super) members: Arc<Mutex<Vec<String>>>,
     bundle_requests: Arc<std::sync::atomic::AtomicUsize>,
 }
 
@@ -94,12 +96,16 @@ impl Script {
         };
     }
 
-    /// Creates a response that carries the bundle version.
+    /// Creates a response that carries the bundle version and the members.
     fn with_bundle_version<T>(&self, reply: T) -> RpcResult<T> {
         let mut response = Response::new(reply);
         let version = self.trust.lock().unwrap().version;
         if version > 0 {
             response.metadata_mut().insert(wire::TRUST_METADATA, version.into());
+        }
+        let members = self.members.lock().unwrap().join(",");
+        if !members.is_empty() {
+            response.metadata_mut().insert(wire::MEMBERS_METADATA, members.parse().unwrap());
         }
         Ok(response)
     }
@@ -320,6 +326,8 @@ pub(super) struct Authority {
 impl Authority {
     pub(super) fn new() -> Self {
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
+        let name = format!("cinnabar {} {}", types::ClusterId::from_bytes([1; 16]), crate::retry::make_request_id());
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         Self { issuer: rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap() }
     }

@@ -70,6 +70,11 @@ impl Labels {
         if let Some(request_id) = self.request_id {
             metadata.insert(wire::REQUEST_ID_METADATA, request_id);
         }
+        if self.token.is_some()
+            && let Some(members) = core.label_members()
+        {
+            metadata.insert(wire::MEMBERS_METADATA, members);
+        }
         if let Some(left) =
             self.token.and_then(|token| expiry::check_long_lived(token.created, token.expires, core.now()))
         {

@@ -7,6 +7,7 @@ use runtime::{
     health::Check,
     jobs::{Job, JobResult, Outcome, step},
 };
+use tonic::metadata::AsciiMetadataValue;
 use types::LogIndex;
 
 use crate::core::Core;
@@ -18,7 +19,28 @@ const REMOVED: &str =
 const REPAIR_ADVICE: &str = "The repair is automatic, but needs a quorum of intact voters. Without one, see \
      \"Recover from quorum loss\" in the manual";
 
+/// The value of [`wire::MEMBERS_METADATA`], which is too costly to build for every response.
+#[derive(Default)]
+pub(crate) struct MembersLabel {
+    entry: Option<(u64, u64)>,
+    value: Option<AsciiMetadataValue>,
+}
+
 impl Core {
+    /// Lists the addresses of the control nodes for clients. A node that is not among them may have an outdated list.
+    pub(crate) fn label_members(&self) -> Option<AsciiMetadataValue> {
+        let entry = self.consensus.identify_membership();
+        let mut label = self.members_label.lock();
+        if label.entry != entry {
+            let members = self.consensus.membership();
+            let addresses: Vec<_> =
+                members.voters.iter().chain(&members.learners).map(|(_, address)| &**address).collect();
+            let value = members.address(self.node).and_then(|_| addresses.join(",").parse().ok());
+            *label = MembersLabel { entry, value };
+        }
+        label.value.clone()
+    }
+
     /// Whether the other control nodes report that this node was removed. The local log cannot tell, because a removed
     /// node may never receive the entry that removed it.
     pub(crate) fn is_removed(&self) -> bool {

@@ -231,6 +231,7 @@ impl Control {
             unregistered: Default::default(),
             lookups,
             dashboard: OnceLock::new(),
+            members_label: Default::default(),
             projects: Default::default(),
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),

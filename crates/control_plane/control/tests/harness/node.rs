@@ -73,6 +73,6 @@ impl Drop for Node<'_> {
 
 pub(crate) fn client_config(pki: &TestPki, addresses: impl IntoIterator<Item = String>, token: &str) -> Config {
     let ca_pem = std::fs::read_to_string(pki.ca()).unwrap();
-    let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() });
+    let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).only_configured_addresses();
     config.token(Token::new(token.to_owned()).unwrap()).timeout(TIMEOUT)
 }

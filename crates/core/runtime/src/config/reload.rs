@@ -1,5 +1,6 @@
-//! Configuration reload on SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]` and a gateway's `[[upstream]]`.
-//! The outcome is reported in the log, a metric and `systemctl status`.
+//! Configuration reload on SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]`, a gateway's `[[upstream]]`,
+//! and the Worker runner's `[[route]]` and `[[account]]`. The outcome is reported in the log, a metric and
+//! `systemctl status`.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +14,7 @@ use super::{Checks, ConfigError, load, to_table};
 use crate::process::notify_status;
 
 /// These sections take effect without a restart.
-const RELOADABLE_SECTIONS: [&str; 3] = ["peer", "unit", "upstream"];
+const RELOADABLE_SECTIONS: [&str; 5] = ["peer", "unit", "upstream", "route", "account"];
 
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
@@ -24,7 +25,7 @@ pub fn has_reload_failed() -> bool {
 
 /// Rereads the file and calls `apply` if all of it is valid. `started` is the configuration loaded at startup.
 pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
-    let loaded = load_again::<C>(path);
+    let loaded = check_rereadable(path).and_then(|()| load::<C>(path));
     HAS_FAILED.store(loaded.is_err(), Ordering::Relaxed);
     metrics::gauge!("cinnabar_reload_failed").set(f64::from(u8::from(loaded.is_err())));
 
@@ -50,12 +51,12 @@ pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
     }
 }
 
-fn load_again<C: Checks>(path: &Path) -> Result<C, ConfigError> {
-    // Reload only regular files, because reading a terminal or a pipe could block the server's main task forever.
+/// Only a regular file can be reloaded, because reading a terminal or a pipe could block forever.
+pub fn check_rereadable(path: &Path) -> Result<(), ConfigError> {
     if path == Path::new("-") || path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Err(ConfigError::ReadOnce { path: path.to_owned() });
     }
-    load(path)
+    Ok(())
 }
 
 /// Lists the keys that differ and need a restart.

@@ -559,6 +559,8 @@ async fn newer_backup_from_a_revoked_node_stops_a_restore() {
     fs::remove_dir_all(fixture.at("one/control")).unwrap();
     fixture.copy("stolen", "one/control");
     fixture.start("one");
+    let [one, two] = ["one", "two"].map(|name| fixture.addresses[name].to_string());
+    fs::write(fixture.at("contexts.toml"), fixture.read("contexts.toml").replace(&two, &one)).unwrap();
     fixture.run(0, "context ca default --ca ~/stolen/identity/ca.pem").await;
     for number in 0..20 {
         fixture.run(0, &format!("store create s{number}")).await;

@@ -3,7 +3,8 @@
 //! Each round exports what follows the cursor, makes it durable in the [`Sink`], and only then saves the new cursor.
 //! The cursor includes its entry's hash, so any control node can check that its log continues from there.
 //!
-//! **Failure**: an outage is retried for as long as it lasts. A gap in the log, or a different log, stops the command.
+//! **Failure**: an outage is retried for ten minutes. A gap in the log, a different log, a rejected token or a failed
+//! write stops the command at once.
 
 use std::{
     fs::{self, File},
@@ -13,8 +14,10 @@ use std::{
 };
 
 use audit_file::AuditLine;
-use cli_core::{Failure, Session};
+use cli_core::{Context, Failure, Following, Session};
 use client::{Client, ClientError};
+use futures::FutureExt;
+use runtime::signals;
 use wire::{
     ErrorKind, reason,
     v1::{self, export_audit_reply::Part},
@@ -25,29 +28,14 @@ use super::sink::Sink;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// While catching up, the cursor is saved after this many entries. That bounds what a pipe gets again after a crash.
 const CHECKPOINT_ENTRIES: u64 = 1000;
+/// How long a pipe's reader may take to read the last entries, once the command is asked to stop.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-enum RoundError {
-    Outage(ClientError),
-    Fatal(Failure),
-}
-
-impl From<Failure> for RoundError {
-    fn from(failure: Failure) -> Self {
-        Self::Fatal(failure)
+fn explain_call_error(error: ClientError) -> Failure {
+    if error.error.reason == reason::AUDIT_ENTRIES_MISSING || error.kind() == ErrorKind::Precondition {
+        return report_gap(&error.error.message);
     }
-}
-
-impl From<ClientError> for RoundError {
-    fn from(error: ClientError) -> Self {
-        if error.error.reason == reason::AUDIT_ENTRIES_MISSING || error.kind() == ErrorKind::Precondition {
-            return Self::Fatal(report_gap(&error.error.message));
-        }
-        if error.kind().retryable() || error.kind() == ErrorKind::DeadlineExceeded {
-            Self::Outage(error)
-        } else {
-            Self::Fatal(error.into())
-        }
-    }
+    error.into()
 }
 
 fn report_gap(cause: &str) -> Failure {
@@ -57,6 +45,10 @@ fn report_gap(cause: &str) -> Failure {
 }
 
 struct Follower<'a> {
+    session: &'a Session,
+    /// The context from which `client` was made.
+    context: Context,
+    client: Client,
     filter: v1::AuditFilter,
     sink: Sink,
     cursor_file: &'a Path,
@@ -72,61 +64,81 @@ pub(super) async fn run(
     cursor_file: &Path,
 ) -> Result<(), Failure> {
     let session = &session.pin_context()?;
-    let mut ca = session.context()?.ca;
-    let mut client = session.control()?;
+    let context = session.context()?;
+    let client = session.control()?;
     let _lock = lock_cursor(cursor_file)?;
-    let mut sink = Sink::open(output)?;
+    let mut sink = Sink::open(output, session.out)?;
     let saved = read_cursor(cursor_file)?;
 
     // After a crash, the file may be ahead of the cursor.
     let cursor = [saved.clone(), sink.recover_last_entry()?].into_iter().flatten().max_by_key(|head| head.sequence);
-    let mut follower = Follower { filter, sink, cursor_file, cursor, saved };
+    let mut follower = Follower { session, context, client, filter, sink, cursor_file, cursor, saved };
 
-    let mut is_failing = false;
-    loop {
-        follower.sink.reopen_if_rotated()?;
-        let result = follower.export_new_entries(&client).await;
-        follower.save_cursor().await?;
-
-        let was_failing = std::mem::replace(&mut is_failing, result.is_err());
-        match result {
-            Err(RoundError::Fatal(failure)) => return Err(failure),
-            Err(RoundError::Outage(error)) if !was_failing => {
-                session.out.warn(&format!("cannot read the audit log, retrying: {error}"))
-            }
-            Ok(()) if was_failing => session.out.warn("the export has resumed"),
-            _ => {}
-        }
-
-        // A client keeps the CAs that it was made with.
-        cli_core::trust::refresh(session).await;
-        if let Ok(context) = session.context()
-            && context.ca != ca
-        {
-            client = session.control()?;
-            ca = context.ca;
-        }
-
-        #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let stop = signals::listen_for_stop();
+    if let Some(failure) = stop.run_until_cancelled(Box::pin(follower.keep_exporting())).await {
+        return Err(failure);
     }
+    // If the reader is stuck, the cursor stays behind, and the next start repeats the entries.
+    tokio::time::timeout(DRAIN_TIMEOUT, follower.save_cursor()).await.unwrap_or(Ok(()))
 }
 
 impl Follower<'_> {
-    async fn export_new_entries(&mut self, client: &Client) -> Result<(), RoundError> {
+    async fn keep_exporting(&mut self) -> Failure {
+        let mut following = Following::new(self.session, POLL_INTERVAL, "read the audit log", "the export has resumed");
+        loop {
+            if let Err(failure) = following.next_or_give_up(async || self.run_round().await).await {
+                return failure;
+            }
+        }
+    }
+
+    async fn run_round(&mut self) -> Result<(), Failure> {
+        if signals::wait_for_reload().now_or_never().is_some() {
+            match self.reload_context() {
+                Ok(_) => self.session.out.say("reloaded the context"),
+                Err(failure) => {
+                    self.session.out.warn(&format!("cannot reload the context; keeping the old one: {failure}"))
+                }
+            }
+        }
+        self.sink.reopen_if_rotated()?;
+
+        let mut result = self.export_new_entries().await;
+        self.save_cursor().await?;
+        // Someone may have given the context new addresses or a new token.
+        if result.as_ref().is_err_and(|failure| failure.kind().is_some()) && self.reload_context().unwrap_or(false) {
+            result = self.export_new_entries().await;
+            self.save_cursor().await?;
+        }
+        result
+    }
+
+    /// Returns whether the context has changed. Otherwise the client stays, because it may know more than it could save.
+    fn reload_context(&mut self) -> Result<bool, Failure> {
+        let context = self.session.context()?;
+        if context == self.context {
+            return Ok(false);
+        }
+
+        self.client = self.session.control()?;
+        self.context = context;
+        Ok(true)
+    }
+
+    async fn export_new_entries(&mut self) -> Result<(), Failure> {
         if self.cursor.is_some() {
             self.filter.since_ms = 0;
         }
         let request = v1::ExportAuditRequest { filter: Some(self.filter.clone()), after: self.cursor.clone() };
-        let mut parts = client.export_audit(request).await?;
+        let mut parts = self.client.export_audit(request).await.map_err(explain_call_error)?;
 
         let mut is_whole = false;
         let mut written = 0;
-        while let Some(part) = parts.next().await? {
+        while let Some(part) = parts.next().await.map_err(explain_call_error)? {
             match part {
                 Part::Begin(begin) => is_whole = begin.whole,
                 Part::Entry(entry) => {
-                    self.write_entry(entry, is_whole)?;
+                    self.write_entry(entry, is_whole).await?;
                     written += 1;
                     if written % CHECKPOINT_ENTRIES == 0 {
                         self.save_cursor().await?;
@@ -139,7 +151,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    fn write_entry(&mut self, entry: v1::AuditEntry, is_whole: bool) -> Result<(), Failure> {
+    async fn write_entry(&mut self, entry: v1::AuditEntry, is_whole: bool) -> Result<(), Failure> {
         if is_whole
             && let Some(cursor) = &self.cursor
             && cursor.hash != entry.previous
@@ -148,7 +160,7 @@ impl Follower<'_> {
         }
 
         let head = v1::AuditHead { sequence: entry.sequence, hash: entry.hash.clone() };
-        self.sink.write(&super::encode_line(&AuditLine::Entry(entry.into()))?)?;
+        self.sink.write(&super::encode_line(&AuditLine::Entry(entry.into()))?).await?;
         self.cursor = Some(head);
         Ok(())
     }

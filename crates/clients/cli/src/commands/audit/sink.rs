@@ -12,24 +12,31 @@ use std::{
 };
 
 use audit_file::AuditLine;
-use cli_core::Failure;
+use cli_core::{Failure, Output};
+use runtime::follow::REMINDER_INTERVAL;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::time::Instant;
 use wire::v1;
 
 /// Enough for the last complete line and a partial one, each of the largest size.
 const TAIL_BYTES: u64 = 8 << 20;
 const ENTRY_START: &[u8] = br#"{"line":"entry""#;
 const DRAIN_INTERVAL: Duration = Duration::from_millis(20);
+/// A pipe that is ready for writing takes this many bytes without blocking: `PIPE_BUF`.
+const PIPE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
+/// A reader that takes nothing for this long is reported.
+const STALL_MIN: Duration = Duration::from_secs(10);
 
 pub(super) struct Sink {
     path: PathBuf,
     file: File,
     /// False for stdout, pipes and devices, which cannot be read back.
     is_log_file: bool,
+    out: Output,
 }
 
 impl Sink {
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+    pub(super) fn open(path: &Path, out: Output) -> Result<Self, Failure> {
         let is_stdout = path == Path::new("-");
         let is_log_file = !is_stdout && (path.is_file() || !path.exists());
         let file = if is_stdout {
@@ -40,7 +47,7 @@ impl Sink {
             File::options().write(true).open(path)
         };
 
-        Ok(Self { path: path.to_owned(), file: file.map_err(|error| explain_error(path, &error))?, is_log_file })
+        Ok(Self { path: path.to_owned(), file: file.map_err(|error| explain_error(path, &error))?, is_log_file, out })
     }
 
     /// Returns the last entry in the file, after removing a partial line that a crash has left.
@@ -55,24 +62,47 @@ impl Sink {
     pub(super) fn reopen_if_rotated(&mut self) -> Result<(), Failure> {
         let inode = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|metadata| metadata.ino());
         if self.is_log_file && inode(fs::metadata(&self.path)) != inode(self.file.metadata()) {
-            *self = Self::open(&self.path)?;
+            *self = Self::open(&self.path, self.out)?;
         }
         Ok(())
     }
 
-    pub(super) fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(line).map_err(|error| explain_error(&self.path, &error))
+    pub(super) async fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
+        if self.is_log_file {
+            return self.file.write_all(line).map_err(|error| explain_error(&self.path, &error));
+        }
+
+        // A blocked write could neither be reported nor stopped.
+        for part in line.chunks(PIPE_BYTES) {
+            self.wait_for_reader(has_room).await?;
+            self.file.write_all(part).map_err(|error| explain_error(&self.path, &error))?;
+        }
+        Ok(())
     }
 
     /// Waits until everything written is on disk, or has been read from the pipe. What is still in a pipe would be lost
     /// with its reader.
     pub(super) async fn wait_until_delivered(&self) -> Result<(), Failure> {
-        while !try_deliver(&self.file).map_err(|error| explain_error(&self.path, &error))? {
-            #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
-            tokio::time::sleep(DRAIN_INTERVAL).await;
+        self.wait_for_reader(try_deliver).await
+    }
+
+    async fn wait_for_reader(&self, is_ready: fn(&File) -> io::Result<bool>) -> Result<(), Failure> {
+        let mut warn_at = Instant::now() + STALL_MIN;
+        while !is_ready(&self.file).map_err(|error| explain_error(&self.path, &error))? {
+            if Instant::now() >= warn_at {
+                self.out.warn(&format!("waiting, because nothing is reading from {}", name_output(&self.path)));
+                warn_at = Instant::now() + REMINDER_INTERVAL;
+            }
+            tokio::time::sleep_until(Instant::now() + DRAIN_INTERVAL).await;
         }
         Ok(())
     }
+}
+
+/// Waits briefly until a write would not block. It would not if the reader is gone either.
+fn has_room(file: &File) -> io::Result<bool> {
+    let patience = Timespec::try_from(DRAIN_INTERVAL).map_err(io::Error::other)?;
+    Ok(rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(file, PollFlags::OUT)], Some(&patience)))? > 0)
 }
 
 fn open_log_file(path: &Path) -> io::Result<File> {
@@ -132,6 +162,9 @@ fn try_deliver(file: &File) -> io::Result<bool> {
 }
 
 fn explain_error(path: &Path, error: &io::Error) -> Failure {
-    let name = if path == Path::new("-") { Path::new("stdout") } else { path };
-    Failure::failed(format!("cannot append to {}: {error}", name.display()))
+    Failure::failed(format!("cannot append to {}: {error}", name_output(path)))
+}
+
+fn name_output(path: &Path) -> std::path::Display<'_> {
+    if path == Path::new("-") { Path::new("stdout") } else { path }.display()
 }

@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 use pkce::{SECONDS_MAX, SignIn, SignInError};
 use tokio::{
     net::{TcpListener, TcpStream},
-    process::Command,
     time::timeout,
 };
 use wire::{ErrorKind, v1};
@@ -131,9 +130,12 @@ fn open_page(out: Output, url: &str, no_browser: bool) -> Result<(), Failure> {
     out.warn(&format!("to sign in, open this URL in a browser:\n\n  {url}\n"));
     let opener = if io::stderr().is_terminal() { runtime::platform::find_browser_opener() } else { None };
     let browser = runtime::variable("BROWSER").or(opener.map(Into::into));
-    if !no_browser && let Some(program) = browser {
-        // If this fails, the user can still open the printed URL.
-        let _ = Command::new(program).arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    // If this fails, the user can still open the printed URL.
+    if !no_browser
+        && let Some(program) = browser
+        && let Ok(mut command) = runtime::child::prepare_plain(program, runtime::child::Role::Hook)
+    {
+        let _ = command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     }
     Ok(())
 }

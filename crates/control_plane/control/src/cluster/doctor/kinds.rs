@@ -213,8 +213,8 @@ pub(super) const KINDS: &[Kind] = &[
         "A value was built from another secret, which has changed since. Revoking the old version would break its \
          readers."),
     warning(FindingKind::RestartBlocked,
-        "A secret that `exec --only` or `--map` names is missing or unusable, or the program is gone. The command \
-         keeps running, and gets no new values."),
+        "The command of `exec` has not stopped yet, a secret that `--only` or `--map` names is missing or unusable, or \
+         the program is gone. The command keeps running, and gets no new values."),
     warning(FindingKind::ReaderFailing,
         "A service fails its health check, or `render` cannot write or reload its values. A recent change may be the \
          cause."),

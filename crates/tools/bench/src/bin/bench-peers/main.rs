@@ -37,7 +37,6 @@ use std::{path::PathBuf, process::ExitCode, time::Duration};
 use clap::{Parser, builder::PossibleValuesParser};
 use runtime::RealClock;
 use seams::Clock;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{plan::Plan, run::run};
 
@@ -199,14 +198,7 @@ fn main() -> ExitCode {
 
 /// Waits for a termination signal.
 async fn interrupted() {
-    let mut signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
-        .map(|kind| signal(kind).expect("a signal"));
-    let [interrupt, terminate, hangup] = &mut signals;
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-        _ = hangup.recv() => {}
-    }
+    bench::listen_for_interruption().expect("signal handlers").await;
 
     // Silence panics: the servers are about to be killed, which makes every caller panic.
     std::panic::set_hook(Box::new(|_| {}));

@@ -1,0 +1,100 @@
+//! The rotator's files and the client that is made from them, and when both are replaced.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use cli_core::{Failure, Following, RotatorRunArgs, Session, misused, rejects_caller};
+use client::{Client, Config, Tls, Token};
+use runtime::signals;
+use wire::v1;
+use zeroize::Zeroizing;
+
+use crate::RotatorConfig;
+
+/// How often the rotator checks that the cluster responds and accepts its token.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(crate) struct Setup {
+    pub(crate) config: RotatorConfig,
+    pub(crate) client: Client,
+    ca_pem: String,
+    token: Zeroizing<String>,
+}
+
+impl Setup {
+    pub(crate) fn load(session: &Session, arguments: &RotatorRunArgs) -> Result<Self, Failure> {
+        let config: RotatorConfig = runtime::config::load(&arguments.config).map_err(misused)?;
+        let config_dir = arguments.config.parent().unwrap_or(Path::new(""));
+
+        let ca_file = config_dir.join(&config.ca_file);
+        let ca_pem = std::fs::read_to_string(&ca_file)
+            .map_err(|error| Failure::usage(format!("cannot read {}: {error}", ca_file.display())))?;
+        let token = runtime::read_secret_file(&config_dir.join(&config.token_file)).map_err(misused)?;
+        let token = Zeroizing::new(cli_core::value::decode("token", &token)?.trim().to_owned());
+
+        let addresses: Vec<String> = match &arguments.control {
+            Some(address) => vec![address.clone()],
+            None => config.control.iter().map(ToString::to_string).collect(),
+        };
+
+        // Retry requests until the timeout. Otherwise a brief leader election could make publishing a new password fail,
+        // and the rotation would have to start over.
+        let out = session.out;
+        let client_config = Config::tls(addresses, Tls { ca_pem: ca_pem.clone(), ..Tls::default() })
+            .token(Token::new(token.clone()).map_err(misused)?)
+            .control_only()
+            .trust_file(choose_trust_file(config_dir, &ca_pem))
+            .on_warning(move |warning| out.relay_warning(warning))
+            .proxy(cli_core::read_proxy(session.global.proxy.as_deref())?)
+            .timeout(Duration::from_secs(30))
+            .patience(|_| true);
+        Ok(Self { client: Client::new(client_config).map_err(misused)?, config, ca_pem, token })
+    }
+
+    /// Waits until the files have changed, and either SIGHUP has arrived or the cluster has rejected the old token.
+    /// Fails if the rotator must exit.
+    pub(crate) async fn wait_for_replacement(
+        &self,
+        session: &Session,
+        arguments: &RotatorRunArgs,
+    ) -> Result<Self, Failure> {
+        let mut following = Following::new(session, PROBE_INTERVAL, "reach the cluster", "the cluster responds again");
+        let client = self.client.impatient().timeout(session.global.timeout);
+        loop {
+            let probe = following.next_or_give_up(async || Ok(client.who_am_i(v1::WhoAmIRequest {}).await?));
+            tokio::select! {
+                biased;
+                () = signals::wait_for_reload() => match self.load_if_changed(session, arguments) {
+                    Ok(Some(next)) => return Ok(next),
+                    Ok(None) => session.out.say("the configuration has not changed"),
+                    Err(failure) => {
+                        session.out.warn(&format!("cannot reload the configuration; keeping the old one: {failure}"));
+                    }
+                },
+                result = Box::pin(probe) => match result {
+                    Ok(_) => {}
+                    Err(failure) if failure.kind().is_some_and(rejects_caller) => {
+                        return self.load_if_changed(session, arguments).ok().flatten().ok_or(failure);
+                    }
+                    Err(failure) => return Err(failure),
+                },
+            }
+        }
+    }
+
+    fn load_if_changed(&self, session: &Session, arguments: &RotatorRunArgs) -> Result<Option<Self>, Failure> {
+        runtime::config::check_rereadable(&arguments.config).map_err(misused)?;
+        let next = Self::load(session, arguments)?;
+        let is_same = next.config == self.config && next.ca_pem == self.ca_pem && next.token == self.token;
+        Ok(if is_same { None } else { Some(next) })
+    }
+}
+
+/// The file is named after the configured CAs, so that a new `ca_file` replaces all that was learned.
+fn choose_trust_file(config_dir: &Path, ca_pem: &str) -> PathBuf {
+    let state_dir = runtime::variable("STATE_DIRECTORY").and_then(|dirs| std::env::split_paths(&dirs).next());
+    let hash = types::to_hex(&runtime::sha256(ca_pem.as_bytes()).as_bytes()[..4]);
+    state_dir.unwrap_or_else(|| config_dir.to_owned()).join(format!(".rotator-cluster-{hash}.pem"))
+}

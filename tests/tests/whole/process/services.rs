@@ -1,0 +1,229 @@
+//! Troubles on its own machine, tried on every program that runs for months. Faults of the cluster are in the heavy tier.
+
+use std::{fs, os::unix::process::ExitStatusExt};
+
+use rustix::process::{Resource, Rlimit, Signal, prlimit};
+use tests::{
+    process::{Fleet, until},
+    support::{
+        remote::expect_text,
+        services::{PROGRAMS, Program, Services},
+    },
+};
+
+/// Each program's configuration, a valid addition to it, and what it logs after SIGHUP.
+const RELOADS: [(Program, &str, &str, &str); 5] = [
+    (Program::Render, "render.toml", "[[file]]\npath = 'added'\nsecret = 'DB'\n", "wrote ~/added"),
+    (Program::Export, "own.toml", "# A comment\n", "reloaded the context"),
+    (Program::Rotator, "rotator.toml", "env = { A = 'b' }\n", "reloaded the configuration"),
+    (
+        Program::Gateway,
+        "gateway.toml",
+        "[[upstream]]\nname = 'groq'\nurl = 'http://127.0.0.1:1'\ncallers = ['worker/b']\n",
+        "reloaded the rules",
+    ),
+    (Program::Runner, "runner.toml", "[[route]]\npattern = 'a.example.com/*'\nworker = 'a'\n", "reloaded the rules"),
+];
+
+async fn expect_clean_stop(services: &mut Services, program: Program) {
+    services.send(program, Signal::TERM);
+    let status = services.until_exit(program).await;
+    // `exec` ends as its command does.
+    let expected = if program == Program::Exec { (None, Some(15)) } else { (Some(0), None) };
+    assert_eq!((status.code(), status.signal()), expected, "{program:?}: {}", services.log(program));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sighup_reloads_every_service_and_sigterm_stops_it() {
+    let mut services = Services::prepare().await;
+    services.start_all(true).await;
+    services.send(Program::Exec, Signal::HUP);
+    services.until_logged(Program::Exec, "reloading").await;
+
+    // An invalid file is reported, and changes nothing.
+    let originals = RELOADS.map(|(_, file, ..)| services.read(file));
+    for (program, file, ..) in RELOADS {
+        services.cluster.write(file, "not TOML");
+        services.send(program, Signal::HUP);
+        services.send(program, Signal::USR1);
+    }
+    for (program, ..) in RELOADS {
+        services.until_logged(program, "cannot reload").await;
+    }
+    services.until_working(&PROGRAMS).await;
+
+    fs::rename(services.path("export.out"), services.path("export.1")).unwrap();
+    for ((program, file, addition, _), original) in RELOADS.into_iter().zip(originals) {
+        services.cluster.write(file, &(original + addition));
+        services.send(program, Signal::HUP);
+    }
+    for (program, .., logged) in RELOADS {
+        services.until_logged(program, &services.cluster.expand(logged)).await;
+        assert!(!services.log(program).contains("need a restart"), "{program:?}");
+    }
+    services.until_working(&PROGRAMS).await;
+
+    for program in PROGRAMS {
+        expect_clean_stop(&mut services, program).await;
+    }
+    let last = services.read("export.out").lines().last().map(serde_json::from_str::<serde_json::Value>);
+    assert!(services.read("cursor").contains(last.unwrap().unwrap()["hash"].as_str().unwrap()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_output_stops_no_service() {
+    let mut services = Services::prepare().await;
+    services.start_all(false).await;
+    for program in PROGRAMS {
+        services.send(program, Signal::HUP);
+    }
+    services.until_working(&PROGRAMS).await;
+    for program in PROGRAMS {
+        expect_clean_stop(&mut services, program).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_that_cannot_write_says_so_and_loses_nothing() {
+    let mut services = Services::prepare().await;
+    services.start_all(true).await;
+    let limit_file_size = |services: &mut Services, program, bytes| {
+        prlimit(Some(services.pid(program)), Resource::Fsize, Rlimit { current: bytes, maximum: None }).unwrap();
+    };
+
+    for program in PROGRAMS {
+        limit_file_size(&mut services, program, Some(0));
+    }
+    services.until_working(&[Program::Exec, Program::Rotator, Program::Gateway, Program::Runner]).await;
+    services.until_logged(Program::Render, "render.out: File too large").await;
+    services.until_logged(Program::Export, "File too large").await;
+    assert_eq!(services.until_exit(Program::Export).await.code(), Some(1));
+    assert_eq!(services.read("render.out"), "value-1-");
+
+    limit_file_size(&mut services, Program::Render, None);
+    services.start(Program::Export, "", true);
+    services.until_working(&PROGRAMS).await;
+    let read_sequence = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["sequence"].as_u64().unwrap();
+    let exported = services.read("export.out");
+    let sequences: Vec<_> = exported.lines().map(read_sequence).collect();
+    assert!(sequences.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{sequences:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_with_a_revoked_token_says_so() {
+    let mut services = Services::prepare().await;
+    services.start_all(true).await;
+    services.revoke_tokens().await;
+
+    // These keep serving what they have. The runner has no token.
+    services.until_logged(Program::Exec, "cannot watch for new values").await;
+    services.until_logged(Program::Render, "cannot watch for new values").await;
+    services.until_logged(Program::Gateway, "cannot read from the edge").await;
+    services.until_working(&[Program::Runner]).await;
+
+    for program in [Program::Export, Program::Rotator] {
+        assert!(services.until_exit(program).await.code().is_some_and(|code| code != 0));
+        services.until_logged(program, "token").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn render_repairs_a_file_until_another_writer_keeps_changing_it() {
+    let mut services = Services::prepare().await;
+    let plan = services.read("render.toml") + "on_change = ['sh', '-c', 'echo run >>~/runs']\n";
+    services.cluster.write("render.toml", &plan);
+    services.start(Program::Render, "", true);
+    let until_repaired = async |services: &Services, runs: usize| {
+        until("the repair and its command", async || {
+            let is_done = services.read("runs").lines().count() == runs && !services.path(".render.out.due").exists();
+            expect_text(if is_done { services.read("render.out") } else { services.log(Program::Render) }, "one")
+        })
+        .await;
+    };
+    until_repaired(&services, 1).await;
+
+    services.cluster.write("render.out", "two");
+    until_repaired(&services, 2).await;
+    services.until_logged(Program::Render, "repaired").await;
+
+    // A repair needs no edge.
+    services.cluster.fleet.kill("edge-1");
+    services.until_logged(Program::Render, "cannot watch for new values").await;
+    services.cluster.write("render.out", "junk");
+    until_repaired(&services, 3).await;
+    services.cluster.fleet.start_node("edge-1").await;
+
+    services.cluster.write("render.out", "junk");
+    services.until_logged(Program::Render, "another writer keeps changing").await;
+    until("doctor to report the conflict", async || {
+        expect_text(services.cluster.fleet.cli.try_run(&["doctor"]).await.stdout, "cannot write a file")
+    })
+    .await;
+}
+
+/// Writes what it has inherited to the file in its first argument. It forks nothing, which could change its signal mask.
+const PROBE: &str = r#"
+exec >"$1"
+echo "Descriptors:" /proc/self/fd/[3-8]
+exec cat /proc/self/status /proc/self/limits /proc/self/environ
+"#;
+
+/// Keeps the lines of a probe's output that a direct start must match.
+fn select_inherited(output: &str, is_confidential: bool) -> Vec<String> {
+    let mut kinds = vec!["Descriptors:", "SigBlk:", "SigIgn:", "Max open files", "Max stack size"];
+    if !is_confidential {
+        kinds.extend(["Umask:", "Max core file size"]);
+    }
+
+    let normalize = |line: &str| match line.strip_prefix("SigIgn:") {
+        // glibc's `posix_spawn` ignores its two internal signals, which no program can use.
+        Some(mask) => format!("SigIgn: {:x}", u64::from_str_radix(mask.trim(), 16).unwrap() & !(3 << 31)),
+        None => line.to_owned(),
+    };
+    let lines: Vec<_> = output.lines().filter(|line| kinds.iter().any(|kind| line.starts_with(kind))).collect();
+    assert_eq!(lines.len(), kinds.len(), "{output}");
+    lines.into_iter().map(normalize).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn child_starts_as_it_would_directly_but_without_our_credentials() {
+    let services = Services::prepare().await;
+    let cluster = &services.cluster;
+    cluster.write("probe", PROBE);
+    cluster.write("render.toml", &(services.read("render.toml") + "on_change = ['sh', '~/probe', '~/on_change']\n"));
+    cluster.write("rotator.toml", &services.read("rotator.toml").replace("[]", "['sh', '~/probe', '~/recipe']"));
+
+    let exec = format!("cinnabar exec shop --edge {} --token-file ~/token", cluster.fleet.socket("edge-1").display());
+    let starts = format!(
+        "cd ~; rm -f render.out check; umask 027; ulimit -Sn 777; exec 7</dev/null
+         export CINNABAR_CONSUMER_TOKEN=hidden CINNABAR_ID_TOKEN=hidden CINNABAR_PROXY=http://user:hidden@127.0.0.1:1
+         sh probe direct
+         {exec} sh probe exec
+         {exec} --on-change restart sh probe supervised
+         {exec} --on-change restart --check 'exec sh probe check' sh -c 'until grep -qsa PATH check; do sleep 0.1; done'
+         cinnabar render render.toml
+         cinnabar --proxy none -a {} context exec -- sh probe context
+         cinnabar --proxy none rotator run --config rotator.toml --once || true",
+        Fleet::ACCOUNT
+    );
+
+    // The second is how systemd, `nohup` and a shell's `&` start a program.
+    for prelude in ["", "trap '' PIPE HUP INT QUIT; ulimit -Sc hard"] {
+        cluster.run(0, &[], &format!("set -e; {prelude}\n{starts}")).await;
+        let read = |name| String::from_utf8_lossy(&fs::read(services.path(name)).unwrap()).into_owned();
+
+        for child in ["exec", "supervised", "check", "on_change", "context", "recipe"] {
+            let output = read(child);
+            let is_confidential = child == "recipe";
+            assert_eq!(
+                select_inherited(&output, is_confidential),
+                select_inherited(&read("direct"), is_confidential),
+                "{child} after {prelude:?}"
+            );
+            for private in ["hidden", "CINNABAR_HANDOVER", "CINNABAR_EXEC_BELOW"] {
+                assert!(!output.contains(private), "{child} has {private}");
+            }
+            assert!(!is_confidential || output.contains("Umask:\t0077"), "{output}");
+        }
+    }
+}
