@@ -55,7 +55,7 @@ spec:
           command:
             - sh
             - -c
-            - sha256sum /ca/ca.pem /token/token >/tmp/loaded && exec cinnabar rotator run --config /config/rotator.toml
+            - sha256sum /ca/ca.pem /token/token >/tmp/loaded && STATE_DIRECTORY=/tmp exec cinnabar rotator run --config /config/rotator.toml
           # The rotator reads the CA and its token only at startup, so this restarts it when one changes.
           livenessProbe:
             exec:

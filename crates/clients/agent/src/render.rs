@@ -120,6 +120,7 @@ async fn apply_plan(session: &Session, setup: &Setup, mode: Mode, retire: &Cance
     // As a systemd service, keep waiting for an edge that is not up yet.
     let listed = loop {
         match edge.list_bound().await {
+            Err(_) if retire.is_cancelled() => return Ok(()),
             Err(failure) if mode == Mode::Watch && is_systemd_service() && failure.is_transient() => {
                 notify_waiting(&format!("waiting for the edge: {failure}"), session.global.timeout.saturating_mul(3));
                 tokio::time::sleep_until(Instant::now() + POLL_INTERVAL).await;

@@ -348,7 +348,7 @@ impl Supervisor {
 
             let may_restart = self.desired == DesiredState::Run && !self.tree.is_stopping();
             let interrupt_expiry = match self.desired {
-                DesiredState::Interrupted { until } if !self.tree.is_stopping() => Some(until),
+                DesiredState::Interrupted { until } if !self.tree.is_stopping() || prepared.is_some() => Some(until),
                 _ => None,
             };
             // A SIGTERM that has just arrived may turn out to have reached the whole process group. Send no SIGTERM
@@ -365,13 +365,8 @@ impl Supervisor {
                     };
                 },
                 () = signals::sleep_until(interrupt_expiry) => self.desired = DesiredState::Run,
-                () = signals::sleep_until(next_reminder) => {
-                    let waited = prepared.as_ref().map(Restart::age).unwrap_or_default();
-                    self.out.warn(&format!(
-                        "the command still has its old values, because it has not stopped after {}. Stop it \
-                         yourself, or set `--stop-timeout`",
-                        types::roughly(waited)
-                    ));
+                () = signals::sleep_until(next_reminder), if self.desired != DesiredState::Stop => {
+                    self.warn_of_slow_stop(prepared.as_ref().map(Restart::age).unwrap_or_default());
                     in_use.set_restart_blocked(true);
                     next_reminder = Some(Instant::now() + REMINDER_INTERVAL);
                 }
@@ -382,6 +377,16 @@ impl Supervisor {
                 }
             }
         }
+    }
+
+    fn warn_of_slow_stop(&self, waited: Duration) {
+        let waited = types::roughly(waited);
+        let problem = if self.tree.child_status().is_some() {
+            format!("the service may be down: the command has exited, but its processes still run after {waited}")
+        } else {
+            format!("the command still has its old values, because it has not stopped after {waited}")
+        };
+        self.out.warn(&format!("{problem}. Wait, kill what is left, or set `--stop-timeout`"));
     }
 
     fn handle_signal_event(&mut self, event: SignalEvent) {

@@ -58,9 +58,10 @@ impl Following {
             let attempt = async {
                 match read().await {
                     Err(failure) if failure.is_outage() && !is_last => Err(failure),
-                    Err(failure) if failure.is_outage() => Ok(Err(
-                        failure.prefixed(&format!("cannot {job}, and gave up after {}: ", types::roughly(outage)))
-                    )),
+                    Err(failure) if failure.is_outage() => {
+                        let waited = types::roughly(outage);
+                        Ok(Err(Failure::deadline(format!("cannot {job}, and gave up after {waited}: {failure}"))))
+                    }
                     result => Ok(result),
                 }
             };

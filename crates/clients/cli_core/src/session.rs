@@ -60,6 +60,8 @@ pub struct Session {
     pub changed: Arc<AtomicBool>,
     /// The time until the token expires. Stays zero until a control node reports that it expires soon.
     pub token_expires_in_ms: Arc<AtomicU64>,
+    /// Whether the session belongs to a command that keeps running.
+    pub is_lasting: bool,
 }
 
 impl Session {
@@ -111,6 +113,7 @@ impl Session {
             out: Output::new(global),
             changed: Arc::default(),
             token_expires_in_ms: Arc::default(),
+            is_lasting: false,
         }
     }
 
@@ -168,15 +171,28 @@ impl Session {
         let name = self.context_name()?;
         let context = self.context()?;
 
-        let config = self.configure_learning(&context, &context.control, token)?;
+        // Behind load balancers, the other addresses may be the user's too, so no response may replace them.
+        let is_direct = context.members.contains(&context.control);
+        let addresses = if is_direct { vec![context.control.clone()] } else { context.addresses() };
+        let config = self.configure_learning(&context, addresses, token)?;
         let config = self.with_retries_until_timeout(config, format!("the control node of context {name}"));
         Ok(config.changes_seen(self.changed.clone()).expiry_seen(self.token_expires_in_ms.clone()))
     }
 
     /// Configures a client that follows the cluster's control nodes and CA, and saves them in the context.
-    fn configure_learning(&self, context: &Context, address: &str, token: Option<Token>) -> Result<Config, Failure> {
-        let config = configure(context, vec![address.to_owned()], token)?.members(context.members.clone());
-        Ok(config.control_only().on_update(trust::save_updates(self.context_name()?, context, self.out)))
+    fn configure_learning(
+        &self,
+        context: &Context,
+        addresses: Vec<String>,
+        token: Option<Token>,
+    ) -> Result<Config, Failure> {
+        let config = configure(context, addresses, token)?.members(context.members.clone());
+        Ok(config.control_only().on_update(trust::save_updates(
+            self.context_name()?,
+            context,
+            self.out,
+            self.is_lasting,
+        )))
     }
 
     /// Creates one client per control node, paired with its address. The clients do not retry.
@@ -185,7 +201,7 @@ impl Session {
 
         let mut clients = Vec::new();
         for address in context.addresses() {
-            let config = self.configure_learning(&context, &address, Some(read_token(&context)?))?;
+            let config = self.configure_learning(&context, vec![address.clone()], Some(read_token(&context)?))?;
             let config = config
                 .only_configured_addresses()
                 .retries(Retries::NONE)

@@ -6,7 +6,13 @@ use wire::v1;
 use crate::{Context, Contexts, Failure, Output, session::Session};
 
 /// Returns the callback for [`client::Config::on_update`]. A failure is only printed, because the call has succeeded.
-pub(crate) fn save_updates(name: String, context: &Context, out: Output) -> impl Fn(Update<'_>) + use<> {
+/// Unless `is_lasting`, unsaved members are not worth a message: a read-only context would cause one in every command.
+pub(crate) fn save_updates(
+    name: String,
+    context: &Context,
+    out: Output,
+    is_lasting: bool,
+) -> impl Fn(Update<'_>) + use<> {
     let cluster = find_cluster(&context.ca);
     move |update| {
         let saved = change_context(&name, |context| {
@@ -19,9 +25,14 @@ pub(crate) fn save_updates(name: String, context: &Context, out: Output) -> impl
                 Update::Authorities(bundle) => replace_authorities(context, bundle, out),
             }
         });
-        if let Err(error) = saved {
-            let what = if matches!(update, Update::Members(_)) { "control nodes" } else { "CA" };
-            out.say(&format!("cannot update the context with the cluster's current {what}: {error}"));
+        match (saved, update) {
+            (Err(error), Update::Members(_)) if is_lasting => {
+                out.say(&format!("cannot save the cluster's current control nodes in the context: {error}"));
+            }
+            (Err(error), Update::Authorities(_)) => {
+                out.say(&format!("cannot update the context with the cluster's new CA: {error}"));
+            }
+            _ => {}
         }
     }
 }
@@ -56,14 +67,17 @@ fn replace_members(context: &mut Context, members: &[String]) {
         return;
     }
 
-    // Every command would first wait for a node that is gone. An address that was never a member is a load balancer.
-    if context.members.contains(&context.control)
-        && !members.contains(&context.control)
-        && let Some(first) = members.first()
-    {
-        context.control.clone_from(first);
+    let was_member = context.members.contains(&context.control);
+    let mut addresses = members.to_vec();
+    if was_member && !members.contains(&context.control) {
+        // Every command would first wait for a node that is gone.
+        context.control = members.first().cloned().unwrap_or_default();
+    } else if !members.contains(&context.control) {
+        // The first address is a load balancer or another name. The user's further ones follow the last member.
+        let first_own = context.members.iter().rposition(|old| members.contains(old)).map_or(0, |last| last + 1);
+        addresses.extend_from_slice(&context.members[first_own..]);
     }
-    context.members = members.to_vec();
+    context.members = addresses;
 }
 
 fn replace_authorities(context: &mut Context, bundle: &str, out: Output) {
@@ -91,5 +105,13 @@ mod tests {
             replace_members(&mut context, &["b:1".into(), "c:1".into()]);
             assert_eq!((context.control.as_str(), context.members.join(",")), (expected, "b:1,c:1".into()));
         }
+    }
+
+    #[test]
+    fn second_load_balancer_stays() {
+        let mut context = Context { control: "one:1".into(), members: vec!["two:1".into()], ..Context::default() };
+        replace_members(&mut context, &["a:1".into(), "b:1".into()]);
+        replace_members(&mut context, &["b:1".into(), "c:1".into()]);
+        assert_eq!(context.addresses(), ["one:1", "b:1", "c:1", "two:1"]);
     }
 }

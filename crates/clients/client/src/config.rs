@@ -283,7 +283,7 @@ impl Config {
     }
 
     /// Saves the CA bundle and the control nodes in this file whenever they change. The client starts with the file's
-    /// control nodes, and with its bundle if that is newer than the configured one.
+    /// control nodes, and with its bundle if that is newer than the configured one. Use one file for each cluster.
     ///
     /// Other programs may update the file, for example with a copy of a node's `identity/ca.pem`, including its first
     /// line. They must replace it atomically with a rename. A running client detects the change only if it

@@ -139,7 +139,7 @@ impl Client {
         }
 
         let new_members = read(wire::MEMBERS_METADATA).filter(|listed| !listed.split(',').eq(&config.members));
-        let is_awaited = config.on_update.is_some();
+        let is_awaited = config.on_update.is_some() || config.trust_file.is_some();
         let follows_bundle = config.follows_bundle;
         drop(config);
         if let Some(listed) = new_members {

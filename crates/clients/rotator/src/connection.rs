@@ -38,6 +38,7 @@ impl Setup {
             Some(address) => vec![address.clone()],
             None => config.control.iter().map(ToString::to_string).collect(),
         };
+        let trust_file = choose_trust_file(config_dir, &addresses, &ca_pem);
 
         // Retry requests until the timeout. Otherwise a brief leader election could make publishing a new password fail,
         // and the rotation would have to start over.
@@ -45,11 +46,14 @@ impl Setup {
         let client_config = Config::tls(addresses, Tls { ca_pem: ca_pem.clone(), ..Tls::default() })
             .token(Token::new(token.clone()).map_err(misused)?)
             .control_only()
-            .trust_file(choose_trust_file(config_dir, &ca_pem))
             .on_warning(move |warning| out.relay_warning(warning))
             .proxy(cli_core::read_proxy(session.global.proxy.as_deref())?)
             .timeout(Duration::from_secs(30))
             .patience(|_| true);
+        let client_config = match arguments.control {
+            Some(_) => client_config.only_configured_addresses(),
+            None => client_config.trust_file(trust_file),
+        };
         Ok(Self { client: Client::new(client_config).map_err(misused)?, config, ca_pem, token })
     }
 
@@ -61,12 +65,11 @@ impl Setup {
         arguments: &RotatorRunArgs,
     ) -> Result<Self, Failure> {
         let mut following = Following::new(session, PROBE_INTERVAL, "reach the cluster", "the cluster responds again");
-        let client = self.client.impatient().timeout(session.global.timeout);
         loop {
-            let probe = following.next_or_give_up(async || Ok(client.who_am_i(v1::WhoAmIRequest {}).await?));
+            let probe = following.next_or_give_up(async || self.probe(session).await);
             tokio::select! {
                 biased;
-                () = signals::wait_for_reload() => match self.load_if_changed(session, arguments) {
+                () = signals::wait_for_reload() => match Box::pin(self.load_if_changed(session, arguments)).await {
                     Ok(Some(next)) => return Ok(next),
                     Ok(None) => session.out.say("the configuration has not changed"),
                     Err(failure) => {
@@ -74,9 +77,10 @@ impl Setup {
                     }
                 },
                 result = Box::pin(probe) => match result {
-                    Ok(_) => {}
+                    Ok(()) => {}
                     Err(failure) if failure.kind().is_some_and(rejects_caller) => {
-                        return self.load_if_changed(session, arguments).ok().flatten().ok_or(failure);
+                        let next = Box::pin(self.load_if_changed(session, arguments)).await;
+                        return next.ok().flatten().ok_or(failure);
                     }
                     Err(failure) => return Err(failure),
                 },
@@ -84,17 +88,35 @@ impl Setup {
         }
     }
 
-    fn load_if_changed(&self, session: &Session, arguments: &RotatorRunArgs) -> Result<Option<Self>, Failure> {
+    async fn load_if_changed(&self, session: &Session, arguments: &RotatorRunArgs) -> Result<Option<Self>, Failure> {
         runtime::config::check_rereadable(&arguments.config).map_err(misused)?;
         let next = Self::load(session, arguments)?;
         let is_same = next.config == self.config && next.ca_pem == self.ca_pem && next.token == self.token;
-        Ok(if is_same { None } else { Some(next) })
+        if is_same {
+            return Ok(None);
+        }
+
+        next.probe(session).await?;
+        Ok(Some(next))
+    }
+
+    async fn probe(&self, session: &Session) -> Result<(), Failure> {
+        match self.client.impatient().timeout(session.global.timeout).who_am_i(v1::WhoAmIRequest {}).await {
+            Ok(_) => Ok(()),
+            Err(error) if rejects_caller(error.kind()) => Err(Failure::with_kind(
+                error.kind(),
+                format!("{}: put a valid token in {}", error.error.message, self.config.token_file.display()),
+            )),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
-/// The file is named after the configured CAs, so that a new `ca_file` replaces all that was learned.
-fn choose_trust_file(config_dir: &Path, ca_pem: &str) -> PathBuf {
+/// The file is named after the configured addresses and CAs, so that what one cluster has taught is never used for
+/// another. A restored copy of a cluster differs from it only in its addresses.
+fn choose_trust_file(config_dir: &Path, addresses: &[String], ca_pem: &str) -> PathBuf {
+    let name = format!("{}\n{ca_pem}", addresses.join(","));
     let state_dir = runtime::variable("STATE_DIRECTORY").and_then(|dirs| std::env::split_paths(&dirs).next());
-    let hash = types::to_hex(&runtime::sha256(ca_pem.as_bytes()).as_bytes()[..4]);
+    let hash = types::to_hex(&runtime::sha256(name.as_bytes()).as_bytes()[..4]);
     state_dir.unwrap_or_else(|| config_dir.to_owned()).join(format!(".rotator-cluster-{hash}.pem"))
 }

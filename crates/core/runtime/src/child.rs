@@ -104,7 +104,7 @@ pub fn prepare(
             command.env_remove(name);
         }
     }
-    command.envs(variables);
+    command.envs(variables.into_iter().filter(|(name, _)| name.as_ref() != HANDOVER_VARIABLE));
 
     find_program(program, read_search_path(&command))?;
     Ok(command)

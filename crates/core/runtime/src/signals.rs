@@ -3,7 +3,7 @@
 //! | signal | effect |
 //! |---|---|
 //! | SIGTERM, SIGINT, SIGQUIT | Shuts down gracefully. A second one exits at once, with 128 plus its number. |
-//! | SIGHUP | A service reloads its configuration and reopens its files. Any other command stops. |
+//! | SIGHUP | A service reloads its configuration. Any other command stops, unless under `nohup`. |
 //! | SIGUSR1 and others that some servers treat as commands | None. It is logged. |
 //!
 //! The signals are blocked, and one thread waits for them. A handler would replace the fact that a signal was ignored,
@@ -51,6 +51,7 @@ pub fn take_over(hangup: Hangup) -> io::Result<()> {
         while let Ok(signal) = handled.wait() {
             match signal {
                 Signal::SIGHUP if hangup == Hangup::Reloads => RELOAD.notify_one(),
+                Signal::SIGHUP if crate::child::was_ignored(signal as i32) => {}
                 _ if signal == Signal::SIGHUP || STOPPING.contains(&signal) => stop(signal),
                 _ => tracing::warn!(signal = signal as i32, "ignored an unsupported signal; SIGHUP reloads"),
             }

@@ -99,3 +99,16 @@ async fn heavy_slow_stop_is_reported_and_never_cut_short() {
     services.until_logged(Program::Exec, "job ended with 0\nnewest").await;
     assert!(!services.log(Program::Exec).contains(&skipped));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_leftover_that_ignores_sigterm_is_killed() {
+    let mut services = Services::prepare().await;
+    services.cluster.write("service", "(trap '' TERM; echo $DB >~/exec.out; exec sleep 90) & exec sleep 90");
+    services.start(Program::Exec, "", true);
+    until("the first start", async || expect_text(services.read("exec.out"), "one")).await;
+
+    services.until_working(&[Program::Exec]).await;
+    services.until_logged(Program::Exec, "killing them").await;
+    services.send(Program::Exec, rustix::process::Signal::TERM);
+    services.until_exit(Program::Exec).await;
+}

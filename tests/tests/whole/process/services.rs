@@ -52,6 +52,14 @@ async fn sighup_reloads_every_service_and_sigterm_stops_it() {
     }
     services.until_working(&PROGRAMS).await;
 
+    // So is a token that the cluster rejects.
+    let token = services.read("rotator.token");
+    services.cluster.write("rotator.toml", &originals[2]);
+    services.cluster.write("rotator.token", &services.read("token"));
+    services.send(Program::Rotator, Signal::HUP);
+    services.until_logged(Program::Rotator, "put a valid token").await;
+    services.cluster.write("rotator.token", &token);
+
     fs::rename(services.path("export.out"), services.path("export.1")).unwrap();
     for ((program, file, addition, _), original) in RELOADS.into_iter().zip(originals) {
         services.cluster.write(file, &(original + addition));

@@ -79,3 +79,17 @@ async fn stop_signal_comes_first_and_the_deadline_then_stops_every_process() {
     kill_process(front, Signal::TERM).unwrap();
     assert_eq!(fixture.until_exit().await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn helper_that_ignores_the_stop_signal_does_not_block_a_restart() {
+    let script = "(trap '' USR1; exec sleep 1000) & trap 'echo quit >>log; exit' USR1; echo $KEY >>log; wait";
+    let mut fixture = Fixture::start(&[("server.sh", script)]).await;
+    let front =
+        fixture.run(&format!("exec {}", fixture.supervise("sh server.sh").replace(" -- ", " --stop-signal USR1 -- ")));
+    fixture.until_logged("one").await;
+
+    fixture.cluster.operator().set("KEY", b"two").await;
+    fixture.until_logged("one quit two").await;
+    kill_process(front, Signal::TERM).unwrap();
+    assert_eq!(fixture.until_exit().await, -15);
+}

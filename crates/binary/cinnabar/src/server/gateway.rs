@@ -33,7 +33,7 @@ pub(crate) async fn run(global: &Global, file: &Path, edge: Option<PathBuf>) -> 
     tracing::info!(http = %running.http, health = %running.health, "the gateway is serving requests");
 
     while signals.run_until_cancelled(wait_for_reload()).await.is_some() {
-        config::reload(file, &loaded, |new| running.replace_upstreams(new));
+        config::reload(file, &loaded, &["upstream"], |new| running.replace_upstreams(new));
     }
 
     process::notify_stopping();

@@ -80,7 +80,7 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
                 () = signals.cancelled() => break None,
                 reason = control.stopped() => break Some(reason),
                 () = wait_for_reload() => {
-                    config::reload(&arguments.server.config, &config, |new| control.rules().replace(&new.peer, &[]))
+                    config::reload(&arguments.server.config, &config, &["peer"], |new| control.rules().replace(&new.peer, &[]))
                 }
             }
         };
@@ -151,7 +151,7 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
             () = signals.cancelled() => break false,
             () = edge.wait_until_revoked(), if may_rejoin => break true,
             () = wait_for_reload() => {
-                config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit))
+                config::reload(&arguments.config, &config, &["peer", "unit"], |new| edge.rules().replace(&new.peer, &new.unit))
             }
         }
     };

@@ -32,7 +32,7 @@ pub(crate) async fn run(arguments: WorkerRun) -> Result<(), Failure> {
 
     while signals.run_until_cancelled(wait_for_reload()).await.is_some() {
         match &file {
-            Some(file) => config::reload(file, &loaded, |new| running.replace_routes(new)),
+            Some(file) => config::reload(file, &loaded, &["route", "account"], |new| running.replace_routes(new)),
             None => tracing::info!("there is no configuration file to reload"),
         }
     }

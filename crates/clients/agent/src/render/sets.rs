@@ -97,6 +97,7 @@ struct Reload<'a> {
     /// The number of the rendering pass that made the command due, or `None` if the command is not due.
     due_since: Option<u64>,
     is_running: bool,
+    leaves_files_alone: bool,
     retry: RetryState,
 }
 
@@ -497,10 +498,18 @@ impl<'a> Sets<'a> {
             return;
         }
 
-        // The command may have moved or edited a file. A repair would rerun the command, without end.
+        // The command may move or edit its files, and a repair would then rerun it without end. If it has once left them
+        // alone, a change is someone else's.
         let set = &mut self.sets[reload.set];
-        if task == Task::Reload && !reload.words.is_empty() {
-            set.stamps = set.read_stamps();
+        if task == Task::Reload && !reload.words.is_empty() && !reload.leaves_files_alone {
+            let stamps = set.read_stamps();
+            if stamps == set.stamps {
+                reload.leaves_files_alone = result.is_ok();
+            } else {
+                let names = name_files(reload.files.iter().copied());
+                self.out.say(&format!("keeping the changes that were made to {names} while its command ran"));
+            }
+            set.stamps = stamps;
         }
         let names = name_files(reload.files.iter().copied());
 
@@ -573,6 +582,7 @@ impl<'a> Reload<'a> {
             set,
             due_since: None,
             is_running: false,
+            leaves_files_alone: false,
             retry: RetryState::NONE,
         }
     }

@@ -5,7 +5,8 @@
 //!
 //! The tree is stopped from the top, so that a server can let its workers finish their jobs. The child is signalled
 //! first, and any other process when its parent has exited. No process is signalled twice. Only after a deadline do all
-//! receive SIGTERM, and SIGKILL follows after [`KILL_DELAY`].
+//! receive SIGTERM, and SIGKILL follows after [`KILL_DELAY`]. A leftover that ignores the signal will never stop, so
+//! there is always a deadline once only such processes are left.
 
 use std::{
     cell::RefCell,
@@ -75,6 +76,10 @@ struct Run {
     status: Option<WaitStatus>,
     /// The processes that have already been asked to stop.
     terminated: HashSet<Pid>,
+    /// The orphans that were ignoring that signal.
+    deaf: HashSet<Pid>,
+    /// Whether `exec` itself has received SIGTERM.
+    is_leaving: bool,
     /// The signal that asks a process to stop. It is set once the tree is stopping.
     stop_signal: Option<Signal>,
     next_sweep: Option<Instant>,
@@ -125,6 +130,11 @@ impl ProcessTree {
     /// Propagates an external SIGTERM to the whole tree. Plans no SIGKILL, because the sender decides how long
     /// the child may take.
     pub(super) fn spread_termination(&mut self, reached_group: bool) {
+        self.run.is_leaving = true;
+        if self.run.child.is_none() {
+            self.begin_stopping(Signal::TERM, Some(self.grace));
+        }
+
         if reached_group {
             // The members of this process group have already received SIGTERM. If systemd sent it, processes in other
             // groups have received it too. Those are therefore signalled only once their parent has exited.
@@ -179,7 +189,7 @@ impl ProcessTree {
                 Ok(Some((id, status))) if Some(id) == self.run.child => {
                     self.run.child = None;
                     self.run.status = Some(status);
-                    if !self.is_stopping() {
+                    if !self.is_stopping() || self.run.is_leaving {
                         self.begin_stopping(Signal::TERM, Some(self.grace));
                     }
                 }
@@ -234,19 +244,38 @@ impl ProcessTree {
             }
         }
         let processes = list_descendants();
-        let due = processes.iter().filter(|entry| entry.is_child || is_grace_over);
+        let signal = self.run.stop_signal.unwrap_or(Signal::TERM);
 
-        // Add the child explicitly, because `/proc` may hide processes.
-        for id in self.run.child.into_iter().chain(due.map(|entry| entry.id)) {
-            if self.run.terminated.insert(id) {
-                let _ = process::kill_process(id, self.run.stop_signal.unwrap_or(Signal::TERM));
+        // Signal the child separately, because `/proc` may hide processes.
+        if let Some(child) = self.run.child
+            && self.run.terminated.insert(child)
+        {
+            let _ = process::kill_process(child, signal);
+        }
+        for entry in processes.iter().filter(|entry| entry.is_child || is_grace_over) {
+            if self.run.terminated.insert(entry.id) {
+                // The user's signal is meant for a server behind a wrapper, not for any helper.
+                let signal = if has_signal(entry.handled, signal) { signal } else { Signal::TERM };
+                if has_signal(entry.ignored, signal) {
+                    self.run.deaf.insert(entry.id);
+                }
+                let _ = process::kill_process(entry.id, signal);
             }
+        }
+
+        let mut orphans = processes.iter().filter(|entry| entry.is_child).peekable();
+        if orphans.peek().is_some() && orphans.all(|entry| self.run.deaf.contains(&entry.id)) {
+            self.begin_stopping(signal, Some(self.grace));
         }
 
         for stopped in processes.iter().filter(|entry| entry.state == 'T') {
             let _ = process::kill_process(stopped.id, Signal::CONT);
         }
     }
+}
+
+const fn has_signal(mask: u64, signal: Signal) -> bool {
+    mask >> (signal.as_raw() - 1) & 1 == 1
 }
 
 fn is_in_own_group(id: Pid) -> bool {
@@ -265,6 +294,10 @@ struct Process {
     /// Whether the process has threads besides its main thread. It appears as a zombie once the main thread has exited,
     /// even if others are still running.
     has_threads: bool,
+    /// The signals that it catches, or blocks in order to wait for them.
+    handled: u64,
+    /// The signals that the kernel discards for it.
+    ignored: u64,
 }
 
 /// Lists the descendants of this process. Parents come before their children.
@@ -280,7 +313,10 @@ fn list_descendants() -> Vec<Process> {
         let Ok(status) = Status::read(&dir) else { continue };
         let Some(id) = status.list_ids().nth(depth).and_then(|id| Pid::from_raw(id.parse().ok()?)) else { continue };
         let is_child = status.field("PPid") == own.field("Tgid");
-        let process = Process { id, dir, is_child, state: status.state(), has_threads: status.field("Threads") != "1" };
+        let has_threads = status.field("Threads") != "1";
+        let [caught, blocked, ignored] = ["SigCgt", "SigBlk", "SigIgn"].map(|name| status.read_mask(name));
+        let (handled, ignored) = (caught | blocked, ignored & !blocked);
+        let process = Process { id, dir, is_child, state: status.state(), has_threads, handled, ignored };
         by_parent.entry(status.field("PPid").to_owned()).or_default().push(process);
     }
 
@@ -309,6 +345,10 @@ impl Status {
 
     fn field(&self, name: &str) -> &str {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().trim()
+    }
+
+    fn read_mask(&self, name: &str) -> u64 {
+        u64::from_str_radix(self.field(name), 16).unwrap_or(0)
     }
 
     fn state(&self) -> char {

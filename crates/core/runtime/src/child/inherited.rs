@@ -68,7 +68,11 @@ impl Inherited {
         set_soft_limit(Resource::Nofile, self.open_files)?;
 
         let blocked: SigSet = self.blocked.iter().filter_map(|number| Signal::try_from(*number).ok()).collect();
-        Ok(blocked.thread_set_mask()?)
+        // Setting the mask unblocks real-time signals, which `SigSet` cannot name.
+        if !SigSet::thread_get_mask()?.iter().eq(blocked.iter()) {
+            blocked.thread_set_mask()?;
+        }
+        Ok(())
     }
 }
 

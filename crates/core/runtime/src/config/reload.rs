@@ -13,9 +13,6 @@ use toml::{Table, Value};
 use super::{Checks, ConfigError, load, to_table};
 use crate::process::notify_status;
 
-/// These sections take effect without a restart.
-const RELOADABLE_SECTIONS: [&str; 5] = ["peer", "unit", "upstream", "route", "account"];
-
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// Whether the most recent reload rejected the file.
@@ -23,8 +20,9 @@ pub fn has_reload_failed() -> bool {
     HAS_FAILED.load(Ordering::Relaxed)
 }
 
-/// Rereads the file and calls `apply` if all of it is valid. `started` is the configuration loaded at startup.
-pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
+/// Rereads the file and calls `apply` if all of it is valid. `started` is the configuration loaded at startup,
+/// and `applied` names the sections that take effect without a restart.
+pub fn reload<C: Checks>(path: &Path, started: &C, applied: &[&str], apply: impl FnOnce(&C)) {
     let loaded = check_rereadable(path).and_then(|()| load::<C>(path));
     HAS_FAILED.store(loaded.is_err(), Ordering::Relaxed);
     metrics::gauge!("cinnabar_reload_failed").set(f64::from(u8::from(loaded.is_err())));
@@ -41,7 +39,7 @@ pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
     };
     apply(&config);
 
-    let keys = list_changed_keys(started, &config).join(", ");
+    let keys = list_changed_keys(started, &config, applied).join(", ");
     if keys.is_empty() {
         tracing::info!(file = %path.display(), "reloaded the rules");
         notify_status("serving with reloaded rules");
@@ -60,9 +58,9 @@ pub fn check_rereadable(path: &Path) -> Result<(), ConfigError> {
 }
 
 /// Lists the keys that differ and need a restart.
-fn list_changed_keys<C: Checks>(old: &C, new: &C) -> Vec<String> {
+fn list_changed_keys<C: Checks>(old: &C, new: &C, applied: &[&str]) -> Vec<String> {
     let mut changed = compare_tables(&to_table(old), &to_table(new));
-    changed.retain(|key| !RELOADABLE_SECTIONS.contains(&key.as_str()));
+    changed.retain(|key| !applied.contains(&key.as_str()));
     changed
 }
 

@@ -63,7 +63,7 @@ pub(super) async fn run(
     output: &Path,
     cursor_file: &Path,
 ) -> Result<(), Failure> {
-    let session = &session.pin_context()?;
+    let session = &Session { is_lasting: true, ..session.pin_context()? };
     let context = session.context()?;
     let client = session.control()?;
     let _lock = lock_cursor(cursor_file)?;
@@ -86,7 +86,7 @@ impl Follower<'_> {
     async fn keep_exporting(&mut self) -> Failure {
         let mut following = Following::new(self.session, POLL_INTERVAL, "read the audit log", "the export has resumed");
         loop {
-            if let Err(failure) = following.next_or_give_up(async || self.run_round().await).await {
+            if let Err(failure) = Box::pin(following.next_or_give_up(async || self.run_round().await)).await {
                 return failure;
             }
         }
