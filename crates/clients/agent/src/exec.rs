@@ -9,7 +9,7 @@ use crate::{in_use, launch::Launch, supervise};
 
 pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Failure> {
     if arguments.on_change == OnChange::Restart {
-        return supervise::run(session, &arguments).await;
+        return supervise::run(&session.for_service(), &arguments).await;
     }
 
     let supervisor_options = [

@@ -82,6 +82,7 @@ async fn render(session: &Session, arguments: &RenderArgs) -> Result<(), Failure
         return apply_plan(session, &setup, Mode::Once, &CancellationToken::new()).await;
     }
 
+    let session = &session.for_service();
     let mut mode = Mode::Watch;
     loop {
         let retire = CancellationToken::new();

@@ -212,13 +212,22 @@ impl Service<'_> {
         health: &mut RolloutHealth,
         check: &mut HealthCheck<'_>,
     ) -> Restart {
+        let launch = self.wait_for_launch(following, health, check).await;
+        let default_deadline = check.may_be_hung().then_some(DEFAULT_DEADLINE);
+        Restart::new(launch, self.arguments.stop_timeout.or(default_deadline))
+    }
+
+    async fn wait_for_launch(
+        self,
+        following: &mut Following,
+        health: &mut RolloutHealth,
+        check: &mut HealthCheck<'_>,
+    ) -> Launch {
         let Self { out, edge, arguments, held, in_use, .. } = self;
         loop {
             let event = tokio::select! {
                 biased;
-                launch = Box::pin(restart::prepare_next(self, following, health)) => {
-                    return Restart::new(launch, arguments.stop_timeout);
-                }
+                launch = Box::pin(restart::prepare_next(self, following, health)) => return launch,
                 event = Box::pin(check.next_event(edge, in_use)) => event,
             };
 
@@ -229,8 +238,7 @@ impl Service<'_> {
                         "the health check keeps failing during a rollout; restarting the command with the old value",
                     );
                     match Box::pin(restart::prepare_fallback(out, edge, following, arguments, held, health)).await {
-                        // The service is broken, and may never respond to a signal.
-                        Ok(launch) => return Restart::new(launch, arguments.stop_timeout.or(Some(DEFAULT_DEADLINE))),
+                        Ok(launch) => return launch,
                         Err(failure) => out.warn(&format!("cannot restart the command: {failure}")),
                     }
                 }

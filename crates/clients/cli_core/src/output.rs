@@ -20,6 +20,8 @@ pub struct Output {
     quiet: bool,
     /// Whether results go to stderr, because stdout carries other data such as a backup.
     is_diverted: bool,
+    /// Whether a message is dropped if nothing reads stderr, because the command must keep working.
+    is_lossy: bool,
 }
 
 impl Output {
@@ -28,7 +30,11 @@ impl Output {
     }
 
     pub fn with_format(format: Format, quiet: bool) -> Self {
-        Self { format, quiet, is_diverted: false }
+        Self { format, quiet, is_diverted: false, is_lossy: false }
+    }
+
+    pub(crate) fn never_blocking(self) -> Self {
+        Self { is_lossy: true, ..self }
     }
 
     pub(crate) fn divert_to_stderr(self) -> Self {
@@ -161,6 +167,10 @@ impl Output {
 
     /// Prints a non-fatal problem, or its recovery, to stderr even with `--quiet`.
     pub fn warn(self, text: &str) {
-        let _ = writeln!(io::stderr().lock(), "{text}");
+        if self.is_lossy {
+            runtime::telemetry::write_lossily(&format!("{text}\n"));
+        } else {
+            let _ = writeln!(io::stderr().lock(), "{text}");
+        }
     }
 }

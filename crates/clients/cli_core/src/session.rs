@@ -61,7 +61,7 @@ pub struct Session {
     /// The time until the token expires. Stays zero until a control node reports that it expires soon.
     pub token_expires_in_ms: Arc<AtomicU64>,
     /// Whether the session belongs to a command that keeps running.
-    pub is_lasting: bool,
+    is_lasting: bool,
 }
 
 impl Session {
@@ -105,6 +105,12 @@ impl Session {
     /// Creates a session that keeps the current context even if `context use` later selects another.
     pub fn pin_context(&self) -> Result<Self, Failure> {
         Ok(Self::new(&Global { context: Some(self.context_name()?), ..self.global.clone() }))
+    }
+
+    /// Returns a session for a command that keeps running. Its messages never block.
+    #[must_use]
+    pub fn for_service(&self) -> Self {
+        Self { out: self.out.never_blocking(), is_lasting: true, ..Self::new(&self.global) }
     }
 
     pub fn new(global: &Global) -> Self {

@@ -41,6 +41,8 @@ pub fn run(global: &Global, arguments: RotatorRunArgs) -> LocalBoxFuture<'_, Res
 }
 
 async fn run_groups(session: &Session, arguments: RotatorRunArgs) -> Result<(), Failure> {
+    let service = session.for_service();
+    let session = if arguments.once { session } else { &service };
     let setup = Setup::load(session, &arguments)?;
 
     // A signal cancels the rotations and kills running recipes. That is safe, because a rotation tolerates a crash at

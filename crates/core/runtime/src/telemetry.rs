@@ -95,6 +95,11 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
     }
 }
 
+/// Writes to stderr as the log does, so a reader that hangs costs the text instead of blocking the caller.
+pub fn write_lossily(text: &str) {
+    let _ = LossyWriter(std::io::stderr().lock()).try_write(text.as_bytes());
+}
+
 /// Writes log lines. A line that cannot be written is dropped and counted, for example on a full disk, or if the reader
 /// of a pipe hangs. The server must not stop because of its log.
 struct LossyWriter<W>(W);

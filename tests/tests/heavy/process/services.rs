@@ -112,3 +112,21 @@ async fn heavy_leftover_that_ignores_sigterm_is_killed() {
     services.send(Program::Exec, rustix::process::Signal::TERM);
     services.until_exit(Program::Exec).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_hung_service_is_stopped_when_someone_else_ends_its_rollout() {
+    let mut services = Services::prepare().await;
+    services.cluster.write("service", "[ $DB = one ] || trap '' TERM; echo $DB >~/exec.out; exec sleep 90");
+    services.cluster.write("check", "echo $DB >>~/checked; [ $DB = one ]");
+    let socket = services.cluster.fleet.socket("edge-1").display().to_string();
+    std::fs::set_permissions(services.path("check"), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
+    let exec = format!("exec shop --edge {socket} --only DB --on-change restart --spread 0s --check ~/check");
+    let running = services.cluster.spawn(&format!("{exec} /bin/sh ~/service"), "");
+    until("the first check", async || expect_text(services.read("checked"), "one")).await;
+
+    services.cluster.pipe("bad", "secret set shop/DB --stages 50% --soak 1h").await;
+    until("two failed checks", async || expect_text(services.read("checked"), "bad\nbad")).await;
+    services.cluster.operate("rollout abort shop/DB").await;
+    until("the old value", async || expect_text(services.read("exec.out"), "one")).await;
+    running.stop().await;
+}

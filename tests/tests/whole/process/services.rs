@@ -235,3 +235,31 @@ async fn child_starts_as_it_would_directly_but_without_our_credentials() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_that_has_found_nothing_resumes_where_it_started() {
+    let mut services = Services::prepare().await;
+    let export = "audit export ~/export.out --follow --cursor-file ~/cursor --since 1ms";
+    let running = services.cluster.spawn(export, "");
+    until("the cursor", async || expect_text(services.read("cursor"), ":")).await;
+    assert!(running.stop().await.success());
+
+    services.write_value().await;
+    let _running = services.cluster.spawn(export, "");
+    until("the write", async || expect_text(services.read("export.out"), "\"DB\"")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edit_by_a_files_own_command_survives_a_change_to_another_file() {
+    let mut services = Services::prepare().await;
+    let edited = "[[file]]\npath = 'edited'\nsecret = 'ROTATED'\nmode = '0600'\n";
+    let command = "on_change = ['sh', '-c', 'echo run >>~/runs; echo edit >>~/edited']\n";
+    services.cluster.write("render.toml", &(services.read("render.toml") + edited + command));
+    services.start(Program::Render, "", true);
+    services.until_logged(Program::Render, "keeping the changes").await;
+
+    for _ in 0..2 {
+        services.until_working(&[Program::Render]).await;
+    }
+    assert_eq!([services.read("edited"), services.read("runs")], ["zeroedit\n", "run\n"]);
+}

@@ -93,3 +93,16 @@ async fn helper_that_ignores_the_stop_signal_does_not_block_a_restart() {
     kill_process(front, Signal::TERM).unwrap();
     assert_eq!(fixture.until_exit().await, -15);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_stderr_pipe_does_not_block_a_restart() {
+    let script = "head -c 1000000 /dev/zero >&2 & echo $KEY >>log; wait";
+    let mut fixture = Fixture::start(&[("server.sh", script)]).await;
+    let front = fixture.run(&format!("mkfifo unread; exec {} 2<>unread", fixture.supervise("sh server.sh")));
+    fixture.until_logged("one").await;
+
+    fixture.cluster.operator().set("KEY", b"two").await;
+    fixture.until_logged("one two").await;
+    kill_process(front, Signal::TERM).unwrap();
+    assert_eq!(fixture.until_exit().await, -15);
+}

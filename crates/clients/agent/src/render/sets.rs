@@ -179,7 +179,7 @@ impl<'a> Sets<'a> {
     /// files into place.
     pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
         self.passes += 1;
-        let is_skipped = |set| self.is_busy(set) || self.is_repair_enough(set, &contents);
+        let is_skipped = |set| self.is_busy(set) || self.is_unchanged(set, &contents);
         let prepared: Vec<_> =
             (0..self.sets.len()).map(|set| (!is_skipped(set)).then(|| self.prepare_set(set, &contents))).collect();
 

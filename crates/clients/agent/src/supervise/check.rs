@@ -50,6 +50,8 @@ pub(super) struct HealthCheck<'a> {
     last_working: Vec<u64>,
     /// The check has been reported as failing, and has not passed since.
     is_failing: bool,
+    /// The last run has failed, and the service had candidates.
+    has_failed_in_rollout: bool,
     out: Output,
 }
 
@@ -78,6 +80,7 @@ impl<'a> HealthCheck<'a> {
             service: None,
             last_working: Vec::new(),
             is_failing: false,
+            has_failed_in_rollout: false,
             out,
         }
     }
@@ -88,6 +91,7 @@ impl<'a> HealthCheck<'a> {
             return;
         }
 
+        self.has_failed_in_rollout = false;
         let environment = launch.environment().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let service = CheckedService {
             environment,
@@ -105,6 +109,11 @@ impl<'a> HealthCheck<'a> {
             in_use.note_problem(ReaderProblem::CheckFailing);
         }
         self.service = Some(service);
+    }
+
+    /// Whether the service fails its check, so that it may never respond to a signal.
+    pub(super) fn may_be_hung(&self) -> bool {
+        self.has_failed_in_rollout || (self.is_failing && !self.last_working.is_empty())
     }
 
     /// Whether there is a check, and it has not passed since the last start.
@@ -125,6 +134,7 @@ impl<'a> HealthCheck<'a> {
             // Errors are expected while an ordinary start is in progress, so they are shown only for candidates.
             let stderr = if service.candidates.is_empty() { Stdio::null() } else { Stdio::inherit() };
             let result = service.run_check(script, stderr, &self.exits).await;
+            self.has_failed_in_rollout = result != CheckResult::Passed && !service.candidates.is_empty();
             service.report(in_use, result == CheckResult::Passed);
             if result == CheckResult::Passed {
                 in_use.release_values(&service.list_replaced(&self.last_working));

@@ -38,8 +38,8 @@ pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Resu
 /// Returns a session for the selected cluster. Fails if that cluster is `cinnabar dev` and it is not running.
 async fn open_session(session: &Session, target: RemoteArgs) -> Result<Session, Failure> {
     if target.remote {
-        let selected =
-            Session { token_expires_in_ms: session.token_expires_in_ms.clone(), ..Session::new(&session.global) };
+        let mut selected = Session::new(&session.global);
+        selected.token_expires_in_ms = session.token_expires_in_ms.clone();
         if let Ok((name, context)) = selected.contexts()?.choose(selected.global.context.as_deref()) {
             selected.out.say(&format!("context {name}, {}", context.control));
         }

@@ -22,9 +22,9 @@ impl Sets<'_> {
         }
     }
 
-    /// Whether a pass has nothing new for a set that someone has changed. Writing it would be a repair that is not
-    /// counted as one.
-    pub(super) fn is_repair_enough(&self, number: usize, contents: &[Content]) -> bool {
+    /// Whether a pass has nothing new for a set. Writing it anyway would undo its command's edits, or be a repair that
+    /// is not counted as one.
+    pub(super) fn is_unchanged(&self, number: usize, contents: &[Content]) -> bool {
         let set = &self.sets[number];
         let is_same = |index: usize| match (&contents[index], self.last_pass.contents.get(index)) {
             (Ok(new), Some(Ok(old))) => new == old,
@@ -32,7 +32,7 @@ impl Sets<'_> {
         };
 
         let is_written = set.retry.failure.is_none() && !set.was_skipped;
-        is_written && set.files.iter().all(|(index, _)| is_same(*index)) && set.stamps != set.read_stamps()
+        is_written && set.files.iter().all(|(index, _)| is_same(*index))
     }
 
     fn report_conflict(&mut self, number: usize) {

@@ -63,7 +63,7 @@ pub(super) async fn run(
     output: &Path,
     cursor_file: &Path,
 ) -> Result<(), Failure> {
-    let session = &Session { is_lasting: true, ..session.pin_context()? };
+    let session = &session.pin_context()?.for_service();
     let context = session.context()?;
     let client = session.control()?;
     let _lock = lock_cursor(cursor_file)?;
@@ -129,6 +129,14 @@ impl Follower<'_> {
         if self.cursor.is_some() {
             self.filter.since_ms = 0;
         }
+        // If nothing has happened since the start time, the export names no entry. Without a cursor, the next start would
+        // then count its `--since` from a later moment.
+        let mut known_head = None;
+        if self.filter.since_ms != 0 {
+            let request = v1::ListAuditRequest { filter: Some(self.filter.clone()), limit: 1, ..Default::default() };
+            known_head = self.client.list_audit(request).await?.head.filter(|head| head.sequence > 0);
+        }
+
         let request = v1::ExportAuditRequest { filter: Some(self.filter.clone()), after: self.cursor.clone() };
         let mut parts = self.client.export_audit(request).await.map_err(explain_call_error)?;
 
@@ -145,7 +153,7 @@ impl Follower<'_> {
                     }
                 }
                 Part::End(v1::AuditEnd { head: Some(head), .. }) if head.sequence > 0 => self.cursor = Some(head),
-                Part::End(_) => {}
+                Part::End(_) => self.cursor = self.cursor.take().or(known_head.take()),
             }
         }
         Ok(())
