@@ -115,7 +115,7 @@ async fn heavy_leftover_that_ignores_sigterm_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_hung_service_is_stopped_when_someone_else_ends_its_rollout() {
-    let mut services = Services::prepare().await;
+    let services = Services::prepare().await;
     services.cluster.write("service", "[ $DB = one ] || trap '' TERM; echo $DB >~/exec.out; exec sleep 90");
     services.cluster.write("check", "echo $DB >>~/checked; [ $DB = one ]");
     let socket = services.cluster.fleet.socket("edge-1").display().to_string();
