@@ -130,3 +130,21 @@ async fn heavy_hung_service_is_stopped_when_someone_else_ends_its_rollout() {
     until("the old value", async || expect_text(services.read("exec.out"), "one")).await;
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_worker_that_ignores_sigterm_while_it_drains_is_not_killed() {
+    let mut services = Services::prepare().await;
+    let drain =
+        "trap 'trap \"\" TERM; touch ~/draining; until [ -e ~/done ]; do sleep 0.1; done; echo drained; exit' TERM";
+    services.cluster.write("worker", &format!("{drain}; echo $DB >~/exec.out; while :; do sleep 0.1; done"));
+    let wrapper = "sh ~/worker & trap 'kill $!; until [ -e ~/draining ]; do sleep 0.1; done; exit' TERM; wait";
+    services.cluster.write("service", wrapper);
+    services.start(Program::Exec, "", true);
+    until("the first start", async || expect_text(services.read("exec.out"), "one")).await;
+
+    services.write_value().await;
+    services.until_logged(Program::Exec, "its processes still run").await;
+    services.cluster.write("done", "");
+    services.until_logged(Program::Exec, "drained").await;
+    assert!(!services.log(Program::Exec).contains("did not exit"));
+}

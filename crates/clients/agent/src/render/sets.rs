@@ -179,12 +179,14 @@ impl<'a> Sets<'a> {
     /// files into place.
     pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
         self.passes += 1;
-        let is_skipped = |set| self.is_busy(set) || self.is_unchanged(set, &contents);
-        let prepared: Vec<_> =
-            (0..self.sets.len()).map(|set| (!is_skipped(set)).then(|| self.prepare_set(set, &contents))).collect();
+        let mut prepared = Vec::new();
+        for set in 0..self.sets.len() {
+            let has_news = !self.is_unchanged(set, &contents);
+            self.sets[set].was_skipped = has_news && self.is_busy(set);
+            prepared.push((has_news && !self.is_busy(set)).then(|| self.prepare_set(set, &contents)));
+        }
 
         for (set, prepared) in prepared.into_iter().enumerate() {
-            self.sets[set].was_skipped = prepared.is_none() && self.is_busy(set);
             if let Some(prepared) = prepared {
                 self.replace_set(set, prepared, Reason::NewValues);
             }
@@ -507,7 +509,7 @@ impl<'a> Sets<'a> {
                 reload.leaves_files_alone = result.is_ok();
             } else {
                 let names = name_files(reload.files.iter().copied());
-                self.out.say(&format!("keeping the changes that were made to {names} while its command ran"));
+                self.out.warn(&format!("keeping the changes that were made to {names} while its command ran"));
             }
             set.stamps = stamps;
         }

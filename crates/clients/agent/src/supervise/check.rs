@@ -113,7 +113,8 @@ impl<'a> HealthCheck<'a> {
 
     /// Whether the service fails its check, so that it may never respond to a signal.
     pub(super) fn may_be_hung(&self) -> bool {
-        self.has_failed_in_rollout || (self.is_failing && !self.last_working.is_empty())
+        let has_worked_before = !self.last_working.is_empty();
+        self.has_failed_in_rollout || (has_worked_before && self.has_yet_to_pass())
     }
 
     /// Whether there is a check, and it has not passed since the last start.

@@ -76,7 +76,9 @@ struct Run {
     status: Option<WaitStatus>,
     /// The processes that have already been asked to stop.
     terminated: HashSet<Pid>,
-    /// The orphans that were ignoring that signal.
+    /// The processes that were not ignoring SIGTERM when the stop began. One that does so later is already draining.
+    listening: HashSet<Pid>,
+    /// The other descendants that were ignoring the signal that they got.
     deaf: HashSet<Pid>,
     /// Whether `exec` itself has received SIGTERM.
     is_leaving: bool,
@@ -149,6 +151,8 @@ impl ProcessTree {
 
     /// Starts stopping all processes. Without a `deadline`, they may take any time.
     pub(super) fn stop_all(&mut self, signal: Signal, deadline: Option<Duration>) {
+        let listening = list_descendants().into_iter().filter(|entry| !has_signal(entry.ignored, Signal::TERM));
+        self.run.listening.extend(listening.map(|entry| entry.id));
         self.begin_stopping(signal, deadline);
         self.terminate();
     }
@@ -252,19 +256,26 @@ impl ProcessTree {
         {
             let _ = process::kill_process(child, signal);
         }
-        for entry in processes.iter().filter(|entry| entry.is_child || is_grace_over) {
-            if self.run.terminated.insert(entry.id) {
+
+        // A parent that is deaf will not stop its children either.
+        let mut deaf_dirs = HashSet::new();
+        for entry in &processes {
+            let is_due = entry.is_child || is_grace_over || deaf_dirs.contains(&entry.parent_dir);
+            if is_due && self.run.terminated.insert(entry.id) {
                 // The user's signal is meant for a server behind a wrapper, not for any helper.
                 let signal = if has_signal(entry.handled, signal) { signal } else { Signal::TERM };
-                if has_signal(entry.ignored, signal) {
+                if has_signal(entry.ignored, signal) && !self.run.listening.contains(&entry.id) {
                     self.run.deaf.insert(entry.id);
                 }
                 let _ = process::kill_process(entry.id, signal);
             }
+            if self.run.deaf.contains(&entry.id) {
+                deaf_dirs.insert(&entry.dir);
+            }
         }
 
-        let mut orphans = processes.iter().filter(|entry| entry.is_child).peekable();
-        if orphans.peek().is_some() && orphans.all(|entry| self.run.deaf.contains(&entry.id)) {
+        let is_gone = |entry: &Process| entry.state == 'Z' && !entry.has_threads;
+        if !deaf_dirs.is_empty() && processes.iter().all(|entry| deaf_dirs.contains(&entry.dir) || is_gone(entry)) {
             self.begin_stopping(signal, Some(self.grace));
         }
 
@@ -288,6 +299,7 @@ struct Process {
     id: Pid,
     /// The name of its directory in `/proc`. It differs from the id if `/proc` was mounted in an outer namespace.
     dir: String,
+    parent_dir: String,
     /// Whether it is a direct child of this process, started or adopted.
     is_child: bool,
     state: char,
@@ -316,8 +328,9 @@ fn list_descendants() -> Vec<Process> {
         let has_threads = status.field("Threads") != "1";
         let [caught, blocked, ignored] = ["SigCgt", "SigBlk", "SigIgn"].map(|name| status.read_mask(name));
         let (handled, ignored) = (caught | blocked, ignored & !blocked);
-        let process = Process { id, dir, is_child, state: status.state(), has_threads, handled, ignored };
-        by_parent.entry(status.field("PPid").to_owned()).or_default().push(process);
+        let parent_dir = status.field("PPid").to_owned();
+        let process = Process { id, dir, parent_dir, is_child, state: status.state(), has_threads, handled, ignored };
+        by_parent.entry(process.parent_dir.clone()).or_default().push(process);
     }
 
     // Walk the tree breadth first.

@@ -17,7 +17,7 @@ use audit_file::AuditLine;
 use cli_core::{Context, Failure, Following, Session};
 use client::{Client, ClientError};
 use futures::FutureExt;
-use runtime::signals;
+use runtime::{RealClock, signals};
 use wire::{
     ErrorKind, reason,
     v1::{self, export_audit_reply::Part},
@@ -132,7 +132,7 @@ impl Follower<'_> {
         // If nothing has happened since the start time, the export names no entry. Without a cursor, the next start would
         // then count its `--since` from a later moment.
         let mut known_head = None;
-        if self.filter.since_ms != 0 {
+        if (1..=RealClock::wall_millis()).contains(&self.filter.since_ms) {
             let request = v1::ListAuditRequest { filter: Some(self.filter.clone()), limit: 1, ..Default::default() };
             known_head = self.client.list_audit(request).await?.head.filter(|head| head.sequence > 0);
         }
