@@ -196,6 +196,11 @@ after_power_cut() {
     step "the rotator runs a recipe under its unit"
     start_rotator
     cinnabar secret rotate shop/API_KEY --wait --timeout 2m
+    compgen -G '/var/lib/private/cinnabar-rotator/.rotator-cluster-*.pem' >/dev/null
+    step "render and the Worker runner reload"
+    systemctl reload cinnabar-render cinnabar-workers
+    eventually prints 'has not changed' journalctl --unit cinnabar-render
+    eventually prints 'reloaded the rules' journalctl --unit cinnabar-workers
     step "an upgrade names and checks all seven services, and a purge names the rendered files"
     dpkg --install /mnt/cinnabar_*.deb >/run/upgrade 2>&1
     [[ $(grep -c 'still runs the old version' /run/upgrade) == 7 && $(grep -c 'is a valid configuration' /run/upgrade) == 7 ]]
