@@ -327,7 +327,8 @@ fn list_descendants() -> Vec<Process> {
         let is_child = status.field("PPid") == own.field("Tgid");
         let has_threads = status.field("Threads") != "1";
         let [caught, blocked, ignored] = ["SigCgt", "SigBlk", "SigIgn"].map(|name| status.read_mask(name));
-        let (handled, ignored) = (caught | blocked, ignored & !blocked);
+        let handled = caught | blocked;
+        let ignored = ignored & !blocked;
         let parent_dir = status.field("PPid").to_owned();
         let process = Process { id, dir, parent_dir, is_child, state: status.state(), has_threads, handled, ignored };
         by_parent.entry(process.parent_dir.clone()).or_default().push(process);

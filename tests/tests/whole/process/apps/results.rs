@@ -286,7 +286,7 @@ async fn repeated_wait_follows_the_rollout_of_the_first_run() {
         if command != import {
             let app =
                 |name: &str| Some(tests::process::consumer_ref(&cluster.account, wire::v1::ConsumerKind::Worker, name));
-            let (source, target) = (app("source"), app("shop"));
+            let [source, target] = ["source", "shop"].map(app);
             let again =
                 wire::v1::PromoteAppRequest { source, target, variables: vec!["PW".into()], ..Default::default() };
             assert!(cluster.fleet.operator().client.promote_app(again).await.unwrap().rollout.is_some());
