@@ -210,6 +210,7 @@ impl<'a> Pipeline<'a> {
         let claims = json!({
             "sub": "project_path:acme/shop:ref_type:branch:ref:main", "project_path": "acme/shop", "project_id": "7",
             "ref_path": "refs/heads/main", "ref": "main", "job_id": "4712",
+            "pipeline_source": "push", "ref_protected": "true",
         });
 
         let ca = home.with_extension("ca");

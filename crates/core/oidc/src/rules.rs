@@ -8,10 +8,18 @@ use state::{
 
 use crate::token::{Purpose, SignedToken, ValidToken, sanitize};
 
-const EVENT: &str = "/event_name";
-/// The GitHub Actions event that runs for untrusted pull requests but carries the base branch's claims. A token from
-/// this event matches a rule only if the rule names the event explicitly.
-const UNTRUSTED_EVENT: &str = "pull_request_target";
+/// Claims with values that mean "this job may run code from a pull request", although its other claims name a trusted
+/// branch. Such a token matches only a rule that requires exactly that value.
+const UNTRUSTED_EVENTS: [(&str, &str); 3] = [
+    ("/event_name", "pull_request_target"),
+    (PIPELINE_SOURCE, "merge_request_event"),
+    (PIPELINE_SOURCE, "external_pull_request_event"),
+];
+/// Only GitLab's tokens have this claim.
+const PIPELINE_SOURCE: &str = "/pipeline_source";
+const REF_PROTECTED: &str = "/ref_protected";
+/// GitLab's claims that can name a branch or tag.
+const REF_CLAIMS: [&str; 4] = ["/ref", "/ref_path", "/sub", "/ci_config_ref_uri"];
 
 /// The first reason why a rule does not match. It reveals what the rule requires, so only administrators may see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,8 +30,10 @@ pub enum Mismatch {
     Missing { name: String },
     #[error("{name} is {got}, but the rule requires \"{wanted}\"")]
     Differs { name: String, got: String, wanted: String },
-    #[error("event_name is \"pull_request_target\", which a rule must allow explicitly")]
-    UntrustedEvent,
+    #[error("{name} is \"{event}\", which a rule must allow explicitly")]
+    UntrustedEvent { name: String, event: &'static str },
+    #[error("the job's ref is not protected: protect it in GitLab, or require ref_protected=false in the rule")]
+    UnprotectedRef,
 }
 
 impl SignedToken {
@@ -55,9 +65,23 @@ impl SignedToken {
             }
         }
 
-        let is_untrusted = self.claims.pointer(EVENT).is_some_and(|event| claim_matches(event, UNTRUSTED_EVENT));
-        if is_untrusted && rule.claims.get(EVENT).is_none_or(|event| event != UNTRUSTED_EVENT) {
-            return Some(Mismatch::UntrustedEvent);
+        self.find_untrusted_code(rule)
+    }
+
+    fn find_untrusted_code(&self, rule: &RuleRecord) -> Option<Mismatch> {
+        let has = |pointer, value| self.claims.pointer(pointer).is_some_and(|got| claim_matches(got, value));
+        if let Some((pointer, event)) = UNTRUSTED_EVENTS.into_iter().find(|(pointer, event)| has(pointer, event)) {
+            let is_allowed = rule.claims.get(pointer).is_some_and(|wanted| wanted == event);
+            return (!is_allowed)
+                .then(|| Mismatch::UntrustedEvent { name: claim_display_name(pointer).to_owned(), event });
+        }
+
+        // A child of a merge request pipeline has the source `parent_pipeline` and its parent's ref. Only the missing
+        // protection tells it from a pipeline of that branch.
+        let is_gitlab = self.claims.pointer(PIPELINE_SOURCE).is_some();
+        let trusts_ref = REF_CLAIMS.iter().any(|pointer| rule.claims.contains_key(*pointer));
+        if is_gitlab && trusts_ref && !rule.claims.contains_key(REF_PROTECTED) && !has(REF_PROTECTED, "true") {
+            return Some(Mismatch::UnprotectedRef);
         }
         None
     }

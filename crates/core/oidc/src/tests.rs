@@ -183,8 +183,32 @@ fn reusing_a_repository_name_grants_no_access() {
 #[test]
 fn pull_request_target_requires_explicit_rule() {
     let token = json!({"repository_id": "42", "event_name": "pull_request_target"});
-    assert_eq!(compare(&token, &[("/repository_id", "42")]), Some(Mismatch::UntrustedEvent));
+    assert!(matches!(compare(&token, &[("/repository_id", "42")]), Some(Mismatch::UntrustedEvent { .. })));
     assert_eq!(compare(&token, &[("/repository_id", "42"), ("/event_name", "pull_request_target")]), None);
+}
+
+#[test]
+fn gitlab_rule_for_a_branch_admits_no_merge_request_pipeline() {
+    let main = ("/ref_path", "refs/heads/main");
+    for (source, protected, rule, is_admitted) in [
+        ("push", "true", &[main][..], true),
+        ("parent_pipeline", "true", &[main], true),
+        ("merge_request_event", "false", &[main], false),
+        ("merge_request_event", "true", &[main], false),
+        ("external_pull_request_event", "false", &[], false),
+        ("merge_request_event", "false", &[main, ("/pipeline_source", "merge*")], false),
+        ("merge_request_event", "false", &[main, ("/pipeline_source", "merge_request_event")], true),
+        ("parent_pipeline", "false", &[main], false),
+        ("push", "false", &[main, ("/ref_protected", "false")], true),
+        ("push", "false", &[], true),
+    ] {
+        let token = json!({"ref_path": main.1, "pipeline_source": source, "ref_protected": protected});
+        assert_eq!(compare(&token, rule).is_none(), is_admitted, "{source} {protected} {rule:?}");
+    }
+
+    // GitHub has these claims too, but gives a pull request a ref of its own.
+    let github = json!({"ref": "refs/heads/main", "ref_protected": "false", "event_name": "push"});
+    assert_eq!(compare(&github, &[("/ref", "refs/heads/main")]), None);
 }
 
 /// Also checks that group names must match exactly.

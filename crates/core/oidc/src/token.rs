@@ -20,7 +20,7 @@ const SHOWN_BYTES_MAX: usize = 255;
 
 const NODE_UID: &str = "/kubernetes.io/node/uid";
 /// The audit log keeps these claims, if a token has them.
-const AUDITED_CLAIMS: [&str; 16] = [
+const AUDITED_CLAIMS: [&str; 18] = [
     "/sub",
     "/oid",
     "/email",
@@ -30,6 +30,8 @@ const AUDITED_CLAIMS: [&str; 16] = [
     "/sha",
     "/environment",
     "/event_name",
+    "/pipeline_source",
+    "/ref_protected",
     "/run_id",
     "/job_id",
     "/actor",
@@ -38,8 +40,8 @@ const AUDITED_CLAIMS: [&str; 16] = [
     NODE_NAME_CLAIM,
     NODE_UID,
 ];
-const WORKLOAD_CLAIMS: [&str; 6] =
-    ["/repository_id", "/repository_owner_id", "/project_id", "/namespace_id", "/ref_path", "/ref_protected"];
+const WORKLOAD_CLAIMS: [&str; 5] =
+    ["/repository_id", "/repository_owner_id", "/project_id", "/namespace_id", "/ref_path"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
