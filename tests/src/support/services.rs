@@ -27,7 +27,8 @@ pub const PROGRAMS: [Program; 6] =
     [Program::Exec, Program::Render, Program::Export, Program::Rotator, Program::Gateway, Program::Runner];
 
 /// Survives SIGHUP, as a service with a reload does.
-const SERVICE: &str = "trap 'echo reloading >&2' HUP; trap '' PIPE; echo $DB >~/exec.out; while :; do sleep 0.1; done";
+const SERVICE: &str =
+    "trap 'echo reloading >~/hangup' HUP; trap '' PIPE; echo $DB >~/exec.out; while :; do sleep 0.1; done";
 
 /// A running program, which is killed on drop.
 struct Running(Child);

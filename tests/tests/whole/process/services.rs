@@ -25,6 +25,11 @@ const RELOADS: [(Program, &str, &str, &str); 5] = [
     (Program::Runner, "runner.toml", "[[route]]\npattern = 'a.example.com/*'\nworker = 'a'\n", "reloaded the rules"),
 ];
 
+/// Waits until the command of `exec` has got its SIGHUP. A restarted one could get it before it has set its handler.
+async fn until_forwarded(services: &Services) {
+    until("the command to get SIGHUP", async || expect_text(services.read("hangup"), "reloading")).await;
+}
+
 async fn expect_clean_stop(services: &mut Services, program: Program) {
     services.send(program, Signal::TERM);
     let status = services.until_exit(program).await;
@@ -38,7 +43,7 @@ async fn sighup_reloads_every_service_and_sigterm_stops_it() {
     let mut services = Services::prepare().await;
     services.start_all(true).await;
     services.send(Program::Exec, Signal::HUP);
-    services.until_logged(Program::Exec, "reloading").await;
+    until_forwarded(&services).await;
 
     // An invalid file is reported, and changes nothing.
     let originals = RELOADS.map(|(_, file, ..)| services.read(file));
@@ -85,6 +90,7 @@ async fn closed_output_stops_no_service() {
     for program in PROGRAMS {
         services.send(program, Signal::HUP);
     }
+    until_forwarded(&services).await;
     services.until_working(&PROGRAMS).await;
     for program in PROGRAMS {
         expect_clean_stop(&mut services, program).await;
@@ -144,7 +150,7 @@ async fn render_repairs_a_file_until_another_writer_keeps_changing_it() {
     let until_repaired = async |services: &Services, runs: usize| {
         until("the repair and its command", async || {
             let is_done = services.read("runs").lines().count() == runs && !services.path(".render.out.due").exists();
-            expect_text(if is_done { services.read("render.out") } else { services.log(Program::Render) }, "one")
+            if is_done && services.read("render.out") == "one" { Ok(()) } else { Err(services.log(Program::Render)) }
         })
         .await;
     };
