@@ -480,8 +480,9 @@ async fn restore_withdraws_a_rolled_token_only_if_its_backup_lacks_the_roll() {
     fixture.until_runs(0, "backup save ~/one/backups/before.cbsnap", "").await;
     let before = format!("--at {}", format_now());
 
-    fixture.run(0, &format!("consumer token roll shop {old} --grace 1h --out ~/new")).await;
+    // Only the second roll advances the position, by which the backup is recognised.
     fixture.roll_keeping_id(created["token_id"].as_str().unwrap()).await;
+    fixture.run(0, &format!("consumer token roll shop {old} --grace 1h --out ~/new")).await;
     fixture.until_saved("one/backups").await;
     fixture.stop("one");
 

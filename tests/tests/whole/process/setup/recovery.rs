@@ -132,7 +132,7 @@ async fn new_secret_that_was_only_staged_does_not_return() {
     fixture.run(0, "app create shop --from ~/.env").await;
     fs::write(fixture.at("pair.env"), "DB=staged\nDB_USER=staged\n").unwrap();
     fixture.run(0, "secret import shop ~/pair.env --update --stages 50% --soak 1h").await;
-    fixture.until_saved("one/backups").await;
+    fixture.save_by_revoking().await;
     fixture.run(0, "backup save ~/one/backups/a.cbsnap").await;
     fixture.run(0, "rollout abort shop/DB").await;
 
