@@ -6,7 +6,7 @@ use feed::Liveness;
 use state::{GrantScope, Right, State};
 use types::{KeyDomain, NodeId, Position, Revision, StoreId, UnixMillis, join_first, join_first_of};
 use wire::{
-    PublicError,
+    ErrorKind, PublicError,
     parse::{FieldError, StoreTarget, required},
     reason, v1,
 };
@@ -14,7 +14,7 @@ use wire::{
 use crate::{
     cluster::{absences::AwayEdges, live::find_counted_domain},
     core::Core,
-    error::{ApiError, shutting_down},
+    error::ApiError,
     operations::operation::{Need, Operation},
     request::{call::Call, caller::Caller, resolve},
 };
@@ -49,11 +49,7 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
         .into());
     }
 
-    let result = counter.wait(&core, &call, position, message.deadline_ms).await;
-    if core.tasks.token().is_cancelled() && !result.as_ref().is_ok_and(v1::WaitLiveReply::is_everywhere) {
-        return Err(shutting_down());
-    }
-    result
+    counter.wait(&core, &call, position, message.deadline_ms, true).await
 }
 
 /// Returns the receipt of a write that has changed nothing. The newest position may be somebody else's withdrawal, whose
@@ -80,13 +76,16 @@ impl EdgeCounter {
     }
 
     /// Fails unless every edge that must have the position gets it in time. The wait ends early if the call's deadline
-    /// is near, or the node stops. Without a wait, this only counts.
+    /// is near. Without a wait, this only counts.
+    ///
+    /// A node that stops has lost its edges, so it sends a call that `is_repeatable` to another node.
     pub(super) async fn wait(
         &self,
         core: &Core,
         call: &Call,
         position: Position,
         wait_ms: u64,
+        is_repeatable: bool,
     ) -> Result<v1::WaitLiveReply, ApiError> {
         let domain = self.domain.as_ref();
         let left = call.time_left(core);
@@ -108,6 +107,12 @@ impl EdgeCounter {
         };
 
         let reply = self.show(core, position, live, &unheard)?;
+        if is_repeatable && !reply.is_everywhere() && core.tasks.token().is_cancelled() {
+            let message = format!(
+                "committed at {position}, but the node is shutting down: repeat the same request at another node"
+            );
+            return Err(ApiError::new(ErrorKind::Unavailable, message));
+        }
         if wait_ms == 0 || reply.is_everywhere() { Ok(reply) } else { Err(explain_unmet_wait(&reply).into()) }
     }
 

@@ -4,8 +4,8 @@ use client::Client;
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Fixture, bind, create, create_consumer, delete, item, rejected, set, show, store, update, with_store,
-    write_one,
+    ACCOUNT, Fixture, bind, create, create_consumer, delete, item, rejected, set, show, store, until, update,
+    with_store, write_one,
 };
 
 pub(crate) fn write(puts: &[(&str, &str)], deletions: &[&str]) -> v1::WriteSecretsRequest {
@@ -64,6 +64,22 @@ async fn write_creates_updates_and_deletes_at_one_position() {
     assert!(rejected(unmet, ErrorKind::NotLive).starts_with("committed at"));
     assert_eq!(show(&client, "USER").await.unwrap().current_version, 3);
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_that_a_shutdown_cuts_short_can_be_retried() {
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let client = node.operator();
+    with_store(&client).await;
+
+    let request = v1::WriteSecretsRequest { wait_ms: 60_000, ..write(&[("A", "1")], &[]) };
+    let stop = async {
+        until("the write is committed", async || show(&client, "A").await.ok()).await;
+        node.stop().await;
+    };
+    let (cut_short, ()) = tokio::join!(client.write_secrets(request), stop);
+    assert!(rejected(cut_short, ErrorKind::Unavailable).starts_with("committed at"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

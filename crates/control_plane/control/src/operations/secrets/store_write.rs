@@ -123,7 +123,8 @@ impl Request {
             call.lock_trace().change_permit = None;
             let counter = self.prepare_counter(core, call);
             let position = response.receipt.and_then(|receipt| receipt.position).map_or(reply.position, Into::into);
-            response.live = Some(Box::pin(counter.wait(core, call, position, self.wait_ms)).await?);
+            let wait = counter.wait(core, call, position, self.wait_ms, call.sent.is_some());
+            response.live = Some(Box::pin(wait).await?);
         }
         Ok(response)
     }
