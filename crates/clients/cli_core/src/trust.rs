@@ -1,12 +1,14 @@
 //! Saves in the context what a client learns about its cluster: the control nodes, and the trusted CAs.
 
+use std::io::ErrorKind;
+
 use client::{Update, find_cluster, merge_authorities, trust_version};
 use wire::v1;
 
-use crate::{Context, Contexts, Failure, Output, session::Session};
+use crate::{Context, Contexts, Failure, Output, context::ContextError, session::Session};
 
 /// Returns the callback for [`client::Config::on_update`]. A failure is only printed, because the call has succeeded.
-/// Unless `is_lasting`, unsaved members are not worth a message: a read-only context would cause one in every command.
+/// A read-only context would cause that message in every command, so it does only if the program `is_lasting`.
 pub(crate) fn save_updates(
     name: String,
     context: &Context,
@@ -26,7 +28,7 @@ pub(crate) fn save_updates(
             }
         });
         match (saved, update) {
-            (Err(error), Update::Members(_)) if is_lasting => {
+            (Err(error), Update::Members(_)) if is_lasting || !is_read_only(&error) => {
                 out.say(&format!("cannot save the cluster's current control nodes in the context: {error}"));
             }
             (Err(error), Update::Authorities(_)) => {
@@ -37,18 +39,24 @@ pub(crate) fn save_updates(
     }
 }
 
+fn is_read_only(error: &ContextError) -> bool {
+    let ContextError::Disk { source, .. } = error else { return false };
+    matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy)
+}
+
 /// Saves the CAs in `reply`, which reflects the cluster's latest state and has arrived over a verified connection.
 pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
-    change_context(&session.context_name()?, |context| {
+    let stored = change_context(&session.context_name()?, |context| {
         // Version 0 means that the CA was never rotated, so the context is already up to date.
         if !reply.authorities.is_empty() && (reply.version > 0 || trust_version(&context.ca) > 0) {
             replace_authorities(context, &merge_authorities(&context.ca, reply), session.out);
         }
-    })
+    });
+    Ok(stored?)
 }
 
 /// Writes the file only if `change` has an effect, because it may be read-only.
-fn change_context(name: &str, change: impl FnOnce(&mut Context)) -> Result<(), Failure> {
+fn change_context(name: &str, change: impl FnOnce(&mut Context)) -> Result<(), ContextError> {
     let path = Contexts::path()?;
     let mut contexts = Contexts::load(&path)?;
     let context = contexts.choose_mut(Some(name))?;

@@ -27,7 +27,8 @@ use crate::{
 
 /// Prefixes the members, on the last line of the trust file. PEM parsers skip that line.
 const MEMBERS_PREFIX: &str = "cinnabar-members: ";
-const MEMBERS_MAX: usize = 32;
+/// No cluster has more control nodes.
+const MEMBERS_MAX: usize = 99;
 
 /// What a client has learned, for [`Config::on_update`].
 #[derive(Clone, Copy, Debug)]

@@ -80,7 +80,8 @@ impl Setup {
                     Ok(()) => {}
                     Err(failure) if failure.kind().is_some_and(rejects_caller) => {
                         let next = Box::pin(self.load_if_changed(session, arguments)).await;
-                        return next.ok().flatten().ok_or(failure);
+                        let warn = |cause: &Failure| session.out.warn(&format!("cannot reload the configuration: {cause}"));
+                        return next.inspect_err(warn).ok().flatten().ok_or(failure);
                     }
                     Err(failure) => return Err(failure),
                 },

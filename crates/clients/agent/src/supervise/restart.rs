@@ -44,12 +44,18 @@ impl Restart {
             return self.launch;
         }
 
-        let Service { edge, arguments, held, .. } = service;
+        let Service { out, edge, arguments, held, .. } = service;
         let read = async {
             health.sync_with_edge(edge).await?;
             Launch::read_again(edge, arguments, held, &health.failed).await
         };
-        timeout(REFRESH_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or(self.launch)
+        let cause = match timeout(REFRESH_TIMEOUT, read).await {
+            Ok(Ok(launch)) => return launch,
+            Ok(Err(failure)) => failure.to_string(),
+            Err(_) => "the edge did not respond in time".to_owned(),
+        };
+        out.warn(&format!("cannot read the values again; starting with those from before the stop: {cause}"));
+        self.launch
     }
 }
 
