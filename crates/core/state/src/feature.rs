@@ -201,6 +201,8 @@ features! {
     ReadersKept: level 12;
     /// The signature of an audit export covers its format, which older releases cannot verify.
     SignedExportFormat: level 12;
+    /// An app can allow the settings of Docker, Compose and Podman, which are risky names.
+    ContainerSettings: level 12;
 }
 
 impl Feature {

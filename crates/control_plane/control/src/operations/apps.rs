@@ -11,8 +11,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use seams::Entropy;
 use state::{
-    AppEdit, CommandBody, CommandKind, GrantScope, Modifier, NewApp, Principal, Reason, ReplyBody, State,
-    record::DeletedAppRecord,
+    AppEdit, CommandBody, CommandKind, FEATURE_LEVEL_MIN, GrantScope, Modifier, NewApp, Principal, Reason, ReplyBody,
+    State, record::DeletedAppRecord,
 };
 use types::{
     ConsumerRef, SecretName, StoreId, StoreName,
@@ -60,7 +60,7 @@ async fn create(
     mut call: Call,
     message: v1::CreateAppWithValuesRequest,
 ) -> Result<v1::CreateAppWithValuesReply, ApiError> {
-    let request = AppRequest::parse(&message)?;
+    let request = AppRequest::parse(&message, &core.consensus.local_state())?;
     let items = NewItem::parse_all("secrets", message.secrets)?;
     if !message.plain.is_empty() {
         let plain = message.plain.into_iter().map(|name| parse::name("plain", name)).collect::<Result<_, _>>()?;
@@ -117,7 +117,7 @@ pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateAppWithValu
         return Err(FieldError::new("secrets", "must be empty in a preview").into());
     }
 
-    let request = AppRequest::parse(&message)?;
+    let request = AppRequest::parse(&message, state)?;
     let new = request.plan_without_secrets(state, entropy, request.find_consumer(state, caller)?)?;
     Ok(CommandBody::CreateApp(Box::new(new)).into())
 }
@@ -132,7 +132,7 @@ struct AppRequest {
 }
 
 impl AppRequest {
-    fn parse(message: &v1::CreateAppWithValuesRequest) -> Result<Self, ApiError> {
+    fn parse(message: &v1::CreateAppWithValuesRequest, state: &State) -> Result<Self, ApiError> {
         let target: ConsumerTarget = parse_required("consumer", message.consumer.clone())?;
         let name = parse::name("name", target.name.to_string())?;
         if !message.secrets.is_empty() {
@@ -140,7 +140,10 @@ impl AppRequest {
         }
 
         let mut allowed = parse_risky_names("allow", message.allow.clone())?;
+        // Kept for the upgrade from 0.4.0, whose nodes cannot allow these names.
+        let is_raised = state.feature_level()? > FEATURE_LEVEL_MIN;
         let imported = message.secrets.iter().map(|secret| name_variable(&secret.name));
+        let imported = imported.filter(|name| is_raised || !NameRisk::is_new_in_level_12(name));
         allowed.extend(imported.filter(|name| NameRisk::of(name).is_some_and(NameRisk::is_allowed_by_import)));
         let mut edits = parse_labels(Some(message.project.clone()), Some(message.environment.clone()))?;
         edits.extend(allowed.iter().cloned().map(AppEdit::Allow));

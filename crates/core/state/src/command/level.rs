@@ -2,7 +2,7 @@
 //! step must say since when it exists.
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use types::FeatureLevel;
+use types::{FeatureLevel, variables::NameRisk};
 
 use super::{
     AccountEdit, AppEdit, CommandBody, IssuerEdit, KeyEdit, RolloutDecision, RotatorChange, RotatorStep, SecretEdit,
@@ -64,8 +64,9 @@ impl SecretEdit {
 }
 
 impl AppEdit {
-    const fn level(&self) -> FeatureLevel {
+    fn level(&self) -> FeatureLevel {
         match self {
+            Self::Allow(name) if NameRisk::is_new_in_level_12(name) => Feature::ContainerSettings.level(),
             Self::SetProject(..) | Self::SetEnvironment(..) | Self::Allow(..) | Self::Deny(..) => ORIGINAL,
         }
     }

@@ -24,9 +24,19 @@ impl NameRisk {
             return None;
         }
 
-        let lists =
-            [(Self::Reserved, RESERVED), (Self::System, SYSTEM), (Self::Runtime, RUNTIME), (Self::Setting, SETTINGS)];
+        let lists = [
+            (Self::Reserved, RESERVED),
+            (Self::System, SYSTEM),
+            (Self::Runtime, RUNTIME),
+            (Self::Setting, SETTINGS),
+            (Self::Setting, CONTAINER_SETTINGS),
+        ];
         lists.into_iter().find(|(_, list)| is_listed(variable, list)).map(|(risk, _)| risk)
+    }
+
+    /// Whether an app can allow this risky name only from feature level 12 on.
+    pub fn is_new_in_level_12(variable: &str) -> bool {
+        is_listed(variable, CONTAINER_SETTINGS) && !is_listed(variable, SETTINGS)
     }
 
     /// Whether a new app allows the name just because its file has it.
@@ -160,4 +170,17 @@ const SETTINGS: &[&str] = &[
     "AWS_CA_BUNDLE",
     "AWS_CONFIG_FILE",
     "AWS_ENDPOINT_URL*",
+];
+
+/// These choose the daemon, the files and the project of a container tool that runs under `exec`.
+const CONTAINER_SETTINGS: &[&str] = &[
+    "COMPOSE_*",
+    "DOCKER_*",
+    "BUILDX_*",
+    "BUILDKIT_*",
+    "PODMAN_*",
+    "CONTAINER_HOST",
+    "CONTAINER_CONNECTION",
+    "CONTAINER_SSHKEY",
+    "CONTAINERS_*",
 ];

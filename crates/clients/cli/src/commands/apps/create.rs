@@ -290,8 +290,9 @@ impl Creation<'_> {
     /// Creates the app and its values in one change. Of a very large file, the rest follows as an ordinary import.
     async fn create_with_values(&self, mut new: Vec<Entry>) -> Result<Option<v1::Receipt>, Failure> {
         let AppCreate { plain, reading, .. } = self.arguments;
-        let allow = self.list_names_to_allow(&new);
         let rest = new.split_off(imports::count_first_call(&new));
+        // The server allows the names of the values that it gets.
+        let allow = self.list_names_to_allow(&rest);
 
         let request = v1::CreateAppWithValuesRequest {
             plain: new.iter().map(|entry| entry.name.clone()).filter(|name| plain.contains(name)).collect(),
