@@ -349,6 +349,8 @@ impl Dir<'_> {
 
         // DEVELOPMENT: this machine's user may read as every consumer of the account.
         edge.peer = vec![PeerRule {
+            created: None,
+            uploaded_only: false,
             user: None,
             uid: Some(rustix::process::getuid().as_raw()),
             account: self.account,

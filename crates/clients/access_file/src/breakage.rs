@@ -77,7 +77,7 @@ pub(crate) fn describe_change(change: &v1::VariableChange) -> String {
         VariableChangeKind::Replaced => format!("{consumer} gets {name} from {sources} (was {was})"),
         VariableChangeKind::Conflict => format!("{consumer} gets a conflict for {name}: {sources}"),
         VariableChangeKind::ForeignDomain => {
-            format!("{consumer} cannot read {sources}, because its edge lacks that key domain")
+            format!("{consumer} cannot read {sources}, because its edge lacks that environment or key domain")
         }
         VariableChangeKind::Unspecified => format!("{consumer} is affected in {name}"),
     }

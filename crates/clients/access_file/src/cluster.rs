@@ -8,14 +8,14 @@ use std::{
 use cli_core::{Failure, fetch_all_pages};
 use client::Client;
 use futures::{StreamExt, TryStreamExt, stream};
-use types::{BindingName, Scope, StoreName};
+use types::{BindingName, EnvironmentName, Scope, StoreName};
 use wire::{
     ErrorKind,
     v1::{self, file_object::Object},
 };
 
 use crate::{
-    model::{Access, App, Consumer, Gives, Login, Member, Placed, Rule, Store},
+    model::{Access, App, Consumer, Gives, Login, Member, Place, Placed, Rule, Store},
     names::{ConsumerId, MemberId, ObjectId, Patterns, RuleId, Target},
 };
 
@@ -69,6 +69,8 @@ pub(crate) struct Cluster {
     pub(crate) sight: Sight,
     /// Has read grants only for the consumers that the patterns own.
     pub(crate) access: Access,
+    /// Leaves out labels.
+    pub(crate) environments: BTreeSet<EnvironmentName>,
     pub(crate) store_ids: BTreeMap<StoreName, String>,
     pub(crate) token_roles: Vec<TokenRole>,
     /// When each temporary read grant expires. A file does not manage them.
@@ -97,6 +99,7 @@ impl Cluster {
             allowed,
             account,
             access: Access::default(),
+            environments: BTreeSet::new(),
             store_ids: BTreeMap::new(),
             token_roles: Vec::new(),
             temporary_grants: BTreeMap::new(),
@@ -105,6 +108,7 @@ impl Cluster {
             presence: BTreeMap::new(),
         };
 
+        cluster.fetch_environments(client).await?;
         cluster.fetch_consumers(client).await?;
         cluster.fetch_stores(client).await?;
         cluster.fetch_bindings(client).await?;
@@ -172,6 +176,26 @@ impl Cluster {
         matches!(self.presence.get(member), Some(Presence::OnlyElsewhere | Presence::HereAndElsewhere))
     }
 
+    async fn fetch_environments(&mut self, client: &Client) -> Result<(), Failure> {
+        if self.may("environments.list") {
+            let listed =
+                client.list_environments(v1::ListEnvironmentsRequest { account: self.account.id.clone() }).await?;
+            let names = listed.environments.iter().filter(|listed| !listed.label).map(|listed| read_name(&listed.name));
+            self.environments = names.collect::<Result<_, _>>()?;
+        }
+        Ok(())
+    }
+
+    fn read_place(&self, project: &str, environment: &str) -> Place {
+        let is_for_all = environment.is_empty() && !self.environments.is_empty();
+        Place { project: project.parse().ok(), environment: environment.parse().ok(), is_for_all }
+    }
+
+    /// Whether a store has the key domain of its environment, which a file does not name.
+    pub(crate) fn is_in_environment(&self, store: &Store) -> bool {
+        store.place.environment.as_ref().is_some_and(|name| self.environments.contains(name))
+    }
+
     async fn fetch_consumers(&mut self, client: &Client) -> Result<(), Failure> {
         let consumers = fetch_all_pages(|page| {
             let request = v1::ListConsumersRequest { account: self.account.id.clone(), page: Some(page) };
@@ -182,19 +206,17 @@ impl Cluster {
         }
 
         let apps = fetch_all_pages(|page| {
-            let request = v1::ListAppsRequest { account: self.account.id.clone(), page: Some(page), deleted: false };
+            let request =
+                v1::ListAppsRequest { account: self.account.id.clone(), page: Some(page), ..Default::default() };
             async { client.list_apps(request).await.map(|reply| (reply.apps, reply.next_page)) }
         });
         for app in apps.await? {
             // An app whose store was deleted or renamed counts as a plain consumer.
             let Some(consumer) = app.consumer.filter(|consumer| consumer.name == app.store_name) else { continue };
             let id = read_consumer(consumer.kind, &consumer.name)?;
-            self.access.consumers.entry(id).or_default().app = Some(App {
-                store: read_name(&app.store_name)?,
-                project: app.project.parse().ok(),
-                environment: app.environment.parse().ok(),
-                allowed: BTreeSet::from_iter(app.allowed),
-            });
+            let place = self.read_place(&app.project, &app.environment);
+            self.access.consumers.entry(id).or_default().app =
+                Some(App { store: read_name(&app.store_name)?, place, allowed: BTreeSet::from_iter(app.allowed) });
         }
         Ok(())
     }
@@ -213,6 +235,7 @@ impl Cluster {
         for store in stores.await? {
             let scopes = store.scopes.iter().filter_map(|scope| scope.parse::<Scope>().ok()).collect();
             let read = Store {
+                place: self.read_place(&store.project, &store.environment),
                 scopes: Placed::in_cluster(scopes),
                 domain: Some(Placed::in_cluster(read_name(&store.domain)?)),
                 rollout: store.default_plan.map(Placed::in_cluster),
@@ -305,11 +328,13 @@ impl Cluster {
 
         let mut member = Member::default();
         for grant in listed.roles {
-            if grant.account != self.account.id {
+            // A file does not manage the roles that expire.
+            if grant.account != self.account.id || grant.expires_ms != 0 {
                 continue;
             }
             if grant.store.is_empty() {
-                member.roles.insert(grant.role, 0);
+                let place = grant.describe_place();
+                member.roles.insert(if place.is_empty() { grant.role } else { format!("{}@{place}", grant.role) }, 0);
             } else if let Some(store) = self.find_store(&grant.store_name) {
                 store.roles.entry(id.clone()).or_default().insert(grant.role, 0);
             }

@@ -5,6 +5,7 @@
 
 mod consumers;
 mod members;
+mod places;
 mod stores;
 
 use cli_core::Failure;

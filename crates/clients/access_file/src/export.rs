@@ -11,7 +11,7 @@ use wire::{defaults, v1};
 
 use crate::{
     cluster::Cluster,
-    model::{Consumer, Gives, Rule, Store, name_scopes},
+    model::{Consumer, Gives, Place, Rule, Store, name_scopes},
     names::{ConsumerId, MemberId, Patterns},
     ownership::identify_file,
 };
@@ -42,6 +42,9 @@ pub(crate) fn write_file(cluster: &Cluster, account: &str, owns: &Patterns) -> S
         if access.list_apps_of(name).len() != 1 {
             let table = format!("stores.{name}");
             writer.line(format_args!("\n[{table}]"));
+            if access.list_apps_of(name).is_empty() {
+                writer.place(&store.place);
+            }
             writer.store(&table, name, store);
         }
     }
@@ -114,13 +117,17 @@ impl Writer<'_> {
         }
     }
 
+    fn place(&mut self, place: &Place) {
+        place.project.iter().for_each(|project| self.text_field("project", project));
+        place.name_environment().iter().for_each(|environment| self.text_field("environment", environment));
+    }
+
     fn consumer(&mut self, id: &ConsumerId, consumer: &Consumer) {
         let table = format!("{}s.{}", consumer.noun(), write_key(id));
         self.line(format_args!("\n[{table}]"));
 
         if let Some(app) = &consumer.app {
-            app.project.iter().for_each(|project| self.text_field("project", project));
-            app.environment.iter().for_each(|environment| self.text_field("environment", environment));
+            self.place(&app.place);
             self.list_field("allow", &app.allowed);
         }
 
@@ -157,6 +164,7 @@ impl Writer<'_> {
             self.list_field("scopes", name_scopes(store.scopes.value));
         }
         if let Some(domain) = &store.domain
+            && !self.cluster.is_in_environment(store)
             && (!domain.value.is_global() || domain.value.as_str() != self.cluster.account.default_domain)
         {
             self.text_field("domain", &domain.value);

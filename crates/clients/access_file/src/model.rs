@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
-    BindingName, ConsumerKind, EnvironmentName, KeyDomain, OWN_SECRETS_STORE, ProjectName, Scope, ScopeSet, SecretName,
-    StoreName,
+    ALL_ENVIRONMENTS, BindingName, ConsumerKind, EnvironmentName, KeyDomain, OWN_SECRETS_STORE, ProjectName, Scope,
+    ScopeSet, SecretName, StoreName,
 };
 use wire::v1;
 
@@ -46,12 +46,35 @@ pub(crate) struct Access {
     pub(crate) rules: BTreeMap<RuleId, Placed<Rule>>,
 }
 
-/// Role names, each with its line.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) project: Option<ProjectName>,
+    pub(crate) environment: Option<EnvironmentName>,
+    /// Whether it is said to be for all environments. In the cluster, that needs an account with environments.
+    pub(crate) is_for_all: bool,
+}
+
+impl Place {
+    /// The environment as files and requests name it.
+    pub(crate) fn name_environment(&self) -> Option<String> {
+        let all = self.is_for_all.then(|| ALL_ENVIRONMENTS.to_owned());
+        self.environment.clone().map(String::from).or(all)
+    }
+
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let project = self.project.iter().map(|project| format!("project {project}"));
+        project.chain(self.name_environment().map(|environment| format!("environment {environment}"))).collect()
+    }
+}
+
+/// Role names, each with its line. A member's own roles may have a place, as in `admin@environment=dev`.
 pub(crate) type Roles = BTreeMap<String, Line>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     pub(crate) line: Line,
+    /// In a file, the store of an app has the place of that app.
+    pub(crate) place: Place,
     pub(crate) scopes: Placed<ScopeSet>,
     /// A file may leave this to the account's default.
     pub(crate) domain: Option<Placed<KeyDomain>>,
@@ -75,15 +98,14 @@ pub(crate) struct Consumer {
 #[derive(Clone, Debug)]
 pub(crate) struct App {
     pub(crate) store: StoreName,
-    pub(crate) project: Option<ProjectName>,
-    pub(crate) environment: Option<EnvironmentName>,
+    pub(crate) place: Place,
     pub(crate) allowed: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Member {
     pub(crate) line: Line,
-    /// The roles for the whole account.
+    /// The roles for the whole account, and for projects and environments.
     pub(crate) roles: Roles,
 }
 
@@ -160,7 +182,7 @@ impl Patterns {
     }
 
     pub(crate) fn own_store(&self, store: &StoreName) -> bool {
-        self.match_name(store.as_str()) && store.as_str() != OWN_SECRETS_STORE
+        self.match_name(store.as_str()) && !store.as_str().starts_with(OWN_SECRETS_STORE)
     }
 
     pub(crate) fn own_consumer(&self, consumer: &ConsumerId) -> bool {

@@ -10,7 +10,7 @@ use types::{CURLY_QUOTES, StoreName, decode_text, escape_invisible, prefixes::co
 
 use self::node::{Fields, LineStarts, Node};
 use crate::{
-    model::{Access, AccessFile, App, Consumer, Gives, Placed, Store},
+    model::{Access, AccessFile, App, Consumer, Gives, Place, Placed, Store},
     names::{ConsumerId, MemberId, Patterns, RuleId},
     ownership::{self, NAME_BYTES_MAX},
     problem::Problem,
@@ -161,7 +161,7 @@ impl Parser {
     fn add_store(&mut self, node: Node<'_>) -> Result<(), Problem> {
         let name: StoreName = node.key_as_name()?;
         self.check_owned(node, name.as_str(), self.file.owns.own_store(&name))?;
-        self.describe_store(name, node, &node.fields(&objects::STORE_KEYS)?)
+        self.describe_store(name, node, &node.fields(&[&objects::PLACE_KEYS[..], &objects::STORE_KEYS].concat())?)
     }
 
     fn describe_store(&mut self, name: StoreName, node: Node<'_>, fields: &Fields<'_>) -> Result<(), Problem> {
@@ -181,14 +181,23 @@ impl Parser {
         let id: ConsumerId = node.key_as_name()?;
         let store = StoreName::new(id.name.as_str()).map_err(|error| node.problem(error))?;
         self.check_owned(node, store.as_str(), self.file.owns.own_store(&store))?;
-        let fields = node.fields(&[&objects::APP_KEYS[..], &objects::CONSUMER_KEYS, &objects::STORE_KEYS].concat())?;
+        let fields = node.fields(
+            &[&objects::PLACE_KEYS[..], &objects::APP_KEYS, &objects::CONSUMER_KEYS, &objects::STORE_KEYS].concat(),
+        )?;
 
         if objects::STORE_KEYS.iter().any(|key| fields.get(key).is_some()) {
             self.describe_store(store.clone(), node, &fields)?;
         }
-        self.file.access.stores.entry(store.clone()).or_insert(Store { line: node.line, ..Store::default() });
 
-        let app = objects::read_app(store, &fields)?;
+        let mut app = objects::read_app(store.clone(), &fields)?;
+        let own = self.file.access.stores.entry(store).or_insert(Store { line: node.line, ..Store::default() });
+        if app.place == Place::default() {
+            app.place.clone_from(&own.place);
+        } else if own.place == Place::default() {
+            own.place.clone_from(&app.place);
+        } else if own.place.environment != app.place.environment {
+            return Err(node.problem(format!("its store has another environment in line {}: use one", own.line)));
+        }
         self.insert_consumer(id, node, &fields, Some(app))
     }
 

@@ -119,8 +119,9 @@ impl Step {
             Request::CreateMember(_) | Request::DeleteMember(_) | Request::GrantRole(_) | Request::RevokeRole(_) => {
                 "the role super-administrator for the account"
             }
-            Request::CreateApp(_) => "the roles admin and deployer for the account",
-            Request::CreateStore(_) => "the role admin for the account",
+            Request::CreateApp(_) => "the roles admin and deployer for its project and environment",
+            Request::CreateStore(_) => "the role admin for its project and environment",
+            Request::MoveStore(_) => "the roles admin and deployer for the old and the new place",
             Request::EditStore(_)
             | Request::DeleteStore(_)
             | Request::SetDefaultPlan(_)
@@ -140,6 +141,7 @@ impl Step {
         match self.request.clone() {
             Request::CreateStore(request) => client.create_store(request).await.map(drop),
             Request::EditStore(request) => client.edit_store(request).await.map(drop),
+            Request::MoveStore(request) => client.move_store(request).await.map(drop),
             Request::DeleteStore(request) => client.delete_store(request).await.map(drop),
             Request::SetDefaultPlan(request) => client.set_default_plan(request).await.map(drop),
             Request::ChangeRotator(request) => client.change_rotator(request).await.map(drop),

@@ -16,6 +16,7 @@ mod deletion;
 mod doctor;
 mod domains;
 mod environment;
+mod environments;
 mod fetch;
 mod fleet;
 mod imports;
@@ -62,6 +63,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Doctor { all } => doctor::run(session, all).await,
         Command::Account(command) => accounts::run(session, command).await,
         Command::App(command) => Box::pin(apps::run(session, command)).await,
+        Command::Environment(command) => environments::run(session, command).await,
         Command::Audit(AuditCommand::List(arguments)) => audit::list(session, arguments).await,
         Command::Audit(AuditCommand::Export(arguments)) => audit::export(session, arguments).await,
         Command::Store(command) => stores::run(session, command).await,

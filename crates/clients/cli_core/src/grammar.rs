@@ -10,6 +10,7 @@ mod apply;
 mod audit;
 mod backup;
 mod cluster;
+mod environment;
 mod exec;
 mod issuers;
 mod keeper;
@@ -44,6 +45,7 @@ pub use apply::ApplyArgs;
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use backup::{BackupCommand, BackupRecover, BackupRestore, BackupSave, BackupVerify, FromData};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
+pub use environment::{EnvironmentCommand, EnvironmentSet, PlaceArgs};
 pub use exec::{EdgeArgs, ExecArgs, NameArgs, OnChange, RenderArgs};
 pub use issuers::{IssuerCommand, IssuerCreate, IssuerOptions, LoginArgs, RuleCommand, RuleCreate};
 pub use keeper::{KeeperCommand, KeeperPkcs11};
@@ -139,6 +141,9 @@ pub enum Command {
     /// Store an application's secrets, and let it read them
     #[command(subcommand)]
     App(AppCommand),
+    /// Keep production's secrets from the edges of staging
+    #[command(subcommand)]
+    Environment(EnvironmentCommand),
     /// Create, update, import, roll back and delete secrets
     #[command(subcommand)]
     Secret(SecretCommand),

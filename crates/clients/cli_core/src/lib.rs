@@ -44,14 +44,14 @@ pub use grammar::{
     AuditList, AuditVerify, BackupCommand, BackupRecover, BackupRestore, BackupSave, BackupVerify, BindArgs,
     BindingsArgs, CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand,
     ConsumerGrantCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs,
-    ExecArgs, FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs, GetArgs, Global, ImportArgs, InitArgs,
-    IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand,
-    KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, NameArgs, NodeCommand, NodeKind,
-    OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, QuotaSet, References, RemoteArgs, RenderArgs, ReviewArgs,
-    RoleCommand, RollbackTarget, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs,
-    RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, ServerCommand, SourceArgs,
-    StagingArgs, SteerArgs, StoreCommand, TokenCommand, TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand,
-    WorkerRelease, WorkerRun,
+    EnvironmentCommand, EnvironmentSet, ExecArgs, FieldArgs, FileArgs, FileForm, Format, FromData, GatewayArgs,
+    GetArgs, Global, ImportArgs, InitArgs, IssuerCommand, IssuerCreate, IssuerOptions, JoinArgs, JoinTokenCommand,
+    KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs,
+    NameArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlaceArgs, PlanArgs, QuotaCommand, QuotaSet,
+    References, RemoteArgs, RenderArgs, ReviewArgs, RoleCommand, RollbackTarget, RolloutCommand, RotateCommand,
+    RotateKek, RotateRoot, RotatorCommand, RotatorRunArgs, RuleCommand, RuleCreate, SecretArgs, SecretCommand,
+    SecretsStoreCommand, ServerArgs, ServerCommand, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand,
+    TreeArgs, UnbindArgs, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use near_names::suggest_near_names;

@@ -51,7 +51,7 @@ impl Session {
         let client = self.control()?;
         let account = self.account()?;
         let apps = fetch_all_pages(|page| {
-            let request = v1::ListAppsRequest { account: account.clone(), page: Some(page), deleted: false };
+            let request = v1::ListAppsRequest { account: account.clone(), page: Some(page), ..Default::default() };
             async { client.list_apps(request).await.map(|reply| (reply.apps, reply.next_page)) }
         });
         Ok(apps.await?.into_iter().filter_map(|app| app.consumer).map(|consumer| consumer.name).collect())

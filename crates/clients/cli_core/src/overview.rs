@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Get started", &["init", "join", "app", "dev"]),
     ("Manage secrets", &["secret", "store", "consumer", "rollout", "rotator"]),
     ("Use secrets", &["exec", "render", "get", "worker"]),
-    ("Control access", &["apply", "access", "role", "token", "issuer", "account", "audit"]),
+    ("Control access", &["apply", "access", "environment", "role", "token", "issuer", "account", "audit"]),
     ("Operate the cluster", &["status", "doctor", "backup", "node", "cluster", "key", "server"]),
     ("Set up this CLI", &["context", "login", "logout", "whoami", "dashboard", "completion", "help"]),
 ];
@@ -53,7 +53,7 @@ pub(crate) fn group_commands(command: Command) -> Command {
         for name in names {
             let about =
                 built.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(groups, "  \u{1b}[1m{name:<10}\u{1b}[0m  {about}");
+            let _ = writeln!(groups, "  \u{1b}[1m{name:<11}\u{1b}[0m  {about}");
         }
         groups.push('\n');
     }

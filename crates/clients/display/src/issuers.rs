@@ -38,8 +38,10 @@ pub fn describe_result(rule: &v1::Rule) -> String {
         Some(Gives::Consumer(consumer)) => {
             format!("{}{}", format_consumer(consumer.kind, &consumer.name), account_suffix(&consumer.account))
         }
-        Some(Gives::Admission(admission)) if admission.domains.is_empty() => "an edge".to_owned(),
-        Some(Gives::Admission(admission)) => format!("an edge with {}", admission.domains.join(",")),
+        Some(Gives::Admission(admission)) => match [&admission.environments[..], &admission.domains].concat() {
+            held if held.is_empty() => "an edge".to_owned(),
+            held => format!("an edge with {}", held.join(",")),
+        },
         None => "unknown (not supported by this version)".to_owned(),
     }
 }

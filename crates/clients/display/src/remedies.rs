@@ -19,6 +19,11 @@ pub const UNREACHABLE: (&str, &str, &str) = (
     "On the node, check `journalctl -u cinnabar-control -n 20` and start the service. `cinnabar context list` \
      shows the addresses that were tried.",
 );
+pub const RULE_OPENS_APPS: (&str, &str, &str) = (
+    "rule_opens_apps",
+    "Apps have the kind `worker` too, so a rule for `worker/*` without `uploaded_only` lets its user read all of them.",
+    "For the Worker runner, run `cinnabar app allow 'worker/*' --user USER` again. For other users, allow each app.",
+);
 
 /// Returns the suggested fix. `NODE` is a placeholder for the affected node.
 #[rustfmt::skip]
@@ -165,10 +170,12 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::BackupUnscheduled =>
             "Copy [backups] from another control node's configuration, and restart the node.",
         FindingKind::EdgeCannotCall =>
-            "Find the edge's relays with `cinnabar status --tree`. On each, replace relay.tunnels_max = 0 with \
-             relay.nodes_only = true. Upgrade the control nodes first.",
+            "Find the edge's relays with `cinnabar status --tree`. On each, remove relay.tunnels_max = 0.",
         FindingKind::LinkCut =>
             "Allow traffic between these nodes in both directions. `cinnabar cluster status` shows their addresses.",
+        FindingKind::EnvironmentIsLabel =>
+            "Name the edges that serve it: `cinnabar environment set NAME --add-edge EDGE`. It first lists who is cut off.",
+        FindingKind::WorkerSecretMisplaced => "Deploy the Worker again with `wrangler deploy`.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting =>
             "Run `cinnabar cluster add NODE` and `cinnabar cluster promote NODE`. To retire the node instead, run \

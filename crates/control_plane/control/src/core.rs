@@ -61,6 +61,8 @@ pub(crate) struct Parts {
     pub(crate) opened: CancellationToken,
     /// Set when a shutdown begins. Raft then gives up on requests instead of retrying them.
     pub(crate) is_stopping: AtomicBool,
+    /// The key records for which the ring last had every active epoch, and its count of removals at that time.
+    pub(crate) last_unlocked: parking_lot::Mutex<Option<(state::KeyRecords, u64)>>,
     pub(crate) ring: Arc<KeyRing>,
     pub(crate) node_keys: keeper::NodeKeys,
     pub(crate) enrolment: Enrolment,

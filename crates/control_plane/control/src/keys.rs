@@ -164,9 +164,15 @@ pub(crate) fn is_locked(core: &Core) -> bool {
 /// Returns true if this node lacks a key epoch that new values need.
 pub(crate) fn lacks_active_epoch(core: &Core) -> bool {
     let state = core.consensus.local_state();
+    let now = Some((state.key_records(), core.ring.removals()));
+    if *core.last_unlocked.lock() == now {
+        return false;
+    }
+
     // If the cluster has no epoch, or its records cannot be read, the operation itself reports that.
     let lacks = || find_missing_epoch(core, &state).is_ok_and(|missing| missing.is_some());
     if !lacks() {
+        *core.last_unlocked.lock() = now;
         return false;
     }
 
@@ -226,9 +232,10 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
         Err(error) => return vec![types::with_causes(&error)],
     };
 
-    // Unload destroyed epochs.
+    // Unload destroyed epochs, and those of deleted environments.
     for (domain, epoch) in core.ring.epochs() {
-        if KekEpochRecord::is_destroyed_among(&epochs, &domain, epoch) && core.ring.remove_kek(&domain, epoch) {
+        let is_destroyed = KekEpochRecord::is_destroyed_among(&epochs, &domain, epoch) || !state.has_domain(&domain);
+        if is_destroyed && core.ring.remove_kek(&domain, epoch) {
             tracing::info!(%domain, %epoch, "unloaded a destroyed key epoch");
         }
     }

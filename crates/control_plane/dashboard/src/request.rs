@@ -97,6 +97,12 @@ impl PageRequest {
         is_listed(&self.allowed_here.within, M::OPERATION)
     }
 
+    /// Whether the user may make the call for something new, at least in one project or environment.
+    pub(crate) fn may_in_place<M: Rpc>(&self) -> bool {
+        self.may::<M>()
+            || (self.may_within::<M>() && self.who.grants.iter().any(|grant| !grant.describe_place().is_empty()))
+    }
+
     pub(crate) fn may_anywhere<M: Rpc>(&self) -> bool {
         is_listed(&self.allowed_anywhere, M::OPERATION)
     }

@@ -206,6 +206,7 @@ impl Names<'_> {
         match grant.scope {
             GrantScope::Cluster => Ok(role.to_owned()),
             GrantScope::Account(account) => self.in_account(role, account),
+            GrantScope::Place(account, ref place) => self.in_account(format!("{role} of {place}"), account),
             GrantScope::Store(account, store) => self.in_account(format!("{role} of {}", self.store(store)?), account),
         }
     }

@@ -8,10 +8,12 @@
 //! An audit entry has no values, so changes to them are listed for the operator to repeat. So are deletions of secrets,
 //! because a restore should not destroy data by itself.
 
+mod environments;
 mod later_backups;
 mod lost_history;
 mod other_histories;
 mod reach;
+mod renames;
 pub(crate) mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +26,7 @@ use state::{
     properties::{Replay, Report, Restore},
     record::{BoundTo, NodeRole, RolloutEvent},
 };
-use types::{ConsumerRef, LogIndex, NodeId, Position, TokenId, UnixMillis};
+use types::{ConsumerRef, FeatureLevel, LogIndex, NodeId, Position, TokenId, UnixMillis};
 
 use self::other_histories::find_creation;
 use crate::{
@@ -65,6 +67,8 @@ pub(crate) struct Withdrawals {
     pub(crate) secrets_to_check: BTreeSet<String>,
     /// The consumers that got a token after the backup.
     with_new_tokens: BTreeSet<ConsumerRef>,
+    /// The names that apps got after the backup, each with the name that the backup has.
+    saved_names: BTreeMap<ConsumerRef, ConsumerRef>,
     /// The edges that joined with a Kubernetes pod's token after the backup. The restored state has no record of their
     /// machines.
     admitted_later: BTreeSet<NodeId>,
@@ -190,6 +194,7 @@ impl Withdrawals {
         mut later_backup: Option<&State>,
         newest: &State,
     ) -> Result<()> {
+        self.add_later_names(state, newest)?;
         for gap in &later.gaps {
             self.to_check.insert(format!(
                 "audit entries {} to {} are missing from the exports: any revocations among them are not reapplied",
@@ -239,13 +244,14 @@ impl Withdrawals {
             Restore::Report(change) => self.note_for_operator(state, entry, change)?,
         }
         self.scopes.add_entry(state, entry, self.is_forked)?;
+        self.add_environment_changes(state, entry)?;
         self.add_rollout_stops(state, entry, None)
     }
 
     fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry, change: Replay) -> Result<()> {
         let target = &entry.target;
         let detail = entry.detail.clone().unwrap_or_default();
-        let consumer = target.consumer.clone();
+        let consumer = target.consumer.as_ref().map(|named| self.find_saved_name(named));
         let role = detail.member.clone().zip(detail.grant);
 
         let body = match change {
@@ -261,6 +267,9 @@ impl Withdrawals {
                 self.keys.extend(target.node.zip(detail.node_keys.map(|keys| *keys)));
                 None
             }
+            // Other commands can change environments too, so that is read from the changes of every entry.
+            Replay::Environment => None,
+            Replay::Rename => return self.add_rename(state, entry),
             Replay::TokenRevocation => target.token.map(|token| CommandBody::RevokeOperatorToken { token }),
             Replay::TokenRoll => detail.replaced.map(|token| CommandBody::RevokeOperatorToken { token }),
             Replay::MemberDeletion => detail.member.map(|member| CommandBody::DeleteMember { member }),
@@ -332,6 +341,7 @@ impl Withdrawals {
     /// Cancels an app's deletion, which `undo` has undone. Returns the withdrawals of what did not come back.
     fn keep_app(&mut self, state: &State, undo: &AuditEntry) -> Result<Vec<CommandBody>> {
         let Some(consumer) = &undo.target.consumer else { return Ok(Vec::new()) };
+        let consumer = &self.find_saved_name(consumer);
         let name = Names(state).consumer(consumer)?;
         self.to_check.insert(format!("{name} was undeleted after the backup: check it with `cinnabar app show`"));
 
@@ -591,10 +601,13 @@ impl Withdrawals {
         }
 
         let mut entries = Vec::new();
-        for body in bodies {
+        for mut body in bodies {
             // Raise as late as possible, so that a withdrawal meets the rules under which it was made.
             if body.level() > state.feature_level()? {
-                entries.extend(raise_to_minimum(state, control_node, now)?);
+                entries.extend(raise_level(state, body.level().max(FEATURE_LEVEL_MIN), control_node, now)?);
+            }
+            if let CommandBody::SetEnvironment(change) = &mut body {
+                environments::add_keys(state, control_node, change)?;
             }
 
             let principal = if body.kind() == CommandKind::ReplaceNodeKeys {
@@ -613,21 +626,27 @@ impl Withdrawals {
                 {
                     continue;
                 }
+                // A binding that was removed in a gap of the exports may be in the way.
+                Err(rejection) if matches!(body.kind(), CommandKind::SetEnvironment | CommandKind::ChangeStore) => {
+                    self.to_check
+                        .insert(format!("cannot repeat a change of environments; do so before you write: {rejection}"));
+                    continue;
+                }
                 Err(rejection) => bail!("cannot reapply {}: {rejection}", body.kind()),
             }
 
             entries.extend(apply_offline(state, principal, body, now)?);
         }
-        entries.extend(raise_to_minimum(state, control_node, now)?);
+        entries.extend(raise_level(state, FEATURE_LEVEL_MIN, control_node, now)?);
 
         self.note_running_rollouts(state)?;
         Ok(entries)
     }
 }
 
-fn raise_to_minimum(state: &mut State, node: NodeId, now: UnixMillis) -> Result<Vec<AuditEntry>> {
+fn raise_level(state: &mut State, level: FeatureLevel, node: NodeId, now: UnixMillis) -> Result<Vec<AuditEntry>> {
     let mut entries = Vec::new();
-    while let Some(to) = state.feature_level()?.next().filter(|next| *next <= FEATURE_LEVEL_MIN) {
+    while let Some(to) = state.feature_level()?.next().filter(|next| *next <= level) {
         entries.extend(apply_offline(state, Principal::Node { node }, CommandBody::RaiseFeatureLevel { to }, now)?);
     }
     Ok(entries)

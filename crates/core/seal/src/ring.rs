@@ -62,9 +62,8 @@ struct Keys {
 }
 
 impl KeyRing {
-    /// The maximum number of epochs, across all domains. Allows two months of daily rotation before an epoch must be
-    /// destroyed.
-    pub const EPOCHS_MAX: usize = 64;
+    /// The maximum number of epochs, across all domains.
+    pub const EPOCHS_MAX: usize = 256;
 
     pub fn new(cluster: ClusterId) -> Self {
         Self::with_cache(cluster, CACHED_DEKS)
@@ -84,7 +83,7 @@ impl KeyRing {
     /// changes nothing.
     ///
     /// # Errors
-    /// [`SealError::CommitmentMismatch`], or [`SealError::TooManyEpochs`] if the ring has 64 epochs already.
+    /// [`SealError::CommitmentMismatch`], or [`SealError::TooManyEpochs`] if the ring is full.
     pub fn install_kek(
         &self,
         domain: &KeyDomain,

@@ -1,8 +1,9 @@
 //! Role-based access control: roles, grants, and the table that maps operations to roles.
 //!
 //! A [`Right`] is a class of operations, such as managing secrets. A [`Grant`] assigns a role within a scope: the
-//! cluster, one account or one store. A caller has a right on a target if one of its grants covers the target with a
-//! role that includes the right. The caller's token must also have the required [`Permission`], Read or Edit.
+//! cluster, one account, a [`Place`] in it, or one store. A caller has a right on a target if one of its grants covers
+//! the target with a role that includes the right. The caller's token must also have the required [`Permission`], Read
+//! or Edit.
 //!
 //! [`CommandKind::right`](crate::CommandKind::right) defines the right that each command requires, and `apply`
 //! enforces it. Control nodes run the same check before proposing, to save work. A test generates
@@ -16,7 +17,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use crate::Feature;
+use crate::{Feature, record::Place};
 
 /// A named set of rights. Roles are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,10 +38,12 @@ pub enum Role {
     Reviewer,
     /// Like `Reviewer`, and reads the audit log. Since feature level 11.
     Auditor,
+    /// Reads metadata, and is a read grant for each app in its scope. No other role includes it. Since feature level 12.
+    Reader,
 }
 
 impl Role {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::SuperAdministrator,
         Self::Admin,
         Self::Deployer,
@@ -49,6 +52,7 @@ impl Role {
         Self::Rotator,
         Self::Reviewer,
         Self::Auditor,
+        Self::Reader,
     ];
 
     /// The lowest feature level at which a command may use this role. Nodes that predate that level cannot decode the
@@ -59,6 +63,7 @@ impl Role {
             Self::Rotator => Feature::Rotators.level(),
             Self::Reviewer => Feature::ReviewerRole.level(),
             Self::Auditor => Feature::AuditorRole.level(),
+            Self::Reader => Feature::ReaderRole.level(),
             _ => FeatureLevel::new(1),
         }
     }
@@ -73,6 +78,7 @@ impl Role {
             Self::Rotator => "rotator",
             Self::Reviewer => "reviewer",
             Self::Auditor => "auditor",
+            Self::Reader => "reader",
         }
     }
 
@@ -82,36 +88,61 @@ impl Role {
 
     /// Whether the role can read or change values, and so appears in access reviews.
     pub fn reaches_values(self) -> bool {
-        [Right::Bind, Right::ManageSecrets, Right::RunRotator].iter().any(|right| right.roles().contains(self))
+        let rights = [Right::Bind, Right::ManageSecrets, Right::RunRotator];
+        self == Self::Reader || rights.iter().any(|right| right.roles().contains(self))
     }
 }
 
-/// The resources that a grant applies to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// Tells where stores belong, which decides whether a role for a project or an environment covers them.
+pub trait Places {
+    /// Returns `None` or an empty place if the store has none. No such role covers a store whose record is corrupt.
+    fn find_place(&self, store: StoreId) -> Option<Place>;
+}
+
+/// The resources that a grant applies to. Variants are encoded by index, so add new ones at the end.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum GrantScope {
     Cluster,
     Account(AccountId),
     Store(AccountId, StoreId),
+    /// The present and future stores of a project, an environment or both. Since feature level 12.
+    Place(AccountId, Place),
 }
 
 impl GrantScope {
-    /// Returns whether this scope includes all of `other`.
-    pub fn covers(self, other: Self) -> bool {
+    /// Returns whether this scope includes all of `other`, wherever a store may be moved.
+    pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Cluster, _) => true,
-            (Self::Account(mine), Self::Account(theirs) | Self::Store(theirs, _)) => mine == theirs,
+            (Self::Account(mine), _) => Some(*mine) == other.account(),
             (Self::Store(..), Self::Store(..)) => self == other,
+            (Self::Place(mine, outer), Self::Place(theirs, inner)) => mine == theirs && outer.includes(inner),
             _ => false,
         }
     }
 
-    /// Returns the overlap of two scopes, or `None` if they are disjoint.
-    pub fn intersect(self, other: Self) -> Option<Self> {
-        match (self.covers(other), other.covers(self)) {
-            (true, _) => Some(other),
-            (_, true) => Some(self),
+    /// Like [`GrantScope::covers`], but a place also includes the stores that are in it now.
+    pub fn includes(&self, other: &Self, places: &impl Places) -> bool {
+        match (self, other) {
+            (Self::Place(mine, outer), Self::Store(theirs, store)) => {
+                mine == theirs && places.find_place(*store).is_some_and(|inner| outer.includes(&inner))
+            }
+            _ => self.covers(other),
+        }
+    }
+
+    /// Returns the scope that the other one includes, or `None` if neither includes the other.
+    pub fn intersect(&self, other: &Self, places: &impl Places) -> Option<Self> {
+        match (self.includes(other, places), other.includes(self, places)) {
+            (true, _) => Some(other.clone()),
+            (_, true) => Some(self.clone()),
             _ => None,
         }
+    }
+
+    /// The scope of a place. Only a role for the whole account covers what has neither a project nor an environment.
+    pub fn of_place(account: AccountId, place: Place) -> Self {
+        if place.is_empty() { Self::Account(account) } else { Self::Place(account, place) }
     }
 
     /// The scope of a whole account, or of the cluster for `None`.
@@ -120,15 +151,15 @@ impl GrantScope {
     }
 
     /// The account; `None` for the cluster.
-    pub const fn account(self) -> Option<AccountId> {
-        match self {
+    pub const fn account(&self) -> Option<AccountId> {
+        match *self {
             Self::Cluster => None,
-            Self::Account(account) | Self::Store(account, _) => Some(account),
+            Self::Account(account) | Self::Store(account, _) | Self::Place(account, _) => Some(account),
         }
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Grant {
     pub role: Role,
     pub scope: GrantScope,
@@ -140,9 +171,22 @@ impl Grant {
         vec![Self { role: Role::Reporter, scope: GrantScope::Account(account) }]
     }
 
-    /// Returns whether the role has `right` and the scope covers `target`.
-    pub fn allows(&self, right: Right, target: GrantScope) -> bool {
-        right.roles().contains(self.role) && (self.scope.covers(target) || mutation::is_on(Mutation::ReachIgnored))
+    /// Returns whether the role has `right`, in whatever scope.
+    pub fn has_right(&self, right: Right) -> bool {
+        right.roles().contains(self.role)
+    }
+
+    /// Returns whether the role has `right` and the scope includes `target`.
+    pub fn allows(&self, right: Right, target: &GrantScope, places: &impl Places) -> bool {
+        self.has_right(right) && (self.scope.includes(target, places) || mutation::is_on(Mutation::ReachIgnored))
+    }
+
+    /// The lowest feature level at which every node can decode the grant.
+    pub fn level(&self) -> FeatureLevel {
+        match self.scope {
+            GrantScope::Place(..) => self.role.level().max(Feature::Places.level()),
+            GrantScope::Cluster | GrantScope::Account(_) | GrantScope::Store(..) => self.role.level(),
+        }
     }
 }
 
@@ -218,14 +262,14 @@ pub struct Rights {
 
 impl Rights {
     /// Narrows `grants` to the scopes in `reach`. An empty `reach` means no restriction.
-    pub fn new(permission: Permission, grants: Vec<Grant>, reach: &[GrantScope]) -> Self {
+    pub fn new(permission: Permission, grants: Vec<Grant>, reach: &[GrantScope], places: &impl Places) -> Self {
         if reach.is_empty() {
             return Self { permission, grants };
         }
 
         let mut narrowed = Vec::new();
         for Grant { role, scope } in grants {
-            let overlaps = reach.iter().filter_map(|allowed| scope.intersect(*allowed));
+            let overlaps = reach.iter().filter_map(|allowed| scope.intersect(allowed, places));
             narrowed.extend(overlaps.map(|scope| Grant { role, scope }));
         }
 
@@ -235,8 +279,8 @@ impl Rights {
     }
 
     /// Returns whether permission, role and reach allow `right` on `target`.
-    pub fn allows(&self, right: Right, target: GrantScope) -> bool {
-        self.permits(right) && self.has_role(right, target)
+    pub fn allows(&self, right: Right, target: &GrantScope, places: &impl Places) -> bool {
+        self.permits(right) && self.has_role(right, target, places)
     }
 
     /// Returns whether the permission allows `right`, ignoring roles.
@@ -245,8 +289,8 @@ impl Rights {
     }
 
     /// Returns whether a role allows `right` on `target`, ignoring the permission.
-    pub fn has_role(&self, right: Right, target: GrantScope) -> bool {
-        self.grants.iter().any(|grant| grant.allows(right, target))
+    pub fn has_role(&self, right: Right, target: &GrantScope, places: &impl Places) -> bool {
+        self.grants.iter().any(|grant| grant.allows(right, target, places))
     }
 
     pub const fn permission(&self) -> Permission {
@@ -260,7 +304,7 @@ impl Rights {
 
 /// A set of roles, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RoleSet(u8);
+pub struct RoleSet(u16);
 
 impl RoleSet {
     const fn new(roles: &[Role]) -> Self {
@@ -365,6 +409,7 @@ const VIEW: RoleSet = RoleSet::new(&[
     Role::Rotator,
     Role::Reviewer,
     Role::Auditor,
+    Role::Reader,
 ]);
 const REVIEW: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Reviewer, Role::Auditor]);
 const AUDIT: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Auditor]);
@@ -458,6 +503,19 @@ mod tests {
     const S: StoreId = StoreId::from_bytes([3; 16]);
     const T: StoreId = StoreId::from_bytes([4; 16]);
 
+    fn place(project: &str, environment: &str) -> Place {
+        Place { project: project.parse().ok(), environment: environment.parse().ok() }
+    }
+
+    /// Only the store `S` has a place.
+    struct InShop;
+
+    impl Places for InShop {
+        fn find_place(&self, store: StoreId) -> Option<Place> {
+            (store == S).then(|| place("shop", "prod"))
+        }
+    }
+
     #[test]
     fn rights_table_rows_are_in_enum_order() {
         for (index, row) in TABLE.iter().enumerate() {
@@ -477,13 +535,14 @@ mod tests {
             (Role::Rotator, [true, false, false, false, false]),
             (Role::Reviewer, [true, false, false, false, false]),
             (Role::Auditor, [true, false, false, false, false]),
+            (Role::Reader, [true, false, false, false, false]),
         ];
         let rights =
             [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];
 
         for (role, allowed) in cases {
             let grant = Grant { role, scope: GrantScope::Account(A) };
-            assert_eq!(rights.map(|right| grant.allows(right, target)), allowed, "{}", role.name());
+            assert_eq!(rights.map(|right| grant.allows(right, &target, &InShop)), allowed, "{}", role.name());
             assert_eq!(Role::from_name(role.name()), Some(role));
         }
 
@@ -495,14 +554,19 @@ mod tests {
     #[test]
     fn read_permission_allows_only_reads() {
         let everything = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
-        let read = Rights::new(Permission::Read, everything.clone(), &[]);
-        let edit = Rights::new(Permission::Edit, everything, &[]);
+        let read = Rights::new(Permission::Read, everything.clone(), &[], &InShop);
+        let edit = Rights::new(Permission::Edit, everything, &[], &InShop);
 
         for right in Right::ALL {
             let is_read_only =
                 [Right::ReadMetadata, Right::ReadTokens, Right::ReadAudit, Right::ReadCluster].contains(&right);
-            assert_eq!(read.allows(right, GrantScope::Store(A, S)), is_read_only, "{}", right.name());
-            assert_eq!(edit.allows(right, GrantScope::Store(A, S)), !right.roles().is_empty(), "{}", right.name());
+            assert_eq!(read.allows(right, &GrantScope::Store(A, S), &InShop), is_read_only, "{}", right.name());
+            assert_eq!(
+                edit.allows(right, &GrantScope::Store(A, S), &InShop),
+                !right.roles().is_empty(),
+                "{}",
+                right.name()
+            );
         }
     }
 
@@ -510,15 +574,17 @@ mod tests {
     fn token_reach_narrows_its_grants() {
         let grant = |role, scope| Grant { role, scope };
         let grants = vec![grant(Role::Admin, GrantScope::Account(A)), grant(Role::Deployer, GrantScope::Cluster)];
-        let within = |reach: &[GrantScope]| Rights::new(Permission::Edit, grants.clone(), reach).grants().to_vec();
+        let within =
+            |reach: &[GrantScope]| Rights::new(Permission::Edit, grants.clone(), reach, &InShop).grants().to_vec();
 
         assert_eq!(within(&[]), grants);
         assert_eq!(within(&[GrantScope::Cluster]), grants);
 
         let store = GrantScope::Store(A, S);
-        assert_eq!(within(&[store]), vec![grant(Role::Admin, store), grant(Role::Deployer, store)]);
+        let narrowed = [Role::Admin, Role::Deployer].map(|role| grant(role, store.clone()));
+        assert_eq!(within(std::slice::from_ref(&store)), narrowed);
         assert_eq!(within(&[GrantScope::Account(B)]), vec![grant(Role::Deployer, GrantScope::Account(B))]);
-        assert_eq!(within(&[store, store]).len(), 2);
+        assert_eq!(within(&[store.clone(), store]).len(), 2);
     }
 
     #[test]
@@ -538,8 +604,21 @@ mod tests {
             [false, false, false, false, true],
         ];
 
-        for (one, row) in reaches.into_iter().zip(expected) {
-            assert_eq!(reaches.map(|other| one.covers(other)), row, "{one:?}");
+        for (one, row) in reaches.iter().zip(expected) {
+            assert_eq!(reaches.each_ref().map(|other| one.covers(other)), row, "{one:?}");
+        }
+    }
+
+    #[test]
+    fn place_includes_the_stores_that_have_all_its_parts() {
+        let targets =
+            [GrantScope::Store(A, S), GrantScope::Store(A, T), GrantScope::Store(B, S), GrantScope::Account(A)];
+        for (project, environment, includes_shop) in
+            [("shop", "", true), ("", "prod", true), ("shop", "prod", true), ("shop", "dev", false), ("web", "", false)]
+        {
+            let scope = GrantScope::Place(A, place(project, environment));
+            let included = targets.each_ref().map(|target| scope.includes(target, &InShop));
+            assert_eq!(included, [includes_shop, false, false, false], "{scope:?}");
         }
     }
 }

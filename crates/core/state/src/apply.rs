@@ -30,6 +30,7 @@ mod identity_entry;
 mod keys;
 mod limits;
 mod nodes;
+mod places;
 mod receipts;
 mod rehearsal;
 mod requests;
@@ -51,7 +52,7 @@ use access::{
     consumers, files, issuer_options, issuers, logins, logouts, members, operators, ownership, read_grants, sessions,
 };
 use gate::Identity;
-use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
+use keys::{deks, domain_commands, environments, kek_rotation, keks, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
 pub use rehearsal::Rehearsal;
 use rollouts::dropped;
@@ -299,6 +300,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     secrets::ingredients::check_none_left_outdated(view, body)?;
     apps::rewiring::record(view)?;
     apps::conflicts::check(view, body)?;
+    places::check_new_bindings(view)?;
     Ok(reply)
 }
 
@@ -325,8 +327,15 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
         CommandBody::CreateStore { account, store, name } => {
-            stores::create_store(view, *account, *store, name, StoreOptions::default())
+            let reply = stores::create_store(view, *account, *store, name, StoreOptions::default())?;
+            places::check_may_omit_environment(view, *account)?;
+            Ok(reply)
         }
+        CommandBody::CreateStoreInPlace { account, store, name, place } => {
+            places::create_store(view, *account, *store, name, place)
+        }
+        CommandBody::SetEnvironment(change) => environments::set(view, change),
+        CommandBody::DeleteEnvironment { account, name } => environments::delete(view, *account, name),
         CommandBody::DeleteStore { account, store, force } => cascade::delete_store(view, *account, *store, *force),
         CommandBody::CreateSecrets { account, store, items, new_dek } => {
             secrets::create(view, *account, *store, items, new_dek.as_ref())
@@ -414,6 +423,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             consumers::bind(view, identity, consumer, name, *store, *target, *replace)
         }
         CommandBody::CreateApp(new) => apps::create(view, &steps, new),
+        CommandBody::RenameApp { consumer, name } => apps::renaming::rename(view, identity, consumer, name),
         CommandBody::ChangeApp { consumer, edits } => apps::change(view, identity, consumer, edits),
         CommandBody::DeleteApp { consumer } => apps::deletion::delete(view, &steps, consumer),
         CommandBody::UndeleteApp { consumer } => apps::deletion::undelete(view, &steps, consumer),
@@ -487,8 +497,9 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
         CommandBody::EnrolNode(enrol) => enrolment::enrol(view, enrol),
         CommandBody::CreateMember { member, grants } => members::create(view, member, grants),
         CommandBody::DeleteMember { member } => members::delete(view, member),
-        CommandBody::GrantRole { member, grant } => members::grant(view, member, *grant),
-        CommandBody::RevokeRole { member, grant } => members::revoke(view, member, *grant),
+        CommandBody::GrantRole { member, grant } => members::grant(view, member, grant, None),
+        CommandBody::GrantRoleUntil { member, grant, expires } => members::grant(view, member, grant, Some(*expires)),
+        CommandBody::RevokeRole { member, grant } => members::revoke(view, member, grant),
         CommandBody::CreateToken { token, hash, holder, permission, reach, expires } => {
             let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
             operators::create_with_terms(view, &new, holder, *permission, reach)
@@ -524,9 +535,9 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             nodes::update(view, *node, address.as_ref(), *feature_level)
         }
         CommandBody::EditStore { account, store, scopes } => {
-            stores::edit(view, *account, *store, &[StoreEdit::SetScopes(*scopes)])
+            stores::edit(view, identity, *account, *store, &[StoreEdit::SetScopes(*scopes)])
         }
-        CommandBody::ChangeStore { account, store, edits } => stores::edit(view, *account, *store, edits),
+        CommandBody::ChangeStore { account, store, edits } => stores::edit(view, identity, *account, *store, edits),
         CommandBody::SetVersionLimit { account, store, versions } => {
             version_limit::set(view, *account, *store, *versions)
         }

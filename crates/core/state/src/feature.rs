@@ -203,6 +203,18 @@ features! {
     SignedExportFormat: level 12;
     /// An app can allow the settings of Docker, Compose and Podman, which are risky names.
     ContainerSettings: level 12;
+    /// A store has a project and an environment, which roles can name. An environment has a key domain.
+    Places: level 12;
+    /// The roles in an app's stores suffice to create it, delete it, and manage its credentials.
+    AppOwners: level 12;
+    /// The `reader` role.
+    ReaderRole: level 12;
+    /// Roles can expire, and nothing outlives the role or token that permitted it.
+    LimitedLifetimes: level 12;
+    /// A cluster can have 64 key domains instead of 16.
+    ManyDomains: level 12;
+    /// Apps can be renamed, and keep their creation time when they are undeleted.
+    AppLives: level 12;
 }
 
 impl Feature {

@@ -183,6 +183,7 @@ stored_values! {
     types::WorkerName, "a worker's name";
     types::ScopeSet, "a store's scopes";
     types::KeyDomain, "a key domain";
+    types::ConsumerName, "the name of a consumer";
     crate::record::DomainSet, "a set of key domains";
     crate::limits::Quota, "a quota";
 }

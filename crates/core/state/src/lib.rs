@@ -55,7 +55,7 @@ pub mod review;
 mod state;
 pub mod statement;
 
-pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
+pub use access::{Grant, GrantScope, MemberRef, Permission, Places, Right, Rights, Role, RoleSet, RuleRef};
 pub use access_item::AccessItem;
 pub use apply::{DeletionPreview, DestroyedSecret, Halt, Rehearsal};
 pub use audit::{
@@ -65,8 +65,8 @@ pub use audit::{
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
     AccountEdit, Admission, AppEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError,
-    CommandKind, CopiedSecret, EnrolNode, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit, LimitsEdit,
-    MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewIngredient,
+    CommandKind, CopiedSecret, EnrolNode, EnvironmentChange, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit,
+    LimitsEdit, MemberChange, MemberNote, Modifier, NewApp, NewBinding, NewDek, NewDeployment, NewEpoch, NewIngredient,
     NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewUrls, NewValue, NodeEnvelope, Origin, PointerMove,
     Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap,
     RolloutAction, RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit,
@@ -92,9 +92,9 @@ pub use reads::{Read, count_read_records, guard_reads, has_missed_cache, trace_r
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody, WrittenSecret};
 pub use state::{
-    Applied, BoundSecret, DeletedStore, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle, Operator,
+    Applied, BoundSecret, DeletedStore, EdgeEvidence, Evidence, KeptSecret, KeyRecords, LoadError, Obstacle, Operator,
     OutdatedValue, Page, ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State,
-    StorageUse, TrustedIssuer, Unused, VariableSummary, VariableSurvey, Viewpoint, Write, read_all_pages,
+    StorageUse, StorePlaces, TrustedIssuer, Unused, VariableSummary, VariableSurvey, Viewpoint, Write, read_all_pages,
 };
 pub use statement::{
     AccessStatement, BatchStatement, CheckpointStatement, RenewalStatement, RevocationStatement, Signed, Statement,

@@ -57,6 +57,9 @@ pub const CONTESTED_NAMES_MAX: usize = 1000;
 pub const FILE_NAME_BYTES_MAX: usize = 255;
 /// Maximum number of deleted apps that an account can undelete.
 pub const DELETED_APPS_MAX: usize = 100;
+
+/// The former names of one app.
+pub const FORMER_NAMES_MAX: usize = 32;
 pub const READ_GRANTS_PER_CONSUMER_MAX: usize = 64;
 /// Maximum number of read tokens in the cluster. Deleting them all must fit into one change set, together with a
 /// consumer's rules and bindings.
@@ -199,7 +202,9 @@ pub const JOIN_TOKEN_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum size of a node's address: a host name of 253 bytes, a colon and a port.
 pub const ADDRESS_BYTES_MAX: usize = 259;
 /// Maximum number of KEK epochs that are not destroyed, over all domains. A node's key ring has room for this many.
-pub const OPEN_EPOCHS_MAX: usize = 64;
+pub const OPEN_EPOCHS_MAX: usize = 256;
+/// That maximum below feature level 12.
+pub(crate) const EARLIER_OPEN_EPOCHS_MAX: usize = 64;
 pub const LABELS_MAX: usize = 32;
 /// Maximum size of a label's key, and of its value.
 pub const LABEL_BYTES_MAX: usize = 255;
@@ -216,7 +221,12 @@ pub const SIGNERS_MAX: usize = 64;
 pub const WRAP_BYTES_MAX: usize = 4096;
 /// Maximum number of key domains of a cluster. It leaves room for four KEK epochs per domain: one retired, one active,
 /// one announced, and one created by a node revocation.
-pub const DOMAINS_MAX: usize = OPEN_EPOCHS_MAX / 4;
+pub const DOMAINS_MAX: usize = OPEN_EPOCHS_MAX / EPOCHS_PER_DOMAIN;
+pub(crate) const EPOCHS_PER_DOMAIN: usize = 4;
+/// The details of an audit entry name at most this many key domains. Its changes name the environments among them.
+pub(crate) const AUDITED_DOMAINS_MAX: usize = 16;
+/// Maximum number of edges that gain or lose an environment in one command.
+pub const EDGES_CHANGED_MAX: usize = 3000;
 /// Maximum number of key domains that one data key is wrapped for, below feature level 8.
 pub const WRAPS_MAX: usize = 16;
 /// Maximum number of expired tokens that one command removes to make room.

@@ -182,6 +182,11 @@ impl Records {
         RecordIter::from(&self.root, start).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
     }
 
+    /// Whether the two are clones, and neither was changed since.
+    pub(crate) fn is_same_tree(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.root, &other.root)
+    }
+
     /// Like [`Keyspaces::list_differences`].
     pub(crate) fn list_differences(&self, other: &Self, mut nodes_max: usize) -> Option<Vec<Key>> {
         diff::list_differences(&self.root, &other.root, &mut nodes_max)

@@ -14,6 +14,7 @@ mod keys;
 mod members;
 mod nodes;
 mod ownership;
+mod places;
 mod readers;
 mod receipts;
 mod registry;
@@ -31,7 +32,7 @@ mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
-pub use apps::{AppExtras, AppRecord, DeletedAppRecord, DeletedAppStore};
+pub use apps::{AppExtras, AppRecord, DeletedAppRecord, DeletedAppStore, DeletedConsumer};
 pub use control::{
     AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
     OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestExtras, RequestRecord, SecretOutcome, TotalsRecord,
@@ -52,9 +53,10 @@ pub use keys::{
     CurrentDeksRecord, DekRecord, DekState, DomainSet, EnvelopeRecord, KekEpochRecord, KekState, RootKeyRetiredRecord,
     RootRotationRecord, WrappedDek,
 };
-pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
+pub use members::{HoldingsRecord, LimitsRecord, MemberExtras, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use ownership::{Actor, OwnershipRecord, SsoUserRecord, Subject};
+pub use places::{LostDomainsRecord, Place};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use receipts::{AbsenceRecord, WithdrawalRecord};
 pub use registry::{

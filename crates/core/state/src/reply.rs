@@ -192,6 +192,8 @@ pub enum ReplyBody {
     SecretsWritten { secrets: Vec<WrittenSecret>, rollout: Option<Position>, modified: bool },
     /// The objects that exist are recorded as the file's.
     FileRecorded,
+    /// The environment was created, changed or deleted.
+    EnvironmentChanged,
 }
 
 /// A secret right after a write.

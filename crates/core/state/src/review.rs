@@ -90,7 +90,7 @@ impl<'a> Reviewer<'a> {
         let mut access = ValueAccess::default();
         match path {
             AccessPath::Role(grant) => {
-                let allows = |right| grant.allows(right, GrantScope::Store(account, store));
+                let allows = |right| grant.allows(right, &GrantScope::Store(account, store), self.state);
                 let has_rotation = || self.state.keys(&Prefix::rotators(store)).next().is_some();
                 access.reads = allows(Right::Bind);
                 access.changes = allows(Right::ManageSecrets) || (allows(Right::RunRotator) && has_rotation());
@@ -130,7 +130,7 @@ impl<'a> Reviewer<'a> {
         let mut access = match path {
             AccessPath::Consumer(reader) => return Ok(ValueAccess { reads: reader == consumer, changes: false }),
             AccessPath::Role(grant) => ValueAccess {
-                reads: grant.allows(Right::ManageConsumers, account),
+                reads: grant.allows(Right::ManageConsumers, &account, self.state),
                 changes: self.may_bind_to(grant, consumer)?,
             },
             AccessPath::ReadOnlyRole(_) | AccessPath::Keys(_) => ValueAccess::default(),
@@ -145,9 +145,13 @@ impl<'a> Reviewer<'a> {
     /// Whether a role can give the consumer another variable. That needs the right in every store that the consumer
     /// reads, so a role for one of them counts, because its holder may have the others too.
     fn may_bind_to(&self, grant: &Grant, consumer: &ConsumerRef) -> Result<bool, RecordError> {
-        let scope = grant.scope.intersect(GrantScope::Account(consumer.account));
-        let Some(scope) = scope.filter(|scope| grant.allows(Right::Bind, *scope)) else { return Ok(false) };
-        let GrantScope::Store(account, granted) = scope else { return Ok(true) };
+        let account = consumer.account;
+        if !grant.has_right(Right::Bind) || grant.scope.account().is_some_and(|own| own != account) {
+            return Ok(false);
+        }
+        if grant.scope.covers(&GrantScope::Account(account)) {
+            return Ok(true);
+        }
 
         let mut bound = Vec::new();
         for (_, target) in self.state.list_binding_targets(consumer)? {
@@ -156,7 +160,8 @@ impl<'a> Reviewer<'a> {
                 bound.push(store);
             }
         }
-        Ok(bound.is_empty() || bound.contains(&granted) || !self.state.supports(Feature::ConsumerBindCheck)?)
+        let is_granted = |store: &StoreId| grant.scope.includes(&GrantScope::Store(account, *store), self.state);
+        Ok(bound.is_empty() || bound.iter().any(is_granted) || !self.state.supports(Feature::ConsumerBindCheck)?)
     }
 
     /// The stores from which a consumer's bindings yield values.

@@ -38,9 +38,9 @@ pub use ids::{
     TokenId, ValueId, WorkerVersionId, uuid_of,
 };
 pub use names::{
-    AccountName, BindingName, CONTROL_SERVER_NAME, ClusterName, Comment, ConsumerName, EnvironmentName, IssuerName,
-    KeyDomain, NameError, NodeName, ORIGINAL_USER, OWN_SECRETS_STORE, PrincipalName, ProjectName, RuleName, SecretName,
-    StoreName, WorkerName, is_visible, name_store_binding,
+    ALL_ENVIRONMENTS, AccountName, BindingName, CONTROL_SERVER_NAME, ClusterName, Comment, ConsumerName, DEFAULT_STORE,
+    EnvironmentName, IssuerName, KeyDomain, NameError, NodeName, ORIGINAL_USER, OWN_SECRETS_STORE, PrincipalName,
+    ProjectName, RuleName, SecretName, StoreName, WorkerName, is_reserved_store, is_visible, name_store_binding,
 };
 pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version,

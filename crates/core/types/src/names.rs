@@ -231,6 +231,22 @@ impl ConsumerName {
 }
 
 impl KeyDomain {
+    /// Names the key domain of a new environment, as in `prod-3fa9c2d1`. The random part keeps it apart from the domains
+    /// of other accounts, and from those of earlier environments, whose keys an edge may still have.
+    pub fn for_environment(name: &EnvironmentName, random: [u8; 16]) -> Self {
+        Self(format!("{}{}", Self::begin_name(name.as_str()), crate::to_hex(&random[..4])).into())
+    }
+
+    /// Whether [`Self::for_environment`] could have made this name. Only for what is shown to people.
+    pub fn is_named_after(domain: &str, environment: &str) -> bool {
+        let random = domain.strip_prefix(&Self::begin_name(environment));
+        random.is_some_and(|random| random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    }
+
+    fn begin_name(environment: &str) -> String {
+        environment.to_ascii_lowercase().replace('_', "-").chars().take(40).chain(['-']).collect()
+    }
+
     /// Returns the domain that every cluster has. Stores and edges belong to it unless they name another.
     pub fn global() -> Self {
         Self("global".into())
@@ -290,6 +306,15 @@ pub const CONTROL_SERVER_NAME: &str = "control.cinnabar.internal";
 
 /// The name of the store that holds an account's per-Worker secrets.
 pub const OWN_SECRETS_STORE: &str = "worker-secrets";
+/// The store that an account gets when a Cloudflare client first lists its stores.
+pub const DEFAULT_STORE: &str = "default_secrets_store";
+/// Stands in requests for the environment of a store that is for all environments. It is no valid name.
+pub const ALL_ENVIRONMENTS: &str = "*";
+
+/// Whether Cinnabar may create a store of this name by itself.
+pub fn is_reserved_store(name: &str) -> bool {
+    name.starts_with(OWN_SECRETS_STORE) || name == DEFAULT_STORE
+}
 
 /// Returns the default name of a binding to this store: the store's name, converted to a valid identifier.
 pub fn name_store_binding(store: &str) -> String {

@@ -28,6 +28,7 @@ const FILES: &[&str] = &[
     "cinnabar/v1/consumers.proto",
     "cinnabar/v1/bindings.proto",
     "cinnabar/v1/apps.proto",
+    "cinnabar/v1/environments.proto",
     "cinnabar/v1/receipts.proto",
     "cinnabar/v1/lookup.proto",
     "cinnabar/v1/status.proto",

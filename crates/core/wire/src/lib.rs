@@ -25,6 +25,7 @@ mod kind;
 mod limits;
 pub mod local;
 pub mod parse;
+mod places;
 mod reader;
 pub mod reason;
 mod redact;

@@ -94,6 +94,14 @@ pub fn name<T: TryFrom<String, Error: fmt::Display>>(field: &str, text: String) 
     })
 }
 
+/// Like [`name`], but an empty text is `None`.
+pub fn optional_name<T: TryFrom<String, Error: fmt::Display>>(
+    field: &str,
+    text: String,
+) -> Result<Option<T>, FieldError> {
+    if text.is_empty() { Ok(None) } else { name(field, text).map(Some) }
+}
+
 /// Parses the name of a new operator or pipeline. It must not be mistakable for another name in the audit log.
 pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldError> {
     let name: PrincipalName = name(field, text)?;

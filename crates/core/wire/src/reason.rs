@@ -38,6 +38,7 @@ reasons! {
         "The change was committed, but did not reach every edge within the wait.";
     COMMITTED_EDGE_AWAY = "committed_edge_away" [position, edges_live, edges_known, until_ms]
         "The change was committed, but an edge that is away may still accept what it withdraws.";
+    READERS_CUT_OFF = "readers_cut_off" [] "A change of environments would cut off known readers, and `force` is not set.";
     LEVEL_NEEDED = "level_needed" [needed] "The request needs a higher feature level.";
     NODE_TOO_OLD = "node_too_old" [needed] "The control node runs an earlier release than the request needs.";
     UNKNOWN_CALL = "unknown_call" [] "The control node's release does not have this call.";
@@ -70,6 +71,8 @@ reasons! {
         "The bound store has no secret of this name that the consumer may read.";
     VARIABLE_NOT_PASSED = "variable_not_passed" [consumer]
         "Several secrets have the variable's name, or the name is withheld.";
+    EDGE_LACKS_ENVIRONMENT = "edge_lacks_environment" [environment, edge]
+        "The value belongs to an environment that the edge has not been admitted to.";
     KEY_MISSING = "key_missing" [] "This node does not have the key for the value yet.";
     SIGNING_KEY_UNKNOWN = "signing_key_unknown" []
         "This node does not have the key that signed the caller's JWT, and has requested it.";
@@ -83,6 +86,8 @@ reasons! {
     ROLLOUT_AFFECTED = "rollout_affected" [] "Warning: a rollout has started, and covers more or less than expected.";
     PLAN_HAS_FAULT = "plan_has_fault" [] "Warning: a stage of a rollout tests nothing, or cannot finish by itself.";
     ACCESS_REMAINS = "access_remains" [] "Warning: a removed person or token has other access, or has created some.";
+    JOIN_TOKEN_STILL_ADMITS = "join_token_still_admits" []
+        "An edge has lost an environment, but the token with which it joined still admits new edges to that.";
     RULES_OVERLAP = "rules_overlap" [] "Warning: one job can match several rules of an issuer.";
     HOLDERS_FORGOTTEN = "holders_forgotten" [] "Warning: the programs on a removed edge stop counting as holders.";
     NODES_LEFT_BEHIND = "nodes_left_behind" [] "Warning: stopped nodes lack the new feature level.";

@@ -4,7 +4,7 @@
 //! The published state has a commitment for each epoch, and the edge uses a key only if it matches. An envelope that
 //! arrives before its commitment waits in memory. Once verified, the envelope is written to disk unchanged, so that the
 //! edge can decrypt values after a restart without the control plane. When the chain marks an epoch as destroyed, the
-//! edge drops its key and deletes its file, even if that file was unreadable.
+//! edge drops its key and deletes its file, even if that file was unreadable. So it does when it loses a key domain.
 //!
 //! ```text
 //! keks/DOMAIN-EPOCH.envelope   the HPKE envelope as received; its first bytes identify its format
@@ -32,7 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use seal::{KekName, KeyRing, NodeKeyPair, open_envelope};
 use seams::{Disk, OpenMode};
 use state::{
-    FormatError, Keyspace, Prefix, Propagated,
+    FormatError, KeyRecords, Keyspace, Prefix, Propagated,
     record::{DomainSet, KekEpochRecord, KekState},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId};
@@ -41,7 +41,7 @@ use wire::internal as proto;
 use crate::EdgeError;
 
 /// The limit on envelopes waiting for their key epoch to appear in the state. It equals the key ring's capacity.
-const WAITING_MAX: usize = 64;
+const WAITING_MAX: usize = KeyRing::EPOCHS_MAX;
 /// The size limit for an envelope file. Real envelopes are far smaller.
 const ENVELOPE_BYTES_MAX: u64 = 16 << 10;
 
@@ -66,14 +66,18 @@ struct Inner {
     waiting: BTreeMap<EpochName, Bytes>,
     /// The epochs in the published state.
     announced: Vec<KekEpochRecord>,
-    /// The key domains that this edge does not hold. The edge never receives their KEKs, and does not report those KEKs
-    /// as missing.
+    /// The key domains that this edge does not hold. It neither opens their KEKs nor reports them as missing.
     foreign: DomainSet,
+    /// What `announced` and `foreign` were read from.
+    followed: Option<KeyRecords>,
+    /// The envelopes of the keys in the ring. An edge that is catching up may lose a domain and regain it, and is sent
+    /// each envelope only once.
+    opened: BTreeMap<EpochName, Bytes>,
     /// Epochs whose envelope is on disk.
     persisted: BTreeSet<EpochName>,
     /// Verified envelopes that are not on disk yet.
     unpersisted: BTreeMap<EpochName, Bytes>,
-    /// Whether the key ring may still hold keys of destroyed epochs.
+    /// Whether the key ring may still hold keys of destroyed epochs or lost domains.
     has_destroyed: bool,
     /// Destroyed epochs whose files may still exist.
     pending_removal: BTreeSet<EpochName>,
@@ -140,31 +144,37 @@ impl EdgeKeys {
     /// Reads the key epochs from `state`, and opens the waiting envelopes for those epochs. KEKs of destroyed epochs
     /// stay in memory until [`EdgeKeys::drop_old_keys`].
     pub(crate) fn follow(&self, state: &Propagated) {
-        let announced = match epochs(state) {
-            Ok(announced) => announced,
-            Err(error) => {
-                tracing::error!(%error, "cannot read the KEK epochs: the replica is corrupt");
-                return;
-            }
-        };
-
         let mut inner = self.lock();
         if inner.forgotten {
             return;
         }
 
-        inner.foreign = state.foreign_domains(self.node).unwrap_or_default();
-        if inner.announced != announced {
-            inner.announced = announced;
-            inner.has_destroyed = true;
-            if self.ring.epochs().len() >= WAITING_MAX {
-                // The key ring is full, so new keys fit only after the destroyed ones are gone.
-                self.drop_destroyed(&mut inner);
+        let records = Some(state.key_records());
+        if inner.followed != records {
+            inner.followed = records;
+            match epochs(state) {
+                Ok(announced) => {
+                    self.follow_epochs(&mut inner, announced, state.foreign_domains(self.node).unwrap_or_default())
+                }
+                Err(error) => tracing::error!(%error, "cannot read the KEK epochs: the replica is corrupt"),
             }
-            self.open_waiting(&mut inner);
+        }
+        self.write_envelopes(&mut inner);
+    }
+
+    fn follow_epochs(&self, inner: &mut Inner, announced: Vec<KekEpochRecord>, foreign: DomainSet) {
+        if inner.announced == announced && inner.foreign == foreign {
+            return;
         }
 
-        self.write_envelopes(&mut inner);
+        inner.announced = announced;
+        inner.foreign = foreign;
+        inner.has_destroyed = true;
+        if self.ring.epochs().len() >= WAITING_MAX {
+            // The key ring is full, so new keys fit only after the destroyed ones are gone.
+            self.drop_destroyed(inner);
+        }
+        self.open_waiting(inner);
     }
 
     /// Drops the keys and files of destroyed epochs. Call it once readers no longer use an older state.
@@ -172,6 +182,7 @@ impl EdgeKeys {
         let mut inner = self.lock();
         if std::mem::take(&mut inner.has_destroyed) {
             self.drop_destroyed(&mut inner);
+            self.drop_lost(&mut inner);
         }
 
         // Delete the envelope files of destroyed epochs only after all new envelopes are on disk. Otherwise the edge
@@ -240,6 +251,7 @@ impl EdgeKeys {
 
         for epoch in destroyed {
             inner.waiting.remove(&epoch);
+            inner.opened.remove(&epoch);
             inner.unpersisted.remove(&epoch);
             if self.ring.remove_kek(&epoch.0, epoch.1) {
                 tracing::info!(domain = %epoch.0, epoch = %epoch.1, "KEK epoch destroyed: its key was dropped");
@@ -247,6 +259,25 @@ impl EdgeKeys {
 
             inner.persisted.remove(&epoch);
             // Always try to remove the file, because an unreadable one is not listed in `persisted`.
+            inner.pending_removal.insert(epoch);
+        }
+    }
+
+    /// Drops the keys of the domains that this edge has lost, or that were deleted.
+    fn drop_lost(&self, inner: &mut Inner) {
+        let known = BTreeSet::from_iter(inner.announced.iter().map(|record| &record.domain));
+        let mut lost = BTreeSet::from_iter(self.ring.epochs().into_iter().chain(inner.persisted.iter().cloned()));
+        lost.retain(|(domain, _)| inner.foreign.contains(domain) || !known.contains(domain));
+
+        for epoch in lost {
+            if self.ring.remove_kek(&epoch.0, epoch.1) {
+                tracing::info!(domain = %epoch.0, epoch = %epoch.1, "key domain lost: its key was dropped");
+            }
+            if let Some(envelope) = inner.opened.remove(&epoch) {
+                inner.waiting.insert(epoch.clone(), envelope);
+            }
+            inner.unpersisted.remove(&epoch);
+            inner.persisted.remove(&epoch);
             inner.pending_removal.insert(epoch);
         }
     }
@@ -284,7 +315,10 @@ impl EdgeKeys {
     fn open_waiting(&self, inner: &mut Inner) {
         for record in &inner.announced {
             let epoch = (record.domain.clone(), record.n);
-            if record.state == KekState::Destroyed || self.ring.has_epoch(&record.domain, record.n) {
+            if record.state == KekState::Destroyed
+                || inner.foreign.contains(&record.domain)
+                || self.ring.has_epoch(&record.domain, record.n)
+            {
                 continue;
             }
             let Some(envelope) = inner.waiting.remove(&epoch) else { continue };
@@ -296,6 +330,8 @@ impl EdgeKeys {
             match opened {
                 Ok(()) => {
                     tracing::info!(domain = %record.domain, epoch = %record.n, "KEK epoch unlocked");
+                    inner.pending_removal.remove(&epoch);
+                    inner.opened.insert(epoch.clone(), envelope.clone());
                     if !inner.persisted.contains(&epoch) {
                         inner.unpersisted.insert(epoch, envelope);
                     }

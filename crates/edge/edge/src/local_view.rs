@@ -7,8 +7,8 @@ use axum::{Router, extract::Request, http::StatusCode, routing::get};
 use lookup::Authenticator;
 use runtime::{config::ConsumerPattern, listen::Peer};
 use state::{Propagated, RecordError, limits::PAGE_MAX};
-use types::{ConsumerRef, NodeId};
-use wire::local::LocalView;
+use types::ConsumerRef;
+use wire::local::{LocalConsumer, LocalView};
 
 use crate::status::StatusSource;
 
@@ -47,6 +47,7 @@ fn read_view(
 ) -> Result<LocalView, RecordError> {
     let mut accounts = Vec::new();
     let mut obstacles = Vec::new();
+    let mut consumers = Vec::new();
     for row in state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
         let (account, record) = row?;
         if source.lookup.serving().is_revoked() {
@@ -54,26 +55,27 @@ fn read_view(
         }
 
         if let ConsumerPattern::One(kind, name) = consumer {
-            let consumer = ConsumerRef { account, kind: *kind, name: name.clone() };
-            if state.consumer(&consumer)?.is_none() {
-                continue;
-            }
-            obstacles.extend(explain_missing_domain(state, source.node, &consumer)?.map(|why| (account, why)));
+            let consumer = state.follow_rename(ConsumerRef { account, kind: *kind, name: name.clone() })?;
+            let Some(found) = state.consumer(&consumer)? else { continue };
+            let names = [vec![consumer.name.clone()], state.list_former_names(&consumer)?].concat();
+            consumers.push(LocalConsumer { account, names, created: found.created });
+            obstacles.extend(explain_missing_domain(state, source, &consumer)?.map(|why| (account, why)));
         }
         accounts.push((account, record.name.to_string()));
     }
 
-    Ok(LocalView { accounts, obstacles, position: state.position(), rules_edition })
+    let has_narrow_rules = state.tracks_app_lives()?;
+    Ok(LocalView { accounts, obstacles, consumers, has_narrow_rules, position: state.position(), rules_edition })
 }
 
 /// Returns an explanation if `consumer` is bound to a store in a key domain that this edge does not hold. An edge
 /// learns a store's key domain only from its values, so this checks one value of each bound store.
 fn explain_missing_domain(
     state: &Propagated,
-    node: NodeId,
+    source: &StatusSource,
     consumer: &ConsumerRef,
 ) -> Result<Option<String>, RecordError> {
-    let foreign = state.foreign_domains(node)?;
+    let foreign = state.foreign_domains(source.node)?;
     for (_, binding) in state.bindings(consumer, None, PAGE_MAX, |_| true)?.items {
         let Some((id, secret)) = state.secrets(binding.target.store(), None, 1)?.items.pop() else { continue };
         let Some(entry) = secret.version(secret.current) else { continue };
@@ -81,10 +83,14 @@ fn explain_missing_domain(
         if let Some(value) = state.value(id, entry.value_id)?
             && foreign.contains(&value.domain)
         {
-            return Ok(Some(format!(
-                "it does not hold the key domain {}; see `cinnabar key domain --help`",
-                value.domain
-            )));
+            return Ok(Some(match state.environment_of_domain(&value.domain)? {
+                Some((_, name)) => format!(
+                    "it is not in the environment {name}. An administrator adds it with `cinnabar environment set \
+                     {name} --add-edge {}`",
+                    source.name
+                ),
+                None => format!("it does not hold the key domain {}; see `cinnabar key domain --help`", value.domain),
+            }));
         }
     }
     Ok(None)

@@ -76,8 +76,7 @@ impl Workers {
         let accounts = self.authenticator.accounts_of_workers(uid);
         if accounts.is_empty() {
             let message = format!(
-                "uid {uid} may not run Workers: add a [[peer]] rule with consumers = [\"worker/*\"] to the edge's \
-                 configuration"
+                "uid {uid} may not run Workers: run `cinnabar app allow 'worker/*' --user USER` on this machine"
             );
             return Err(PublicError::new(ErrorKind::Denied, message));
         }

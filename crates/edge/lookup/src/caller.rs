@@ -13,7 +13,7 @@
 //!    [`Authenticator::confirm_caller`] afterwards.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     hash::{Hash, Hasher},
     net::IpAddr,
@@ -28,13 +28,19 @@ use seal::ConsumerToken;
 use seams::mutation::{self, Mutation};
 use state::{Propagated, record::ConsumerTokenRecord};
 use tokio::sync::watch;
-use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, UnixMillis, prefixes};
+use types::{AccountId, ConsumerName, ConsumerRef, UnixMillis, prefixes};
 use wire::{
     ReaderKind,
     parse::{ConsumerTarget, IdOrName},
 };
 
-use crate::{LookupError, Origin, Reader, Serving, inference::InferenceCache, pods::PodToken, prepared::hash_key};
+use crate::{
+    LocalUserRule, LookupError, Origin, Reader, Serving,
+    inference::InferenceCache,
+    local_users::{LocalUser, check_life},
+    pods::PodToken,
+    prepared::hash_key,
+};
 
 /// The peer's identity, as authenticated by TLS or the UNIX socket. The server puts it into the extensions of each
 /// request. A request without it has no transport identity.
@@ -60,33 +66,6 @@ impl ProvenPeer {
     }
 }
 
-/// The consumers of an account that a rule allows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerPattern {
-    Any,
-    Kind(ConsumerKind),
-    One(ConsumerKind, ConsumerName),
-}
-
-impl PeerPattern {
-    pub(crate) fn matches(&self, wanted: &ConsumerTarget) -> bool {
-        match self {
-            Self::Any => true,
-            Self::Kind(kind) => *kind == wanted.kind,
-            Self::One(kind, name) => *kind == wanted.kind && *name == wanted.name,
-        }
-    }
-}
-
-/// A `[[peer]]` rule of the configuration. Processes of `uid` may act as the consumers of `account` that match
-/// `pattern`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalUserRule {
-    pub uid: u32,
-    pub account: AccountId,
-    pub pattern: PeerPattern,
-}
-
 /// Verifies callers. Clones share the rules.
 #[derive(Clone, Debug, Default)]
 pub struct Authenticator(Arc<SharedRules>);
@@ -95,7 +74,7 @@ pub struct Authenticator(Arc<SharedRules>);
 struct SharedRules {
     /// The `[[peer]]` rules for callers on the UNIX socket, in configuration order. Without a rule, a uid grants no
     /// access.
-    peers: ArcSwap<Vec<LocalUserRule>>,
+    peers: ArcSwap<BTreeMap<u32, Arc<[LocalUserRule]>>>,
     /// Incremented whenever the rules are replaced. A stream checks it at each lookup, which is cheaper than loading
     /// the rules.
     edition: AtomicU64,
@@ -118,12 +97,14 @@ enum Proof {
     /// The SHA-256 hash of the caller's token.
     Token([u8; 32]),
     Pod(PodToken),
-    /// A consumer authenticated by the transport: by a client certificate, or by `uid` and a `[[peer]]` rule.
+    /// A consumer that a client certificate or a `[[unit]]` rule names.
     Consumer {
         consumer: ConsumerRef,
         not_after: Option<UnixMillis>,
-        uid: Option<u32>,
+        /// See [`LocalUserRule::created`].
+        created: Option<UnixMillis>,
     },
+    User(LocalUser),
 }
 
 impl Hash for Caller {
@@ -138,18 +119,19 @@ impl fmt::Debug for Caller {
         match &self.proof {
             Proof::Token(_) | Proof::Pod(_) => f.write_str("Caller(token)"),
             Proof::Consumer { consumer, .. } => write!(f, "Caller({consumer})"),
+            Proof::User(user) => write!(f, "Caller(uid {})", user.uid),
         }
     }
 }
 
 impl Authenticator {
     pub fn new(peers: Vec<LocalUserRule>) -> Self {
-        Self(Arc::new(SharedRules { peers: ArcSwap::from_pointee(peers), ..SharedRules::default() }))
+        Self(Arc::new(SharedRules { peers: ArcSwap::from_pointee(group_by_uid(peers)), ..SharedRules::default() }))
     }
 
     /// Replaces the rules for this authenticator and all its clones.
     pub fn replace_rules(&self, peers: Vec<LocalUserRule>) {
-        self.0.peers.store(Arc::new(peers));
+        self.0.peers.store(Arc::new(group_by_uid(peers)));
         self.0.edition.fetch_add(1, Ordering::Release);
         self.0.replaced.send_replace(());
     }
@@ -166,14 +148,19 @@ impl Authenticator {
     }
 
     /// Fails if the caller was admitted by a uid rule, and the current rules no longer admit it.
-    pub fn confirm_caller(&self, caller: &Caller) -> Result<(), LookupError> {
-        match &caller.proof {
-            Proof::Consumer { consumer, uid: Some(uid), .. } if !self.may_act_as(*uid, consumer) => {
-                let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
-                Err(LookupError::PeerNotMapped { uid: *uid, wanted: Some(Box::new(wanted)) })
-            }
-            _ => Ok(()),
+    pub fn confirm_caller(&self, caller: &Caller, serving: &Serving) -> Result<(), LookupError> {
+        let Proof::User(before) = &caller.proof else { return Ok(()) };
+        let user = self.find_user(before.uid);
+        if user == *before {
+            return Ok(());
         }
+
+        // Without a replica, nothing can be served under the old rules either.
+        let view = serving.view();
+        let state = &view.as_deref().ok_or(LookupError::NotSynced)?.state;
+        let consumer = before.find_consumer(caller.wanted.as_ref(), state)?;
+        let account = Some(IdOrName { id: Some(consumer.account), name: None });
+        user.find_consumer(Some(&ConsumerTarget { account, kind: consumer.kind, name: consumer.name }), state).map(drop)
     }
 
     /// Authenticates a caller by the first credential present: a token, then a certificate, then a uid. `bearer` is the
@@ -189,13 +176,13 @@ impl Authenticator {
             (Some(text), _, _) if text.starts_with(prefixes::SIGNED_TOKEN) => Proof::Pod(PodToken::new(text)),
             (Some(text), _, _) => Proof::Token(hash_token(text)?),
             (None, Some(identity), _) => {
-                Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after, uid: None }
+                Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after, created: None }
             }
-            (None, None, Some(uid)) => Proof::Consumer {
-                consumer: self.consumer_for_uid(uid, wanted.as_ref())?,
-                not_after: None,
-                uid: Some(uid),
-            },
+            (None, None, Some(uid)) => {
+                let user = self.find_user(uid);
+                user.check_rules(wanted.as_ref())?;
+                Proof::User(user)
+            }
             (None, None, None) => return Err(LookupError::Unauthenticated),
         };
 
@@ -203,42 +190,8 @@ impl Authenticator {
         Ok(Caller { hash, proof, wanted, origin: connection.origin() })
     }
 
-    /// Finds the consumer to which the `[[peer]]` rules map `uid`.
-    fn consumer_for_uid(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
-        let peers = self.0.peers.load();
-        let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.cloned().map(Box::new) };
-
-        if let Some(wanted) = wanted {
-            // Compare only an account id here. Resolving an account name needs the state, so the lookup checks that
-            // later.
-            let account = wanted.account.as_ref().and_then(|account| account.id);
-            let allows = |rule: &&LocalUserRule| {
-                account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted)
-            };
-            let mut accounts: Vec<_> = rules_for_uid(&peers, uid).filter(allows).map(|rule| rule.account).collect();
-            accounts.sort();
-            accounts.dedup();
-
-            return match accounts[..] {
-                [] => Err(not_mapped()),
-                [account] => Ok(ConsumerRef { account, kind: wanted.kind, name: wanted.name.clone() }),
-                _ => Err(LookupError::PeerAmbiguous { uid }),
-            };
-        }
-
-        // The request names no consumer, so the rules must allow exactly one.
-        let mut rules = rules_for_uid(&peers, uid);
-        match (rules.next(), rules.next()) {
-            (None, _) => Err(not_mapped()),
-            (Some(LocalUserRule { account, pattern: PeerPattern::One(kind, name), .. }), None) => {
-                Ok(ConsumerRef { account: *account, kind: *kind, name: name.clone() })
-            }
-            _ => Err(LookupError::PeerAmbiguous { uid }),
-        }
-    }
-
-    pub(crate) fn list_rules(&self, uid: u32) -> Vec<LocalUserRule> {
-        rules_for_uid(&self.0.peers.load(), uid).cloned().collect()
+    pub(crate) fn find_user(&self, uid: u32) -> LocalUser {
+        LocalUser { uid, rules: self.0.peers.load().get(&uid).cloned().unwrap_or_default() }
     }
 
     pub(crate) fn inferred(&self) -> &InferenceCache {
@@ -248,24 +201,29 @@ impl Authenticator {
     /// Returns the accounts in which processes of `uid` are allowed to act as any Worker. A runner needs this
     /// permission to run an account's Workers.
     pub fn accounts_of_workers(&self, uid: u32) -> BTreeSet<AccountId> {
-        let every =
-            |pattern: &PeerPattern| matches!(pattern, PeerPattern::Any | PeerPattern::Kind(ConsumerKind::Worker));
-        rules_for_uid(&self.0.peers.load(), uid).filter(|rule| every(&rule.pattern)).map(|rule| rule.account).collect()
-    }
-
-    /// Whether a rule lets processes of `uid` act as `consumer`.
-    pub fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
-        let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
-        rules_for_uid(&self.0.peers.load(), uid)
-            .any(|rule| rule.account == consumer.account && rule.pattern.matches(&wanted))
+        let user = self.find_user(uid);
+        user.rules.iter().filter(|rule| rule.pattern.has_all_workers()).map(|rule| rule.account).collect()
     }
 }
 
-fn rules_for_uid(peers: &[LocalUserRule], uid: u32) -> impl Iterator<Item = &LocalUserRule> {
-    peers.iter().filter(move |rule| rule.uid == uid)
+fn group_by_uid(peers: Vec<LocalUserRule>) -> BTreeMap<u32, Arc<[LocalUserRule]>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for rule in peers {
+        groups.entry(rule.uid).or_default().push(rule);
+    }
+    groups.into_iter().map(|(uid, rules)| (uid, rules.into())).collect()
 }
 
 impl Caller {
+    /// Limits a named consumer to the one that was created at this time. See [`LocalUserRule::created`].
+    #[must_use]
+    pub fn created_at(mut self, time: Option<UnixMillis>) -> Self {
+        if let Proof::Consumer { created, .. } = &mut self.proof {
+            *created = time;
+        }
+        self
+    }
+
     /// Adds the client's self-reported kind and instance.
     #[must_use]
     pub fn with_mark(mut self, kind: ReaderKind, instance: Option<Arc<str>>) -> Self {
@@ -281,9 +239,7 @@ impl Caller {
         let (consumer, token) = match &self.proof {
             // Log the consumer only if it exists. A uid rule may admit any name, including a secret value pasted by
             // mistake.
-            Proof::Consumer { consumer, uid: Some(_), .. } => {
-                (state.and_then(|state| state.consumer(consumer).ok()?).map(|_| consumer.clone()), None)
-            }
+            Proof::User(_) => (state.and_then(|state| self.consumer(serving, state).ok()), None),
             Proof::Consumer { consumer, .. } => (Some(consumer.clone()), None),
             Proof::Token(hash) if let Some(Ok(Some(login))) = state.map(|state| state.read_token(*hash)) => {
                 (Some(login.token.consumer), Some(format!("login:{}", login.subject).into()))
@@ -332,11 +288,14 @@ impl Caller {
 
         // Find the credential's owner, and check its expiry.
         let consumer = match &self.proof {
-            Proof::Consumer { consumer, not_after, .. } => {
+            Proof::User(user) => user.find_consumer(self.wanted.as_ref(), state)?,
+            Proof::Consumer { consumer, not_after, created } => {
                 if not_after.is_some_and(|end| end <= now) {
                     return Err(LookupError::Expired { what: "the client certificate" });
                 }
-                consumer.clone()
+                let consumer = state.follow_rename(consumer.clone())?;
+                check_life(&consumer, *created, state)?;
+                consumer
             }
             Proof::Token(hash) => {
                 let ignored = mutation::is_on(Mutation::RevocationIgnored);
@@ -425,27 +384,36 @@ impl Caller {
     pub(crate) fn expires(&self, serving: &Serving, state: &Propagated) -> Result<Option<UnixMillis>, LookupError> {
         match &self.proof {
             Proof::Consumer { not_after, .. } => Ok(*not_after),
+            Proof::User(_) => Ok(None),
             Proof::Token(hash) => Ok(find_token(state, *hash)?.and_then(|token| token.expires)),
             Proof::Pod(token) => Ok(Some(serving.pod_tokens.accept(token, state, serving.now())?.expires)),
         }
     }
 }
 
-/// Whether `wanted` refers to `consumer`.
+/// Whether `wanted` refers to `consumer`, by its present name or a former one.
 pub fn is_same_consumer(
     wanted: &ConsumerTarget,
     consumer: &ConsumerRef,
     state: &Propagated,
 ) -> Result<bool, LookupError> {
-    if wanted.kind != consumer.kind || wanted.name != consumer.name {
-        return Ok(false);
-    }
+    Ok(wanted.kind == consumer.kind
+        && is_name_of(&wanted.name, consumer, state)?
+        && is_in_account(wanted, consumer.account, state)?)
+}
 
+/// Whether a consumer has or had this name.
+pub(crate) fn is_name_of(name: &ConsumerName, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
+    Ok(*name == consumer.name
+        || state.follow_rename(ConsumerRef { name: name.clone(), ..consumer.clone() })? == *consumer)
+}
+
+pub(crate) fn is_in_account(wanted: &ConsumerTarget, id: AccountId, state: &Propagated) -> Result<bool, LookupError> {
     let Some(account) = &wanted.account else { return Ok(true) };
     if account.id.is_some() || account.name.is_none() {
-        return Ok(account.id == Some(consumer.account));
+        return Ok(account.id == Some(id));
     }
-    Ok(state.account(consumer.account)?.is_some_and(|record| Some(&record.name) == account.name.as_ref()))
+    Ok(state.account(id)?.is_some_and(|record| Some(&record.name) == account.name.as_ref()))
 }
 
 fn find_token(state: &Propagated, hash: [u8; 32]) -> Result<Option<ConsumerTokenRecord>, LookupError> {

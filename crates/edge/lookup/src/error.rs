@@ -15,7 +15,9 @@
 use std::time::Duration;
 
 use state::RecordError;
-use types::{BindingName, ConsumerRef, KekEpoch, KeyDomain, Position, Scope, SecretName, roughly};
+use types::{
+    BindingName, ConsumerRef, EnvironmentName, KekEpoch, KeyDomain, NodeName, Position, Scope, SecretName, roughly,
+};
 use wire::{
     ErrorKind, PublicError,
     frames::FrameError,
@@ -48,6 +50,11 @@ pub enum LookupError {
          allow APP --user USER`, or send the consumer's token",
         wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
     PeerNotMapped { uid: u32, wanted: Option<Box<ConsumerTarget>> },
+    #[error(
+        "this machine's rule is for another app that was called {consumer}: if the present one should be read here, run \
+         `cinnabar app allow` again"
+    )]
+    RuleForEarlierApp { consumer: ConsumerRef },
     /// The uid may act as several consumers, and the request does not name one.
     #[error("uid {uid} may act as more than one consumer: specify the consumer and its account id in the request")]
     PeerAmbiguous { uid: u32 },
@@ -152,9 +159,15 @@ pub enum LookupError {
         /// The KEK epoch that wraps the data key.
         epoch: KekEpoch,
     },
-    /// This edge never gets the keys of the value's domain. The message does not say which domains it holds.
+    /// This edge does not get the keys of the value's domain. The message does not say which domains it holds.
     #[error("the value is encrypted in the key domain {domain}, which this edge does not hold")]
     ForeignDomain { domain: KeyDomain },
+    /// The message has the command, because many readers only write it to a log.
+    #[error(
+        "the edge {edge} is not in the environment {environment}. If it should be, an administrator runs `cinnabar \
+         environment set {environment} --add-edge {edge}{account_option}`"
+    )]
+    ForeignEnvironment { environment: EnvironmentName, edge: NodeName, account_option: String },
     /// The record cannot be decrypted with its own keys, so this replica or its keys are corrupt.
     #[error("cannot decrypt the value because this node's replica or keys are corrupt: use another node")]
     Corrupt,
@@ -209,7 +222,9 @@ impl LookupError {
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Unauthenticated | Self::NotAToken { .. } => ErrorKind::Unauthenticated,
-            Self::PeerNotMapped { .. } | Self::OtherConsumer { .. } => ErrorKind::Denied,
+            Self::PeerNotMapped { .. } | Self::RuleForEarlierApp { .. } | Self::OtherConsumer { .. } => {
+                ErrorKind::Denied
+            }
             Self::PeerAmbiguous { .. } | Self::BadFrame { .. } | Self::Invalid(_) => ErrorKind::InvalidArgument,
             Self::Revoked { .. } | Self::Expired { .. } | Self::NoConsumer { .. } => ErrorKind::Revoked,
             Self::NotBound { .. } | Self::NotPassed { .. } | Self::PathNotBound { .. } => ErrorKind::NotBound,
@@ -233,7 +248,7 @@ impl LookupError {
             | Self::OnlyRelay
             | Self::Stopping
             | Self::ConnectionOld => ErrorKind::Unavailable,
-            Self::ForeignDomain { .. } => ErrorKind::ForeignDomain,
+            Self::ForeignDomain { .. } | Self::ForeignEnvironment { .. } => ErrorKind::ForeignDomain,
             Self::Busy { .. } => ErrorKind::Busy,
             Self::Corrupt => ErrorKind::Internal,
         }
@@ -262,6 +277,10 @@ impl LookupError {
             Self::UnknownSigningKey { is_callers: true } => {
                 error.with_reason(reason::SIGNING_KEY_UNKNOWN).with_retry_after(RETRY_AFTER)
             }
+            Self::ForeignEnvironment { environment, edge, .. } => error
+                .with_reason(reason::EDGE_LACKS_ENVIRONMENT)
+                .with_argument("environment", environment)
+                .with_argument("edge", edge),
             Self::KeyMissing { .. } => error.with_reason(reason::KEY_MISSING),
             _ => error,
         }

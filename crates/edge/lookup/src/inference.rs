@@ -87,7 +87,8 @@ impl Lookup {
             return Ok(cached.inferred.clone());
         }
 
-        let (inferred, basis) = view.state.with_basis(|| infer(&view.state, &rules.list_rules(reader.uid), reader));
+        let (inferred, basis) =
+            view.state.with_basis(|| infer(&view.state, &rules.find_user(reader.uid).rules, reader));
         let inferred = inferred?;
         if let Some(basis) = basis {
             let mut cache = rules.inferred().0.write();
@@ -106,7 +107,7 @@ fn infer(state: &Propagated, rules: &[LocalUserRule], reader: &UnnamedReader) ->
         for consumer in list_bound_consumers(state, rule, reader.binding.as_ref())? {
             let named =
                 ConsumerTarget { account: reader.account.clone(), kind: consumer.kind, name: consumer.name.clone() };
-            if rule.pattern.matches(&named) && is_same_consumer(&named, &consumer, state)? {
+            if rule.admits(&consumer, state)? && is_same_consumer(&named, &consumer, state)? {
                 found.insert(consumer);
             }
         }
@@ -129,7 +130,7 @@ fn list_bound_consumers(
 ) -> Result<BTreeSet<ConsumerRef>, LookupError> {
     let mut consumers = BTreeSet::new();
     if let PeerPattern::One(kind, name) = &rule.pattern {
-        let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
+        let consumer = state.follow_rename(ConsumerRef { account: rule.account, kind: *kind, name: name.clone() })?;
         let is_bound = match binding {
             Some(binding) => state.binding(&consumer, binding)?.is_some(),
             None => !state.bindings(&consumer, None, 1, |_| true)?.items.is_empty(),
@@ -154,7 +155,7 @@ mod tests {
     #[test]
     fn inferred_consumer_is_cached_until_a_binding_or_rule_changes() {
         let mut fixture = Fixture::new();
-        let allow = |pattern| vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern }];
+        let allow = |pattern| vec![LocalUserRule::new(7, ACCOUNT, pattern)];
         let rules = Authenticator::new(allow(PeerPattern::Any));
         let reader = UnnamedReader { uid: 7, account: None, binding: Some("API_KEY".parse().unwrap()) };
         let find = |fixture: &Fixture| Some(fixture.lookup.try_infer_consumer(&rules, &reader)?.name.to_string());
@@ -174,7 +175,7 @@ mod tests {
         rules.replace_rules(allow(PeerPattern::One(ConsumerKind::Worker, "other".parse().unwrap())));
         assert_eq!(find(&fixture).as_deref(), Some("other"));
         let state = fixture.serving.newest_state().unwrap();
-        let (_, reads) = state::trace_reads(|| infer(&state, &rules.list_rules(7), &reader));
+        let (_, reads) = state::trace_reads(|| infer(&state, &rules.find_user(7).rules, &reader));
         assert!(matches!(reads[..], [read] if !read.is_scan));
     }
 }

@@ -34,6 +34,7 @@ mod inference;
 mod interner;
 mod journal;
 mod listing;
+mod local_users;
 mod path;
 mod pods;
 mod prepare;
@@ -53,11 +54,12 @@ pub use access::{
     holders::Holders,
 };
 pub use age::{Age, Checkpoint};
-pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer, is_same_consumer};
+pub use caller::{Authenticator, Caller, ProvenPeer, is_same_consumer};
 pub use error::LookupError;
 pub use found::{OpenedValue, Tag};
 pub use inference::{Inferred, UnnamedReader};
 pub use listing::{BoundName, Listing, Unreadable, count_excluded};
+pub use local_users::{LocalUserRule, PeerPattern};
 pub use path::{Authorized, Lookup, LookupStage, ResolvedVersion};
 pub use prepare::Query;
 pub use prepared::RawTarget;

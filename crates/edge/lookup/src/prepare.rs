@@ -15,7 +15,8 @@ use state::{
     record::{BindingRecord, BindingTarget, DekRecord, SecretRecord, ValueRecord},
 };
 use types::{
-    ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, UnixMillis, ValueId, Version, to_millis,
+    ConsumerRef, KeyDomain, NodeId, Position, Scope, SecretId, SecretName, StoreId, UnixMillis, ValueId, Version,
+    to_millis,
     variables::{Origin, Status, Variable},
 };
 use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
@@ -224,7 +225,7 @@ fn check_version_remains(permitted: &Permitted<'_>, version: Version) -> Result<
         && let Some(ValueRecord { domain, .. }) = newer.value(permitted.id, value_id)?
         && foreign.contains(&domain)
     {
-        return Err(LookupError::ForeignDomain { domain });
+        return Err(explain_foreign_domain(newer, edge, domain)?);
     }
     Ok(())
 }
@@ -537,11 +538,22 @@ fn read_sealed(permitted: &Permitted<'_>, value: ValueId) -> Result<(ValueRecord
 /// Checks that this node holds the value's key domain. While a store moves between domains, its values can be in
 /// different ones.
 pub(crate) fn check_domain(view: &View, value: &ValueRecord) -> Result<(), LookupError> {
-    if view.foreign.contains(&value.domain) {
-        Err(LookupError::ForeignDomain { domain: value.domain.clone() })
-    } else {
-        Ok(())
+    match view.edge {
+        Some(edge) if view.foreign.contains(&value.domain) => {
+            Err(explain_foreign_domain(&view.state, edge, value.domain.clone())?)
+        }
+        _ => Ok(()),
     }
+}
+
+fn explain_foreign_domain(state: &Propagated, edge: NodeId, domain: KeyDomain) -> Result<LookupError, LookupError> {
+    let (Some((account, environment)), Some(record)) = (state.environment_of_domain(&domain)?, state.node(edge)?)
+    else {
+        return Ok(LookupError::ForeignDomain { domain });
+    };
+    let has_several_accounts = state.accounts(None, 2, |_| true)?.items.len() > 1;
+    let account_option = if has_several_accounts { format!(" --account {account}") } else { String::new() };
+    Ok(LookupError::ForeignEnvironment { environment, edge: record.name, account_option })
 }
 
 /// Derives the value's key. The derivation includes the ids of the account, store and secret, so a record that was

@@ -139,7 +139,7 @@ impl Prepared {
     fn is_unaffected_by(&self, newer: &Propagated, view: &View) -> bool {
         self.candidate.is_none()
             && self.basis.as_ref().is_some_and(|basis| newer.is_unchanged_since(basis))
-            && view.edge.is_none_or(|edge| newer.foreign_domains(edge).is_ok_and(|foreign| foreign == view.foreign))
+            && view.edge.is_none_or(|edge| newer.foreign_domains(edge).is_ok_and(|foreign| foreign == *view.foreign))
     }
 
     fn is_for(&self, caller: &Caller, target: RawTarget<'_>) -> bool {

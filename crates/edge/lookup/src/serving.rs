@@ -56,7 +56,7 @@ pub(crate) struct View {
     /// Lookups are rejected if the state is older than this. None means no limit.
     pub(crate) edge_offline_max: Option<Duration>,
     /// The key domains that this node does not hold. A control node holds all.
-    pub(crate) foreign: DomainSet,
+    pub(crate) foreign: Arc<DomainSet>,
     /// This edge's id. `None` on a control node, which takes no part in rollout stages.
     pub(crate) edge: Option<NodeId>,
 }
@@ -206,7 +206,10 @@ impl Serving {
         let edge_offline_max = read_offline_max(&state);
         // Ignoring a corrupt edge record is safe: lookups in key domains that the edge does not hold still fail for
         // lack of keys.
-        let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
+        let foreign = match &*self.view.load() {
+            Some(before) if before.state.key_records() == state.key_records() => before.foreign.clone(),
+            _ => Arc::new(self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default()),
+        };
         let view = View { edition: 0, state, unstored: None, served, edge_offline_max, foreign, edge: self.edge };
 
         // Swap the view. Keep a state that could not be written to disk while it is still newer, so that its denials

@@ -109,8 +109,10 @@ async fn fetch_credential(
     let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
 
     let wanted = parse_credential(request.credential).map_err(|error| deny(&error.to_string()))?;
-    let found =
-        service.fetch_when_ready(consumer, request.unit, &wanted, TIMEOUT).await.map_err(|error| error.to_string())?;
+    let found = service
+        .fetch_when_ready(consumer, rule.created.map(types::UnixMillis::new), request.unit, &wanted, TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
 
     if rules.find_unit(request.unit).as_ref() != Some(&rule) {
         return Err("the [[unit]] rule changed while the unit waited".to_owned());

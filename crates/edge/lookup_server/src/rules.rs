@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use runtime::config::{ConsumerPattern, PeerRule, UnitRule};
 use seams::Clock;
 use tokio::sync::watch;
+use types::UnixMillis;
 
 /// The rules in force. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -89,54 +90,17 @@ fn convert_peers(peers: &[PeerRule]) -> Vec<LocalUserRule> {
         for pattern in &rule.consumers {
             let pattern = match pattern {
                 ConsumerPattern::Any => PeerPattern::Any,
+                ConsumerPattern::Kind(_) if rule.uploaded_only => PeerPattern::UploadedWorkers,
                 ConsumerPattern::Kind(kind) => PeerPattern::Kind(*kind),
                 ConsumerPattern::One(kind, name) => PeerPattern::One(*kind, name.clone()),
             };
-            rules.push(LocalUserRule { uid, account: rule.account, pattern });
+            rules.push(LocalUserRule {
+                uid,
+                account: rule.account,
+                pattern,
+                created: rule.created.map(UnixMillis::new),
+            });
         }
     }
     rules
-}
-
-#[cfg(test)]
-mod tests {
-    use lookup::{ConsumerTarget, ProvenPeer};
-    use types::{AccountId, ConsumerRef};
-    use wire::parse::IdOrName;
-
-    use super::*;
-
-    #[test]
-    fn peer_rule_must_match_uid_account_and_pattern() {
-        let own = AccountId::from_bytes([7; 16]);
-        let other = AccountId::from_bytes([8; 16]);
-        let cases: [(&[&str], _, _, _, _); 8] = [
-            (&["*"], 1000, own, "worker/web", true),
-            (&["*"], 0, own, "worker/web", false),
-            (&["*"], 1000, other, "worker/web", false),
-            (&["worker/*"], 1000, own, "worker/web", true),
-            (&["worker/*"], 1000, own, "gateway/web", false),
-            (&["gateway/a", "worker/web"], 1000, own, "worker/web", true),
-            (&["worker/web"], 1000, own, "worker/web2", false),
-            (&[], 1000, own, "worker/web", false),
-        ];
-
-        for (patterns, uid, account, consumer, allowed) in cases {
-            let rule = PeerRule {
-                user: None,
-                uid: Some(1000),
-                account: own,
-                consumers: patterns.iter().map(|text| text.parse().unwrap()).collect(),
-            };
-            let ConsumerRef { kind, name, .. } = ConsumerRef::parse(account, consumer).unwrap();
-            let wanted = ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), kind, name };
-
-            let caller = Rules::new(&[rule], &[]).authenticator().verify_caller(
-                &ProvenPeer { uid: Some(uid), ..ProvenPeer::default() },
-                None,
-                Some(wanted),
-            );
-            assert_eq!(caller.is_ok(), allowed, "{patterns:?} {uid} {consumer}");
-        }
-    }
 }

@@ -159,7 +159,9 @@ impl Service {
 
     /// Fails, and counts a rejection, if new rules no longer admit the caller.
     fn confirm_caller(&self, caller: &Caller) -> Result<(), LookupError> {
-        self.authenticator.confirm_caller(caller).map_err(|error| self.lookup.deny(caller, None, error))
+        self.authenticator
+            .confirm_caller(caller, self.lookup.serving())
+            .map_err(|error| self.lookup.deny(caller, None, error))
     }
 
     /// Waits for the position that `freshness` demands, if any. Then rechecks the caller, because the `[[peer]]` rules

@@ -392,7 +392,7 @@ impl DirectLookups {
     ) -> Result<Self> {
         // Identify the caller as the edge does, by rules like those in its configuration.
         let uid = rustix::process::getuid().as_raw();
-        let authenticator = Authenticator::new(vec![LocalUserRule { uid, account, pattern: PeerPattern::Any }]);
+        let authenticator = Authenticator::new(vec![LocalUserRule::new(uid, account, PeerPattern::Any)]);
         let connection = ProvenPeer { uid: Some(uid), ..ProvenPeer::default() };
         let with_token = authenticator.verify_caller(&ProvenPeer::default(), Some(token), None)?;
         let as_pod = authenticator.verify_caller(&ProvenPeer::default(), Some(pod_token), None)?;

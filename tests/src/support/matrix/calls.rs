@@ -279,8 +279,24 @@ fn apps() -> Vec<Call> {
         call("Apps.Change", |tenant, _| {
             v1::ChangeAppRequest { consumer: tenant.app(), ..Default::default() }.encode_to_vec()
         }),
+        call("Apps.Rename", |tenant, _| {
+            let name = tenant.app().unwrap_or_default().name;
+            v1::RenameAppRequest { consumer: tenant.app(), name, ..Default::default() }.encode_to_vec()
+        }),
+        call("Environments.Set", |tenant, _| {
+            let account = tenant.account.clone();
+            v1::SetEnvironmentRequest { account, name: UNKNOWN.into(), dry_run: true, ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Environments.List", |tenant, _| {
+            v1::ListEnvironmentsRequest { account: tenant.account.clone() }.encode_to_vec()
+        }),
+        call("Environments.Delete", |tenant, _| {
+            let account = tenant.account.clone();
+            v1::DeleteEnvironmentRequest { account, name: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
+        }),
         call("Apps.List", |tenant, _| {
-            v1::ListAppsRequest { account: tenant.account.clone(), page: None, deleted: false }.encode_to_vec()
+            v1::ListAppsRequest { account: tenant.account.clone(), ..Default::default() }.encode_to_vec()
         }),
         call("Apps.Show", |tenant, _| v1::ShowAppRequest { consumer: tenant.app() }.encode_to_vec()),
         call("Apps.History", |tenant, _| {

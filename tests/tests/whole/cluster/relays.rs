@@ -147,7 +147,7 @@ async fn doctor_detects_relay_that_does_not_forward_requests() {
     restart_relay(&mut fleet, "tunnels_max = 0").await;
     until_diagnosed(&fleet, &[("edge_cannot_call", "edge-1")]).await;
 
-    restart_relay(&mut fleet, "nodes_only = true").await;
+    restart_relay(&mut fleet, "").await;
     fleet.add_to_tree("edge-2", Tier::Edge, &["top"]).await;
     until_healthy(&fleet).await;
 }

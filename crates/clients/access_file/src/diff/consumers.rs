@@ -4,7 +4,7 @@ use display::format_time;
 use types::{BindingName, name_store_binding, variables::NameRisk};
 use wire::v1::{self, access_step::Request, bind_request};
 
-use super::Diff;
+use super::{Diff, places};
 use crate::{
     model::{App, Consumer, Placed},
     names::{ConsumerId, ObjectId, Target},
@@ -22,7 +22,17 @@ pub(super) fn compare_all(diff: &mut Diff<'_>) {
             (Some(app), Some(current)) => compare_app(diff, id, wanted.line, app, current),
             (Some(app), None) => create_app(diff, id, wanted.line, app, &mut current),
             (None, Some(current)) => {
-                let plain = App { store: current.store.clone(), project: None, environment: None, allowed: [].into() };
+                let plain = App {
+                    store: current.store.clone(),
+                    place: diff
+                        .file
+                        .access
+                        .stores
+                        .get(&current.store)
+                        .map_or(&current.place, |store| &store.place)
+                        .clone(),
+                    allowed: [].into(),
+                };
                 compare_app(diff, id, wanted.line, &plain, current);
             }
             (None, None) if !existing.contains_key(id) => {
@@ -39,6 +49,7 @@ pub(super) fn compare_all(diff: &mut Diff<'_>) {
             (None, None) => {}
         }
 
+        adopt_own_binding(wanted, &mut current);
         compare_bindings(diff, id, wanted, &current);
         compare_readers(diff, id, wanted, &current);
     }
@@ -72,8 +83,8 @@ fn create_app(diff: &mut Diff<'_>, id: &ConsumerId, line: Line, app: &App, curre
         consumer: Some(id.to_message(diff.account)),
         // Without this, the call fails if somebody has meanwhile filled a store of this name.
         reuse: has_store || diff.cluster.access.consumers.contains_key(id),
-        project: app.project.clone().map(String::from).unwrap_or_default(),
-        environment: app.environment.clone().map(String::from).unwrap_or_default(),
+        project: app.place.project.clone().map(String::from).unwrap_or_default(),
+        environment: app.place.name_environment().unwrap_or_default(),
         allow: Vec::from_iter(app.allowed.clone()),
         ..Default::default()
     };
@@ -96,8 +107,7 @@ fn caution_about_code<'a>(app: &App, allowed: impl IntoIterator<Item = &'a Strin
 }
 
 fn describe_settings(app: &App) -> Vec<String> {
-    let mut settings = Vec::from_iter(app.project.iter().map(|project| format!("project {project}")));
-    settings.extend(app.environment.iter().map(|environment| format!("environment {environment}")));
+    let mut settings = app.place.describe();
     settings.extend(app.allowed.iter().map(|name| format!("allows {name}")));
     settings
 }
@@ -105,12 +115,9 @@ fn describe_settings(app: &App) -> Vec<String> {
 fn compare_app(diff: &mut Diff<'_>, id: &ConsumerId, line: Line, wanted: &App, current: &App) {
     let unchanged = v1::ChangeAppRequest { consumer: Some(id.to_message(diff.account)), ..Default::default() };
 
-    let set_project = |project| v1::ChangeAppRequest { project: Some(project), ..unchanged.clone() };
-    diff.steps.extend(compare_label(line, &format!("project of {id}"), &wanted.project, &current.project, set_project));
-
-    let set_environment = |environment| v1::ChangeAppRequest { environment: Some(environment), ..unchanged.clone() };
-    let label = format!("environment of {id}");
-    diff.steps.extend(compare_label(line, &label, &wanted.environment, &current.environment, set_environment));
+    let moved =
+        |project, environment| Request::ChangeApp(v1::ChangeAppRequest { project, environment, ..unchanged.clone() });
+    places::compare(diff, line, id, &wanted.place, &current.place, moved);
 
     for name in wanted.allowed.difference(&current.allowed) {
         let request = Request::ChangeApp(v1::ChangeAppRequest { allow: vec![name.clone()], ..unchanged.clone() });
@@ -123,23 +130,15 @@ fn compare_app(diff: &mut Diff<'_>, id: &ConsumerId, line: Line, wanted: &App, c
     }
 }
 
-fn compare_label<T: PartialEq + std::fmt::Display>(
-    line: Line,
-    label: &str,
-    wanted: &Option<T>,
-    current: &Option<T>,
-    set: impl Fn(String) -> v1::ChangeAppRequest,
-) -> Option<Step> {
-    match (wanted, current) {
-        (Some(value), _) if wanted != current => {
-            let request = Request::ChangeApp(set(value.to_string()));
-            let step = Step::add(Phase::Configure, line, format!("{label}: {value}"), request);
-            Some(step.replacing(current.as_ref().map(T::to_string)))
-        }
-        (None, Some(value)) => {
-            Some(Step::remove(Phase::RemoveAccess, format!("{label}: {value}"), Request::ChangeApp(set(String::new()))))
-        }
-        _ => None,
+/// A renamed app is bound to its own store under its first name, which stands in for the binding that a file implies.
+fn adopt_own_binding(wanted: &Consumer, current: &mut Consumer) {
+    let implied = wanted.bindings.iter().find(|(name, target)| wanted.is_own_binding(name, &target.value));
+    let Some((name, own)) = implied.filter(|(name, _)| !current.bindings.contains_key(*name)) else { return };
+    let mut renamed =
+        current.bindings.extract_if(.., |name, bound| bound.value == own.value && !wanted.bindings.contains_key(name));
+    if let Some((_, bound)) = renamed.next() {
+        drop(renamed);
+        current.bindings.insert(name.clone(), bound);
     }
 }
 

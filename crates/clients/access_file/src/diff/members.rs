@@ -91,10 +91,16 @@ pub(super) fn compare_roles(
     let account = diff.account;
     let member = || Some(id.to_message(account));
     let place = store.map_or("the account", StoreName::as_str);
-    let describe = |role: &str| format!("role {role} on {place} for {id}");
+    let describe = |role: &str| {
+        let (role, place) = role.split_once('@').unwrap_or((role, place));
+        format!("role {role} on {place} for {id}")
+    };
     let store = store.map(|store| diff.identify_store(store)).unwrap_or_default();
     let scope = v1::TokenGrant { account: account.to_owned(), store, ..Default::default() };
-    let grant = |role: &str| Some(v1::TokenGrant { role: role.to_owned(), ..scope.clone() });
+    let grant = |role: &str| match role.split_once('@') {
+        Some((role, place)) => v1::TokenGrant { role: role.to_owned(), ..scope.clone() }.with_place(place).ok(),
+        None => Some(v1::TokenGrant { role: role.to_owned(), ..scope.clone() }),
+    };
 
     for (role, line) in wanted.iter().filter(|(role, _)| !current.contains_key(*role)) {
         let request = v1::GrantRoleRequest { member: member(), role: grant(role), ..Default::default() };

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use display::{format_duration, format_scopes, rollouts::describe_plan};
-use types::{Scope, ScopeSet, SecretName, StoreId, StoreName};
+use types::{ALL_ENVIRONMENTS, Scope, ScopeSet, SecretName, StoreId, StoreName};
 use wire::v1::{self, access_step::Request, change_rotator_request::Change};
 
-use super::{Diff, members};
+use super::{Diff, members, places};
 use crate::{
-    model::{Placed, Store, name_scopes},
+    model::{Place, Placed, Store, name_scopes},
     names::ObjectId,
     step::{Phase, Step},
 };
@@ -28,6 +28,7 @@ pub(super) fn compare_all(diff: &mut Diff<'_>) {
         };
 
         check_domain(diff, name, wanted, current);
+        compare_place(diff, name, wanted, current);
         compare_scopes(diff, name, &wanted.scopes, current.scopes.value);
         compare_roles(diff, name, wanted, current);
         compare_rollout(diff, name, wanted, current);
@@ -46,7 +47,8 @@ pub(super) fn compare_all(diff: &mut Diff<'_>) {
 
 /// Adds the step that creates a store, and returns the store as it will then be.
 fn create(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store) -> Store {
-    let as_created = |value| Store { scopes: Placed::in_cluster(value), ..Store::default() };
+    let as_created =
+        |value| Store { place: wanted.place.clone(), scopes: Placed::in_cluster(value), ..Store::default() };
 
     if name.as_str().parse::<StoreId>().is_ok() && diff.cluster.store_ids.values().any(|id| id == name.as_str()) {
         diff.report(wanted.line, "this is the id of a store: write its name instead".to_owned());
@@ -63,17 +65,27 @@ fn create(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store) -> Store {
     // Choosing a domain needs a role for the whole cluster, so the default one is not named.
     let domain = wanted.domain.as_ref().map(|domain| domain.value.to_string());
     let domain = domain.filter(|domain| *domain != diff.cluster.account.default_domain).unwrap_or_default();
-    let place = if domain.is_empty() { String::new() } else { format!(" in the key domain {domain}") };
+    let mut details = if domain.is_empty() { String::new() } else { format!(" in the key domain {domain}") };
+
+    // An app gives its store a label by itself, also where stores cannot have one yet.
+    let is_placed_by_app =
+        !diff.file.access.list_apps_of(name).is_empty() && (diff.cluster.environments.is_empty() || !domain.is_empty());
+    let place = if is_placed_by_app { Place::default() } else { wanted.place.clone() };
+    if place != Place::default() {
+        details += &format!(": {}", place.describe().join(", "));
+    }
     let request = v1::CreateStoreRequest {
         account: diff.account.to_owned(),
         name: name.to_string(),
         domain,
+        project: place.project.clone().map(String::from).unwrap_or_default(),
+        environment: place.name_environment().unwrap_or_default(),
         ..Default::default()
     };
     diff.steps.push(Step::add(
         Phase::PrepareStores,
         wanted.line,
-        format!("store {name}{place}"),
+        format!("store {name}{details}"),
         Request::CreateStore(request),
     ));
 
@@ -86,9 +98,25 @@ fn create(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store) -> Store {
     as_created(wanted.scopes.value)
 }
 
-/// A move re-encrypts every value and cuts edges off, so it is left to an operator.
+/// The store of an app moves with that app.
+fn compare_place(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store, current: &Store) {
+    if !diff.file.access.list_apps_of(name).is_empty() || !diff.cluster.access.list_apps_of(name).is_empty() {
+        return;
+    }
+    let store = Some(diff.refer_to_store(name));
+    let moved = |project, environment: Option<String>| {
+        let environment = environment.map(|new| if new.is_empty() { ALL_ENVIRONMENTS.to_owned() } else { new });
+        let environment = environment.unwrap_or_default();
+        Request::MoveStore(v1::MoveStoreRequest { store: store.clone(), project, environment, ..Default::default() })
+    };
+    places::compare(diff, wanted.line, format_args!("store {name}"), &wanted.place, &current.place, moved);
+}
+
+/// Only an operator of the whole cluster moves a store to another key domain.
 fn check_domain(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store, current: &Store) {
-    if let (Some(wanted), Some(current)) = (&wanted.domain, &current.domain)
+    if let Some(domain) = wanted.domain.as_ref().filter(|_| diff.cluster.is_in_environment(current)) {
+        diff.report(domain.line, format!("the environment of {name} has its own keys: remove `domain`"));
+    } else if let (Some(wanted), Some(current)) = (&wanted.domain, &current.domain)
         && wanted.value != current.value
     {
         let message = format!(

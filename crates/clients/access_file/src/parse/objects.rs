@@ -1,38 +1,39 @@
-//! Reads the tables of stores, apps, consumers, members and rules. `docs/reference/access.schema.json` describes the
+//! Reads the tables of stores, apps, consumers, members and rules. `docs/access.schema.json` describes the
 //! same keys, and a test compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{
-    BindingName, Scope, SecretName, StoreName, name_store_binding,
+    ALL_ENVIRONMENTS, BindingName, Scope, SecretName, StoreName, name_store_binding,
     variables::{NameRisk, name_variable},
 };
 use wire::{defaults, v1};
 
 use super::node::{Fields, Node};
 use crate::{
-    model::{App, Consumer, Gives, Login, Member, Placed, Roles, Rule, Store},
+    model::{App, Consumer, Gives, Login, Member, Place, Placed, Roles, Rule, Store},
     names::Target,
     problem::{Line, Problem, find_similar},
 };
 
 pub(super) const STORE_KEYS: [&str; 5] = ["roles", "scopes", "domain", "rollout", "rotations"];
 pub(super) const CONSUMER_KEYS: [&str; 4] = ["needs", "stores", "bindings", "readers"];
-pub(super) const APP_KEYS: [&str; 3] = ["project", "environment", "allow"];
+pub(super) const PLACE_KEYS: [&str; 2] = ["project", "environment"];
+pub(super) const APP_KEYS: [&str; 1] = ["allow"];
 pub(super) const MEMBER_KEYS: [&str; 1] = ["roles"];
 pub(super) const RULE_KEYS: [&str; 6] = ["claims", "consumer", "member", "lifetime", "logins_max", "logins_per_minute"];
 pub(super) const ROLLOUT_KEYS: [&str; 5] = ["stages", "soak", "failures", "silent_edges", "strict"];
 pub(super) const ROTATION_KEYS: [&str; 6] = ["secrets", "every", "overlap", "quiet_period", "window", "deadline"];
 
 /// The roles that can be limited to an account or store.
-pub(super) const ROLES: [&str; 7] =
-    ["reporter", "reviewer", "auditor", "admin", "deployer", "rotator", "super-administrator"];
+pub(super) const ROLES: [&str; 8] =
+    ["reporter", "reviewer", "auditor", "admin", "deployer", "reader", "rotator", "super-administrator"];
 
 /// As in `cinnabar rotator enable`.
 const DEFAULT_OVERLAP_MS: u64 = 60 * 60 * 1000;
 
 pub(super) fn read_store(line: Line, fields: &Fields<'_>) -> Result<Store, Problem> {
-    let mut store = Store { line, ..Store::default() };
+    let mut store = Store { line, place: read_place(fields)?, ..Store::default() };
 
     if let Some(scopes) = fields.get("scopes") {
         let value = scopes.items()?.into_iter().map(Node::name::<Scope>).collect::<Result<_, _>>()?;
@@ -42,7 +43,7 @@ pub(super) fn read_store(line: Line, fields: &Fields<'_>) -> Result<Store, Probl
     store.rollout = fields.read("rollout", read_rollout)?;
 
     for member in fields.entries("roles")? {
-        store.roles.entry(member.key_as_name()?).or_default().extend(read_roles(member)?);
+        store.roles.entry(member.key_as_name()?).or_default().extend(read_roles(member, false)?);
     }
     store.roles.retain(|_, roles| !roles.is_empty());
 
@@ -56,14 +57,24 @@ pub(super) fn read_store(line: Line, fields: &Fields<'_>) -> Result<Store, Probl
     Ok(store)
 }
 
-fn read_roles(node: Node<'_>) -> Result<Roles, Problem> {
+fn read_place(fields: &Fields<'_>) -> Result<Place, Problem> {
+    let is_for_all = fields.read("environment", Node::text)? == Some(ALL_ENVIRONMENTS);
+    let environment = if is_for_all { None } else { fields.read("environment", Node::name)? };
+    Ok(Place { project: fields.read("project", Node::name)?, environment, is_for_all })
+}
+
+fn read_roles(node: Node<'_>, may_name_place: bool) -> Result<Roles, Problem> {
     if node.entries().is_ok() {
         return Err(node.problem("expected a role or a list of roles. A member's name with a dot needs double quotes"));
     }
 
     let mut roles = Roles::new();
     for item in node.one_or_more()? {
-        let role = item.text()?;
+        let text = item.text()?;
+        let (role, place) = match text.split_once('@').filter(|_| may_name_place) {
+            Some((role, place)) => (role, format!("@{}", read_place_of_role(item, place)?)),
+            None => (text, String::new()),
+        };
         if !ROLES.contains(&role) {
             return Err(item.problem(match find_similar(role, ROLES) {
                 Some(similar) => format!("unknown role: did you mean {similar}?"),
@@ -71,9 +82,18 @@ fn read_roles(node: Node<'_>) -> Result<Roles, Problem> {
                 None => format!("unknown role: use one of {}", ROLES.join(", ")),
             }));
         }
-        roles.insert(role.to_owned(), item.line);
+        roles.insert(format!("{role}{place}"), item.line);
     }
     Ok(roles)
+}
+
+/// Returns the place in its usual spelling.
+fn read_place_of_role(item: Node<'_>, text: &str) -> Result<String, Problem> {
+    let grant = v1::TokenGrant::default().with_place(text).map_err(|error| item.problem(error))?;
+    for name in [&grant.project, &grant.environment].into_iter().filter(|name| !name.is_empty()) {
+        types::ProjectName::new(name.as_str()).map_err(|error| item.problem(error))?;
+    }
+    Ok(grant.describe_place())
 }
 
 fn read_rollout(node: Node<'_>) -> Result<Placed<v1::RolloutPlan>, Problem> {
@@ -121,9 +141,7 @@ pub(super) fn read_app(store: StoreName, fields: &Fields<'_>) -> Result<App, Pro
         allowed.insert(name);
     }
 
-    let project = fields.read("project", Node::name)?;
-    let environment = fields.read("environment", Node::name)?;
-    Ok(App { store, project, environment, allowed })
+    Ok(App { store, place: read_place(fields)?, allowed })
 }
 
 pub(super) fn read_consumer(line: Line, fields: &Fields<'_>, app: Option<App>) -> Result<Consumer, Problem> {
@@ -167,7 +185,7 @@ fn add_binding(consumer: &mut Consumer, line: Line, name: BindingName, target: T
 }
 
 pub(super) fn read_member(node: Node<'_>) -> Result<Member, Problem> {
-    let roles = node.fields(&MEMBER_KEYS)?.read("roles", read_roles)?.unwrap_or_default();
+    let roles = node.fields(&MEMBER_KEYS)?.read("roles", |roles| read_roles(roles, true))?.unwrap_or_default();
     Ok(Member { line: node.line, roles })
 }
 

@@ -47,6 +47,9 @@ fn mistake_gets_its_line_and_fix_without_repeating_a_value() {
         ("[apps.shop]\nproject = “a”", 4, "straight quotes"),
         ("[apps.shop]\nroles.ana = \"amdin\"", 4, "did you mean admin"),
         ("[apps.shop]\nroles.ana = \"admin@acme\"", 4, "only the role"),
+        ("[members.shop]\nroles = \"admin@shop\"", 4, "project=NAME"),
+        ("[members.shop]\nroles = \"admin@project=\"", 4, "is empty"),
+        ("[stores.shop]\nenvironment = \"a\"\n[apps.shop]\nenvironment = \"b\"", 5, "another environment"),
         ("[apps.shop]\nroles.ana.smith = \"admin\"", 4, "double quotes"),
         ("[apps.shop]\nallow = [\"PORT\"]", 4, "move this to `needs`"),
         ("[apps.shop]\nrollout = { stages = [\"10%\"], soak = \"0s\" }", 4, "cannot be zero"),
@@ -93,11 +96,12 @@ fn each_object_reports_its_own_problem() {
 fn schema_has_the_keys_that_the_parser_accepts() {
     let schema: Value = serde_json::from_str(include_str!("../../../../../docs/access.schema.json")).unwrap();
     let definitions = &schema["definitions"];
-    let app_keys = [&APP_KEYS[..], &CONSUMER_KEYS, &STORE_KEYS].concat();
+    let store_keys = [&PLACE_KEYS[..], &STORE_KEYS].concat();
+    let app_keys = [&APP_KEYS[..], &CONSUMER_KEYS, &store_keys].concat();
 
     for (table, keys) in [
         (&schema, &FILE_KEYS[..]),
-        (&definitions["store"], &STORE_KEYS),
+        (&definitions["store"], &store_keys),
         (&definitions["consumer"], &CONSUMER_KEYS),
         (&definitions["app"], &app_keys),
         (&definitions["member"], &MEMBER_KEYS),

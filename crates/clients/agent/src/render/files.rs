@@ -223,12 +223,13 @@ fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
     Ok(Some(OldFile { content: fs::read(path).ok().map(Zeroizing::new), access: Access::from(&found) }))
 }
 
-/// Whether the old file's permissions are untrusted. In a directory such as `/tmp`, any user could create the file
+/// Whether the old file's permissions are untrusted. In a directory that others may write to, one could create the file
 /// first and would then own the secret. Likewise, if the plan changes the owner, the old owner must not regain access
 /// through a group or ACL that they set.
 fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
-    // The directory is sticky, or all users may write to it.
-    let is_shared = fs::metadata(path.with_file_name(".")).is_ok_and(|dir| dir.mode() & 0o1002 != 0);
+    // The group's bits of a directory with an ACL show the most that any entry allows.
+    let is_shared = |dir: fs::Metadata| dir.mode() & 0o1002 != 0 || (dir.mode() & 0o020 != 0 && dir.uid() != old.owner);
+    let is_shared = fs::metadata(path.with_file_name(".")).is_ok_and(is_shared);
     (is_shared || named_owner.is_some_and(|named| named != old.owner))
         && old.owner != 0
         && old.owner != rustix::process::geteuid().as_raw()

@@ -8,6 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     path::Path,
     sync::Arc,
 };
@@ -21,6 +22,26 @@ use super::{
     filters::{self, REJECTED},
     json::Printer,
 };
+
+/// A template that loops for ever must not keep the other files from being written.
+const STEPS_MAX: u64 = 5_000_000;
+const OUTPUT_MIB_MAX: usize = 64;
+
+#[derive(Default)]
+struct LimitedOutput(Zeroizing<Vec<u8>>);
+
+impl io::Write for LimitedOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() + bytes.len() > OUTPUT_MIB_MAX << 20 {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// A secret as a template names it: `DB`, or `STORE/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +78,7 @@ pub(super) fn fill(
         environment.set_undefined_behavior(UndefinedBehavior::Strict);
         environment.set_auto_escape_callback(|_| AutoEscape::None);
         environment.set_keep_trailing_newline(true);
+        environment.set_fuel(Some(STEPS_MAX));
         filters::add_all(&mut environment, printer);
 
         for (function, previous) in [("secret", false), ("previous", true)] {
@@ -69,7 +91,10 @@ pub(super) fn fill(
                 text
             });
         }
-        environment.template_from_named_str("template", source)?.render(())
+
+        let mut output = LimitedOutput::default();
+        environment.template_from_named_str("template", source)?.render_captured_to((), &mut output)?;
+        Ok(String::from_utf8_lossy(&output.0).into_owned())
     };
 
     let filled = Printer::run(render);
@@ -120,6 +145,10 @@ fn explain_error(path: &Path, error: &minijinja::Error) -> ContentError {
         | ErrorKind::UnknownTest
         | ErrorKind::UnknownMethod => ContentError::Template(explain(format!("{kind}: {detail}"))),
         ErrorKind::MissingArgument | ErrorKind::TooManyArguments => ContentError::Template(explain(kind.to_string())),
+        ErrorKind::OutOfFuel => ContentError::Value(explain(format!("the template takes more than {STEPS_MAX} steps"))),
+        ErrorKind::WriteFailure => {
+            ContentError::Value(explain(format!("the template's output is larger than {OUTPUT_MIB_MAX} MiB")))
+        }
         REJECTED => ContentError::Value(explain(detail.to_owned())),
         _ => ContentError::Value(explain(kind.to_string())),
     }
@@ -142,6 +171,19 @@ mod tests {
             Err(ContentError::Value(failure)) => format!("value: {failure}"),
         };
         (text, wanted.into_iter().map(|secret| secret.name).collect())
+    }
+
+    #[test]
+    fn template_has_a_budget_of_steps_and_output() {
+        let endless = "{% for a in range(100000) %}{% for b in range(100000) %}{% endfor %}{% endfor %}";
+        assert_eq!(
+            fill_with(endless, &Values::new()).0,
+            "value: app.conf:1: the template takes more than 5000000 steps"
+        );
+
+        let huge = "{% for a in range(300) %}{{ 'x' * 1000000 }}{% endfor %}";
+        let (error, _) = fill_with(huge, &Values::new());
+        assert!(error.ends_with("the template's output is larger than 64 MiB"), "{error:.100}");
     }
 
     #[test]

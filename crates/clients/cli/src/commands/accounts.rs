@@ -7,7 +7,7 @@ use display::format_time;
 use serde::Serialize;
 use wire::v1;
 
-use super::domains::{self, DomainColumn};
+use super::domains::{self, Boundaries, BoundaryColumns};
 
 #[derive(Serialize)]
 struct AccountRow {
@@ -69,7 +69,10 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
 
             domains::print_rows(
                 session,
-                DomainColumn { header: "default domain", domains: AccountRow::domains },
+                BoundaryColumns::<AccountRow> {
+                    headers: ["", "default domain"],
+                    read: |row| Boundaries { environments: &[], domains: row.domains() },
+                },
                 &["id", "name", "created"],
                 &rows,
                 |row| vec![row.id.clone(), row.name.clone(), row.created.clone()],

@@ -3,6 +3,7 @@
 mod changes;
 mod create;
 mod delete;
+mod like;
 mod local_edge;
 mod promote;
 mod show;
@@ -12,6 +13,7 @@ use types::Position;
 use wire::v1;
 
 use self::local_edge::LocalEdge;
+pub(super) use self::{create::wait_briefly, local_edge::list_wide_rules};
 
 pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Failure> {
     let names = list_named_apps(&command);
@@ -24,7 +26,7 @@ pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Fa
 /// Lists the apps that must exist for a command.
 fn list_named_apps(command: &AppCommand) -> Vec<String> {
     match command {
-        AppCommand::Show { app } | AppCommand::History { app } => vec![app.clone()],
+        AppCommand::Show { app } | AppCommand::History { app } | AppCommand::Rename { app, .. } => vec![app.clone()],
         AppCommand::Rollback(arguments) => vec![arguments.app.clone()],
         AppCommand::Promote(arguments) => vec![arguments.source.clone(), arguments.target.clone()],
         AppCommand::Allow(access) | AppCommand::Deny(access) => vec![access.app.clone()],
@@ -39,7 +41,17 @@ async fn dispatch(session: &Session, command: AppCommand) -> Result<(), Failure>
         AppCommand::Rollback(arguments) => changes::roll_back(session, &arguments).await,
         AppCommand::Promote(arguments) => promote::run(session, &arguments).await,
         AppCommand::Create(arguments) => create::run(session, &arguments).await,
-        AppCommand::List { deleted } => show::list(session, deleted).await,
+        AppCommand::List { deleted, project, environment } => {
+            let request = v1::ListAppsRequest {
+                account: session.account()?,
+                page: None,
+                deleted,
+                project: project.unwrap_or_default(),
+                environment: environment.unwrap_or_default(),
+            };
+            show::list(session, request).await
+        }
+        AppCommand::Rename { app, name } => rename(session, &app, name).await,
         AppCommand::Show { app } => show::show(session, &app).await,
         AppCommand::Allow(access) => allow(session, &access).await,
         AppCommand::Deny(access) => deny(session, &access).await,
@@ -47,6 +59,17 @@ async fn dispatch(session: &Session, command: AppCommand) -> Result<(), Failure>
         AppCommand::Delete(arguments) => delete::run(session, &arguments).await,
         AppCommand::Export(_) => Err(Failure::failed("this is not an operator command")),
     }
+}
+
+async fn rename(session: &Session, app: &str, name: String) -> Result<(), Failure> {
+    let client = session.control()?;
+    let request =
+        v1::RenameAppRequest { consumer: Some(session.consumer(app)?), name: name.clone(), ..Default::default() };
+    let reply = client.rename_app(request).await?;
+
+    session.out.say(&format!("renamed {app} to {name}. Programs and the machines' rules can use either name"));
+    wait_briefly(session, &client, &name, reply.receipt).await;
+    Ok(())
 }
 
 async fn allow(session: &Session, access: &AppAccess) -> Result<(), Failure> {

@@ -20,6 +20,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The maximum number of occurrences listed for each finding, unless `--all` is given.
 const CASES_SHOWN: usize = 3;
 const COLUMNS: usize = 100;
+const APPS_NAMED: usize = 20;
 
 #[derive(Serialize)]
 struct Diagnosis {
@@ -104,7 +105,10 @@ impl From<v1::DiagnoseReply> for Diagnosis {
 }
 
 pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
-    let diagnosis = fetch_diagnosis(session).await?;
+    let mut diagnosis = fetch_diagnosis(session).await?;
+    if diagnosis.summary.as_ref().is_some_and(|summary| summary.leader.is_some()) {
+        diagnosis.findings.extend(find_wide_rules(session).await?);
+    }
     if session.out.is_json() {
         session.out.json(&diagnosis)?;
     } else {
@@ -113,6 +117,36 @@ pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
 
     // The output already describes the problem, so the failure needs no message.
     if diagnosis.safe { Ok(()) } else { Err(Failure::failed("")) }
+}
+
+/// Names the apps that a `worker/*` rule opens. Only the machine itself knows its rules.
+async fn find_wide_rules(session: &Session) -> Result<Option<FindingRow>, Failure> {
+    let mut cases = Vec::new();
+    for (account, rule) in super::apps::list_wide_rules(session) {
+        let request = v1::ListAppsRequest { account: account.to_string(), ..Default::default() };
+        let apps = match session.control()?.list_apps(request).await {
+            // The machine's edge belongs to another cluster, or to an account that is hidden from the caller.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => continue,
+            listed => listed?.apps,
+        };
+        let workers =
+            apps.into_iter().filter_map(|app| app.consumer).filter(|app| app.kind() == v1::ConsumerKind::Worker);
+        let names = Vec::from_iter(workers.map(|app| app.name));
+        if !names.is_empty() {
+            cases.push(CaseRow { node: None, seen: format!("{rule} also opens {}", join_first(&names, APPS_NAMED)) });
+        }
+    }
+
+    let (kind, causes, remedy) = remedies::RULE_OPENS_APPS;
+    let finding = FindingRow {
+        kind: kind.into(),
+        fault: false,
+        count: cases.len() as u32,
+        cases,
+        causes: causes.into(),
+        remedy: remedy.into(),
+    };
+    Ok(Some(finding).filter(|finding| finding.count > 0))
 }
 
 /// Requests a diagnosis from every control node, and returns one of them. A node that has a leader is the first choice.

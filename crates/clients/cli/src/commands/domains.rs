@@ -2,7 +2,7 @@
 
 use cli_core::{DomainCommand, Failure, Session, fetch_all_pages};
 use client::Client;
-use display::format_time;
+use display::{format_time, or_dash};
 use serde::Serialize;
 use wire::v1;
 
@@ -55,25 +55,38 @@ pub(super) fn are_global(domains: &[String]) -> bool {
     domains.iter().all(|domain| domain == GLOBAL)
 }
 
-/// An extra table column that lists each row's key domains.
-pub(super) struct DomainColumn<T> {
-    pub(super) header: &'static str,
-    pub(super) domains: fn(&T) -> &[String],
+/// What keeps a row's values from other edges.
+pub(super) struct Boundaries<'a> {
+    pub(super) environments: &'a [String],
+    pub(super) domains: &'a [String],
 }
 
-/// Prints rows with an extra column for their key domains, which is omitted if every row is `global`.
+/// Two extra table columns, for each row's environments and key domains.
+pub(super) struct BoundaryColumns<T> {
+    pub(super) headers: [&'static str; 2],
+    pub(super) read: fn(&T) -> Boundaries<'_>,
+}
+
+/// Prints rows with the extra columns that say something about at least one of them.
 pub(super) fn print_rows<T: Serialize>(
     session: &Session,
-    DomainColumn { header, domains }: DomainColumn<T>,
+    columns: BoundaryColumns<T>,
     headers: &[&str],
     rows: &[T],
     cells: impl Fn(&T) -> Vec<String>,
 ) -> Result<(), Failure> {
-    if rows.iter().all(|row| are_global(domains(row))) {
-        return session.out.rows(headers, rows, cells);
-    }
+    let read = columns.read;
+    let is_shown = [
+        rows.iter().any(|row| !read(row).environments.is_empty()),
+        rows.iter().any(|row| !are_global(read(row).domains)),
+    ];
+    let shown = || (0..2).filter(|&column| is_shown[column]);
 
-    session.out.rows(&[headers, &[header]].concat(), rows, |row| [cells(row), vec![domains(row).join(",")]].concat())
+    let headers = Vec::from_iter(headers.iter().copied().chain(shown().map(|column| columns.headers[column])));
+    session.out.rows(&headers, rows, |row| {
+        let extra = [read(row).environments, read(row).domains];
+        cells(row).into_iter().chain(shown().map(|column| or_dash(&extra[column].join(",")))).collect()
+    })
 }
 
 /// Names the edges that hold the domain `from`, but not `to`.

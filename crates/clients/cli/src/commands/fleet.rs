@@ -8,7 +8,7 @@ use display::{format_position, format_time, non_empty, role_name, some_or_dash, 
 use serde::Serialize;
 use wire::v1;
 
-use super::domains::{self, DomainColumn};
+use super::domains::{self, Boundaries, BoundaryColumns};
 
 /// The "last seen" text for a node that has not been seen since the control nodes started.
 const NEVER: &str = "never";
@@ -27,6 +27,7 @@ pub(super) struct FleetRow {
     seen: Option<String>,
     feature_level: Option<u32>,
     certificate_ends: Option<String>,
+    environments: Vec<String>,
     domains: Vec<String>,
     version: Option<String>,
     /// Set only for unregistered nodes.
@@ -49,6 +50,7 @@ impl From<v1::FleetNode> for FleetRow {
             seen: time_or_none(node.seen_ms),
             feature_level: (node.feature_level != 0).then_some(node.feature_level),
             certificate_ends: time_or_none(node.certificate_ends_ms),
+            environments: node.environments,
             domains: node.domains,
             version: non_empty(node.version),
             address: None,
@@ -134,7 +136,10 @@ pub(super) async fn fetch_rows(session: &Session, client: &Client) -> Result<Vec
 
 pub(super) fn print_rows(session: &Session, rows: &[FleetRow]) -> Result<(), Failure> {
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "version", "level", "cert expires"];
-    let column = DomainColumn::<FleetRow> { header: "domains", domains: |row| &row.domains };
+    let column = BoundaryColumns::<FleetRow> {
+        headers: ["environments", "domains"],
+        read: |row| Boundaries { environments: &row.environments, domains: &row.domains },
+    };
     domains::print_rows(session, column, &headers, rows, |row| {
         vec![
             row.node.clone(),

@@ -10,7 +10,7 @@ use wire::v1;
 
 use super::{
     backups,
-    domains::{self, DomainColumn},
+    domains::{self, Boundaries, BoundaryColumns},
 };
 
 /// How many of the most recently joined nodes are listed for each join token.
@@ -28,6 +28,7 @@ struct NodeRow {
     /// When the node was revoked or removed.
     revoked: Option<String>,
     left: bool,
+    environments: Vec<String>,
     domains: Vec<String>,
 }
 
@@ -43,6 +44,7 @@ impl From<v1::Node> for NodeRow {
             joined: format_time(node.created_ms),
             revoked: time_or_none(node.revoked_ms),
             left: node.left,
+            environments: node.environments,
             domains: node.domains,
         }
     }
@@ -61,6 +63,7 @@ struct TokenRow {
     last_used: Option<String>,
     expires: String,
     remove_after: Option<String>,
+    environments: Vec<String>,
     domains: Vec<String>,
 }
 
@@ -132,7 +135,10 @@ async fn list(session: &Session, former: bool) -> Result<(), Failure> {
 fn print_nodes(session: &Session, nodes: Vec<v1::Node>) -> Result<(), Failure> {
     let rows: Vec<NodeRow> = nodes.into_iter().map(NodeRow::from).collect();
     let headers = ["node", "id", "role", "address", "level", "labels", "joined", "revoked"];
-    let column = DomainColumn::<NodeRow> { header: "domains", domains: |row| &row.domains };
+    let column = BoundaryColumns::<NodeRow> {
+        headers: ["environments", "domains"],
+        read: |row| Boundaries { environments: &row.environments, domains: &row.domains },
+    };
     domains::print_rows(session, column, &headers, &rows, |row| {
         vec![
             row.node.clone(),
@@ -151,7 +157,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
     let client = session.control()?;
 
     match command {
-        JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, remove_after, out } => {
+        JoinTokenCommand::Create { role, name, label, environments, domains, uses, expires_in, remove_after, out } => {
             let labels = parse_labels("--label", &label)?;
 
             let request = v1::CreateJoinTokenRequest {
@@ -167,6 +173,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 expires_in_ms: to_millis(expires_in),
                 remove_after_ms: remove_after.map_or(0, to_millis),
                 request_id: String::new(),
+                environments,
                 domains,
             };
             create_token(session, &client, request, out).await
@@ -224,7 +231,10 @@ async fn list_tokens(session: &Session, client: &client::Client) -> Result<(), F
     let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
 
     let headers = ["token id", "role", "name", "state", "uses left", "nodes", "created by", "expires", "last used"];
-    let column = DomainColumn::<TokenRow> { header: "domains", domains: |row| &row.domains };
+    let column = BoundaryColumns::<TokenRow> {
+        headers: ["environments", "domains"],
+        read: |row| Boundaries { environments: &row.environments, domains: &row.domains },
+    };
     domains::print_rows(session, column, &headers, &rows, |row| {
         vec![
             row.token_id.clone(),
@@ -271,6 +281,7 @@ impl From<v1::JoinToken> for TokenRow {
             created_by: token.created_by,
             last_used: display::access::day_or_none(token.last_used_ms),
             expires: format_time(token.expires_ms),
+            environments: token.environments,
             domains: token.domains,
         }
     }

@@ -49,13 +49,21 @@ impl MemberRow {
     }
 }
 
-/// Parses `ROLE[@ACCOUNT[/STORE]]`.
+/// Parses `ROLE[@ACCOUNT[/PLACE]]`.
 pub(super) fn parse_grant(text: &str) -> Result<v1::TokenGrant, Failure> {
     let (role, reach) = match text.split_once('@') {
         Some((role, reach)) => (role, parse_reach(reach)?),
         None => (text, v1::TokenReach::default()),
     };
-    Ok(v1::TokenGrant { role: role.to_owned(), account: reach.account, store: reach.store, ..Default::default() })
+    if reach.account.starts_with("project=") || reach.account.starts_with("environment=") {
+        return Err(Failure::usage("name the account first, as in admin@default/environment=staging"));
+    }
+
+    let grant = v1::TokenGrant { role: role.to_owned(), account: reach.account, ..Default::default() };
+    if reach.store.contains('=') {
+        return grant.with_place(&reach.store).map_err(Failure::usage);
+    }
+    Ok(v1::TokenGrant { store: reach.store, ..grant })
 }
 
 /// Parses `ACCOUNT[/STORE]`. An empty part is an error, because the API would read it as "all".
@@ -70,13 +78,15 @@ pub(super) fn parse_reach(text: &str) -> Result<v1::TokenReach, Failure> {
     Ok(v1::TokenReach { account: account.to_owned(), store: store.to_owned(), ..Default::default() })
 }
 
-/// Formats a role as `ROLE[@ACCOUNT[/STORE]]`.
+/// Formats a role as `ROLE[@ACCOUNT[/PLACE]]`, with its expiry.
 pub(super) fn describe_grant(out: Output, grant: &v1::TokenGrant) -> String {
-    match (out.name_or_id(&grant.account_name, &grant.account), out.name_or_id(&grant.store_name, &grant.store)) {
+    let place = grant.describe_place() + out.name_or_id(&grant.store_name, &grant.store);
+    let role = match (out.name_or_id(&grant.account_name, &grant.account), place.as_str()) {
         ("", _) => grant.role.clone(),
         (account, "") => format!("{}@{account}", grant.role),
-        (account, store) => format!("{}@{account}/{store}", grant.role),
-    }
+        (account, place) => format!("{}@{account}/{place}", grant.role),
+    };
+    if grant.expires_ms == 0 { role } else { format!("{role} (until {})", format_time(grant.expires_ms)) }
 }
 
 /// Builds a reference to the member called `name`. With `--account`, it is a member of that account. Otherwise it is a
@@ -112,8 +122,9 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 ]
             })
         }
-        RoleCommand::Grant { member: name, role } => {
-            grant_role(session, &client, make_member_ref(session, name), parse_grant(&role)?).await
+        RoleCommand::Grant { member: name, role, lifetime } => {
+            let lifetime_ms = lifetime.map_or(0, types::to_millis);
+            grant_role(session, &client, make_member_ref(session, name), parse_grant(&role)?, lifetime_ms).await
         }
         RoleCommand::Revoke { member: name, role: Some(role), .. } => {
             let request = v1::RevokeRoleRequest {
@@ -142,6 +153,7 @@ async fn grant_role(
     client: &Client,
     member: v1::MemberRef,
     role: v1::TokenGrant,
+    lifetime_ms: u64,
 ) -> Result<(), Failure> {
     // Look first, because a failed attempt would appear in the audit log.
     let members = fetch_members(client, "").await?;
@@ -150,16 +162,24 @@ async fn grant_role(
     };
     let may_exist = members.iter().any(|known| known.name == member.name && is_in_home(known));
 
-    let grant = v1::GrantRoleRequest { member: Some(member.clone()), role: Some(role.clone()), ..Default::default() };
+    let grant = v1::GrantRoleRequest {
+        member: Some(member.clone()),
+        role: Some(role.clone()),
+        lifetime_ms,
+        ..Default::default()
+    };
     let create = async || {
-        let request = v1::CreateMemberRequest { member: Some(member), roles: vec![role], ..Default::default() };
-        let advice = "created a new member: issue it a token with `cinnabar token create --member`";
-        client.create_member(request).await.inspect(|_| session.out.say(advice))
+        // A member cannot be created with a role that expires.
+        let roles = Vec::from_iter((lifetime_ms == 0).then_some(role));
+        let created =
+            client.create_member(v1::CreateMemberRequest { member: Some(member), roles, ..Default::default() }).await?;
+        session.out.say("created a new member: issue it a token with `cinnabar token create --member`");
+        if lifetime_ms == 0 { Ok(created) } else { client.grant_role(grant.clone()).await }
     };
 
     // The list may be outdated, or its match may have another home, so each call falls back to the other.
     let reply = if may_exist {
-        match client.grant_role(grant).await {
+        match client.grant_role(grant.clone()).await {
             Err(error) if error.kind() == ErrorKind::NotFound => create().await?,
             reply => reply?,
         }

@@ -79,9 +79,9 @@ async fn open_session(session: &Session, target: RemoteArgs) -> Result<Session, 
 
 async fn run_store(session: &Session, command: AliasStoreCommand) -> Result<(), Failure> {
     match command {
-        AliasStoreCommand::Create { name, place } => {
+        AliasStoreCommand::Create { name, belongs, place } => {
             let session = open_session(session, place).await?;
-            let request = v1::CreateStoreRequest { account: session.account()?, name, ..Default::default() };
+            let request = stores::plan_store(&session, name, &belongs)?;
             let created = session.control()?.create_store(request).await?.store.unwrap_or_default();
 
             print_line(&session, &format!("✅ Created store! (Name: {}, ID: {})", created.name, created.id))?;

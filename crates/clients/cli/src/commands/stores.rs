@@ -2,17 +2,17 @@
 
 mod version_limit;
 
-use cli_core::{Failure, Session, StoreCommand, fetch_all_pages};
+use cli_core::{Failure, PlaceArgs, Session, StoreCommand, fetch_all_pages};
 use client::Client;
-use display::{format_scopes, format_time, some_or_dash, time_or_none};
+use display::{format_scopes, format_time, non_empty, some_or_dash, time_or_none};
 use serde::Serialize;
-use types::join_first;
+use types::{KeyDomain, join_first};
 use wire::v1;
 
 use super::{
     deletion,
-    domains::{self, DomainColumn},
-    fetch,
+    domains::{self, Boundaries, BoundaryColumns},
+    environments, fetch,
     keys::rotation,
     rollouts::PlanRow,
     usage,
@@ -22,7 +22,10 @@ use super::{
 const EDGES_SHOWN: usize = 5;
 /// The largest page that a node returns.
 const COMPARE_PAGE_SIZE: u32 = 1000;
-const DOMAIN_COLUMN: DomainColumn<StoreRow> = DomainColumn { header: "domain", domains: StoreRow::domains };
+const DOMAIN_COLUMN: BoundaryColumns<StoreRow> = BoundaryColumns {
+    headers: ["environment", "domain"],
+    read: |row| Boundaries { environments: row.environment.as_slice(), domains: row.domains() },
+};
 
 #[derive(Serialize)]
 struct ComparedRow {
@@ -39,6 +42,8 @@ pub(super) struct StoreRow {
     pub(super) name: String,
     pub(super) account_id: String,
     pub(super) scopes: Vec<String>,
+    project: Option<String>,
+    environment: Option<String>,
     pub(super) domain: String,
     default_plan: Option<PlanRow>,
     versions_max: u64,
@@ -57,6 +62,8 @@ impl From<v1::Store> for StoreRow {
             name: store.name,
             account_id: store.account_id,
             scopes: store.scopes,
+            project: non_empty(store.project),
+            environment: non_empty(store.environment),
             domain: store.domain,
             default_plan: store.default_plan.map(PlanRow::from),
             versions_max: store.versions_max,
@@ -81,6 +88,8 @@ impl StoreRow {
             ("created", self.created.clone()),
             ("modified", self.modified.clone()),
         ];
+        fields.extend(self.project.clone().map(|project| ("project", project)));
+        fields.extend(self.environment.clone().map(|environment| ("environment", environment)));
         if !domains::are_global(self.domains()) {
             fields.push(("domain", self.domain.clone()));
         }
@@ -89,8 +98,10 @@ impl StoreRow {
         session.out.record(self, &fields)
     }
 
+    /// Leaves out the key domain of an environment, which users need not know.
     fn domains(&self) -> &[String] {
-        std::slice::from_ref(&self.domain)
+        let is_own = |environment: &String| KeyDomain::is_named_after(&self.domain, environment);
+        if self.environment.as_ref().is_some_and(is_own) { &[] } else { std::slice::from_ref(&self.domain) }
     }
 }
 
@@ -98,9 +109,21 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
     let client = session.control()?;
 
     match command {
-        StoreCommand::Create { name, domain, versions } => create_store(session, &client, name, domain, versions).await,
-        StoreCommand::Move { store, domain, yes, wait } => {
-            move_store(session, &client, &store, domain, yes, wait).await
+        StoreCommand::Create { name, place, domain, versions } => {
+            let request =
+                v1::CreateStoreRequest { domain: domain.unwrap_or_default(), ..plan_store(session, name, &place)? };
+            create_store(session, &client, request, versions).await
+        }
+        StoreCommand::Move { store, place, domain, yes, wait } => {
+            match domain {
+                Some(domain) => move_to_domain(session, &client, &store, domain, yes).await?,
+                None => move_to_place(session, &client, &store, place, yes).await?,
+            }
+            if wait {
+                let position = client.status(v1::ShowStatusRequest {}).await?.position;
+                session.wait_live(&client, None, Some(v1::Receipt { position })).await?;
+            }
+            Ok(())
         }
         StoreCommand::List { deleted: true } => {
             let account = session.account()?;
@@ -283,24 +306,26 @@ async fn compare_many(
     })
 }
 
+pub(super) fn plan_store(
+    session: &Session,
+    name: String,
+    place: &PlaceArgs,
+) -> Result<v1::CreateStoreRequest, Failure> {
+    Ok(v1::CreateStoreRequest {
+        account: session.account()?,
+        name,
+        project: place.project.clone().unwrap_or_default(),
+        environment: place.environment().unwrap_or_default(),
+        ..Default::default()
+    })
+}
+
 async fn create_store(
     session: &Session,
     client: &Client,
-    name: String,
-    domain: Option<String>,
+    request: v1::CreateStoreRequest,
     versions: Option<u64>,
 ) -> Result<(), Failure> {
-    // An empty name, for example from an unset shell variable, must not select the default domain.
-    if domain.as_deref() == Some("") {
-        return Err(Failure::usage("--domain needs the name of a key domain"));
-    }
-
-    let request = v1::CreateStoreRequest {
-        account: session.account()?,
-        name,
-        domain: domain.unwrap_or_default(),
-        ..Default::default()
-    };
     let mut store = client.create_store(request).await?.store.unwrap_or_default();
     if let Some(versions) = versions {
         store = version_limit::set_for_new_store(session, client, &store, versions).await?;
@@ -308,13 +333,38 @@ async fn create_store(
     StoreRow::from(store).print(session)
 }
 
-async fn move_store(
+async fn move_to_place(
+    session: &Session,
+    client: &Client,
+    store: &str,
+    place: PlaceArgs,
+    yes: bool,
+) -> Result<(), Failure> {
+    let before = fetch::store(client, session.store(store)?).await?;
+    let environment = place.environment().unwrap_or_default();
+    if place.environment().is_some() && place.environment.unwrap_or_default() != before.environment {
+        super::rollouts::warn_of_cancellations(session, client, &before.id, None).await;
+    }
+
+    let store = session.store(&before.id)?;
+    let request =
+        v1::MoveStoreRequest { store: Some(store.clone()), project: place.project, environment, ..Default::default() };
+    let send = async |force| client.move_store(v1::MoveStoreRequest { force, ..request.clone() }).await;
+    environments::confirm_move(session, yes, send).await?;
+
+    let moved = environments::wait_for_move(session, client, store).await?;
+    if moved.domain != before.domain && !moved.environment.is_empty() && before.secrets != Some(0) {
+        session.out.say("the edges that served the store could decrypt its present values, so replace them");
+    }
+    StoreRow::from(moved).print(session)
+}
+
+async fn move_to_domain(
     session: &Session,
     client: &Client,
     store: &str,
     domain: String,
     yes: bool,
-    wait: bool,
 ) -> Result<(), Failure> {
     let before = StoreRow::from(fetch::store(client, session.store(store)?).await?);
     if before.domain != domain {
@@ -332,7 +382,7 @@ async fn move_store(
 
     let request = v1::MoveStoreRequest { store: Some(session.store(&before.id)?), domain, ..Default::default() };
     let moved = StoreRow::from(client.move_store(request).await?.store.unwrap_or_default());
-    rotation::wait_for_store(session, &before.id).await?;
+    rotation::wait_for_reseal(session, Some(&before.id)).await?;
 
     moved.print(session)?;
     if let Some(edge) = losing.first() {
@@ -341,11 +391,6 @@ async fn move_store(
              lists them",
             before.domain
         ));
-    }
-
-    if wait {
-        let position = client.status(v1::ShowStatusRequest {}).await?.position;
-        session.wait_live(client, None, Some(v1::Receipt { position })).await?;
     }
     Ok(())
 }

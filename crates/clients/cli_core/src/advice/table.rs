@@ -92,6 +92,7 @@ const ADVICE: &[(&[&str], &str)] = &[
 
     // Apps.
     (&["no_app"], "`cinnabar app list` shows the apps. `cinnabar app create` turns a plain consumer into one."),
+    (&["former_name"], "Choose another name, or take this one with `cinnabar app create {name} --yes`."),
     (&["plan_outdated"], "Run the command again."),
     (&["no_change", "nothing_to_undo"], "`cinnabar app history APP` lists the changes."),
     (&["undo_overtaken"], "Revert the later changes first: `cinnabar app history APP` lists them."),
@@ -266,6 +267,20 @@ const ADVICE: &[(&[&str], &str)] = &[
         "The cluster's CA may have been rotated. Copy `identity/ca.pem` from a control node's data directory and run \
          `cinnabar context ca NAME --ca FILE`",
     ),
+
+    // Environments.
+    (
+        &["no_environment"],
+        "`cinnabar environment list` shows them. An administrator creates this one with `cinnabar environment set \
+         {environment} --add-edge EDGE`.",
+    ),
+    (&["environment_missing"], "Add --environment NAME or --all-environments. In an access file, set `environment`."),
+    (&["environments_mixed"], "Give each environment a store of its own, or use one that is for all environments."),
+    (&["environment_has_stores"], "Move them with `cinnabar store move STORE --environment NAME`."),
+    (&["environment_has_edges"], "Remove an edge with `cinnabar environment set {environment} --remove-edge EDGE`."),
+    (&["environment_busy"], "Try again when `cinnabar key status` shows no running job."),
+    (&["domain_of_environment"], "Use --environment {environment} instead of --domain."),
+    (&[reason::READERS_CUT_OFF], "Admit their edges first, with `cinnabar environment set NAME --add-edge EDGE`."),
 
     // Key domains.
     (

@@ -44,8 +44,10 @@ pub enum StoreCommand {
     Create {
         /// The name of the store, unique in the account
         name: String,
+        #[command(flatten)]
+        place: super::PlaceArgs,
         /// Create the store in this key domain instead of the account's default. Requires a cluster administrator
-        #[arg(long, value_name = "DOMAIN")]
+        #[arg(long, value_name = "DOMAIN", conflicts_with = "PlaceArgs")]
         domain: Option<String>,
         /// Keep this many versions of each secret, from 2 to 64. `account quota show` has the default
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(VERSION_LIMITS))]
@@ -96,17 +98,19 @@ pub enum StoreCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Move a store to another key domain and re-encrypt its values.
+    /// Move a store or its app to another project, environment or key domain.
     ///
-    /// Edges outside the new domain stop serving the store. They could decrypt its values before the move, so rotate
-    /// the secrets if you do not trust them. Requires a cluster administrator. If the command is interrupted, the move
-    /// continues; run it again to see the progress.
+    /// The values are re-encrypted, and the edges that lack the new key stop serving them. Those edges could decrypt them
+    /// before, so replace the values if you do not trust them. If the command is interrupted, the move continues; run it
+    /// again to see the progress.
     Move {
         /// The store, by id or name
         store: String,
-        /// The new key domain
-        #[arg(long, value_name = "DOMAIN")]
-        domain: String,
+        #[command(flatten)]
+        place: super::PlaceArgs,
+        /// The new key domain. Requires a cluster administrator
+        #[arg(long, value_name = "DOMAIN", conflicts_with = "PlaceArgs", required_unless_present = "PlaceArgs")]
+        domain: Option<String>,
         /// Do not ask for confirmation, even if some edges will stop serving the store
         #[arg(long)]
         yes: bool,

@@ -4,20 +4,36 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{EdgeArgs, FileArgs, FileForm, NameArgs};
+use super::{EdgeArgs, FileArgs, FileForm, NameArgs, PlaceArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum AppCommand {
     /// Create an app: a store, and a consumer of the same name that can read it.
     ///
     /// The new app allows the risky names in its file, such as `NODE_OPTIONS`. Running it again creates whatever is
-    /// missing, but allows no further names from the file. Existing secrets keep their values.
+    /// missing, but allows no further names from the file. Existing secrets keep their values. An existing app moves to the
+    /// given project and environment.
     Create(AppCreate),
     /// List the apps
     List {
         /// List the deleted apps that can still be undeleted
         #[arg(long)]
         deleted: bool,
+        /// List only the apps of this project
+        #[arg(long, value_name = "NAME")]
+        project: Option<String>,
+        /// List only the apps of this environment
+        #[arg(long, value_name = "NAME")]
+        environment: Option<String>,
+    },
+    /// Rename an app and its store.
+    ///
+    /// It keeps its values, history, tokens and roles. Programs and the machines' rules can go on using the old name.
+    Rename {
+        /// The app's name, or KIND/NAME
+        app: String,
+        /// The new name
+        name: String,
     },
     /// Show an app's variables and their sources, who can read them, and which instances hold old values
     Show {
@@ -63,12 +79,12 @@ pub enum AppCommand {
 pub struct AppCreate {
     #[command(flatten)]
     pub access: AppAccess,
-    /// Group the app with the other apps of this project
-    #[arg(long, value_name = "NAME")]
-    pub project: Option<String>,
-    /// The app's environment within its project, such as `staging`
-    #[arg(long, value_name = "NAME")]
-    pub environment: Option<String>,
+    #[command(flatten)]
+    pub place: PlaceArgs,
+    /// Copy this app's values, shared bindings and allowed names without revealing them. Its project and environment are
+    /// the defaults
+    #[arg(long, value_name = "APP", conflicts_with = "from")]
+    pub like: Option<String>,
     /// Import the secrets in this `.env` or JSON file; `-` is stdin
     #[arg(long, value_name = "FILE")]
     pub from: Option<PathBuf>,
@@ -78,7 +94,8 @@ pub struct AppCreate {
     /// commas
     #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "from")]
     pub plain: Vec<String>,
-    /// Reuse an unrelated store or consumer of the same name, and import values that look like ciphertext or references
+    /// Do not ask before reusing a name, cutting off readers, copying to another environment, or importing values that
+    /// look like ciphertext or references
     #[arg(long)]
     pub yes: bool,
 }

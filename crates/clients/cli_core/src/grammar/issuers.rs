@@ -160,6 +160,9 @@ pub struct RuleCreate {
     /// Let matching pod tokens admit an edge, named after the pod's machine
     #[arg(long)]
     pub edge: bool,
+    /// Admit the edges to this environment, given as NAME or ACCOUNT/NAME. Repeat the option or use commas
+    #[arg(long = "environment", value_name = "NAME", value_delimiter = ',', conflicts_with_all = ["member", "consumer"])]
+    pub environments: Vec<String>,
     /// Assign admitted edges to this key domain instead of `global`. May be repeated
     #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',', conflicts_with_all = ["member", "consumer"])]
     pub domains: Vec<String>,

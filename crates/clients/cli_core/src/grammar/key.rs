@@ -34,7 +34,7 @@ pub enum KeyCommand {
 pub enum DomainCommand {
     /// Create a key domain with separate encryption keys.
     ///
-    /// A cluster can have up to 16 key domains. They cannot be deleted.
+    /// A cluster can have up to 64 key domains, counting one for each environment. They cannot be deleted.
     Create {
         /// The name: lowercase letters, digits and `-`
         name: String,

@@ -103,6 +103,9 @@ pub enum JoinTokenCommand {
         /// Assign this label to the node. May be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         label: Vec<String>,
+        /// Admit the edge to this environment, given as NAME or ACCOUNT/NAME. Repeat the option or use commas
+        #[arg(long = "environment", value_name = "NAME", value_delimiter = ',')]
+        environments: Vec<String>,
         /// Assign the edge to this key domain instead of `global`. May be repeated
         #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
         domains: Vec<String>,

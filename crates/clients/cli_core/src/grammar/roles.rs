@@ -19,17 +19,21 @@ pub enum RoleCommand {
     Grant {
         /// The member's name, such as an email address. Refers to a cluster member, or to an account member with `-a`
         member: String,
-        /// The role, for the whole cluster, an account or a store. Roles: super-administrator, admin, deployer,
-        /// reporter, reviewer, auditor, backup, rotator
-        #[arg(value_name = "ROLE[@ACCOUNT[/STORE]]")]
+        /// The role, for the whole cluster, an account or a place in it. PLACE is a store, project=NAME, environment=NAME
+        /// or project=NAME/environment=NAME. Roles: super-administrator, admin, deployer, reader, reporter, reviewer,
+        /// auditor, backup, rotator
+        #[arg(value_name = "ROLE[@ACCOUNT[/PLACE]]")]
         role: String,
+        /// Let the role expire after this time, such as 4h. So do the tokens and read grants that it creates
+        #[arg(long = "for", value_name = "D", value_parser = parse_lifetime)]
+        lifetime: Option<Duration>,
     },
     /// Revoke a member's role. Takes effect immediately for all of its tokens
     Revoke {
         /// The name of the member
         member: String,
         /// The role, written as it was granted
-        #[arg(value_name = "ROLE[@ACCOUNT[/STORE]]", required_unless_present = "all")]
+        #[arg(value_name = "ROLE[@ACCOUNT[/PLACE]]", required_unless_present = "all")]
         role: Option<String>,
         /// Revoke all roles, delete the member and revoke its tokens
         #[arg(long, conflicts_with = "role")]
@@ -60,7 +64,7 @@ pub enum TokenCommand {
         name: Option<String>,
         /// Grant this role on the whole cluster, an account or a store. May be repeated. Roles: super-administrator,
         /// admin, deployer, reporter, reviewer, auditor, backup, rotator
-        #[arg(long = "grant", value_name = "ROLE[@ACCOUNT[/STORE]]")]
+        #[arg(long = "grant", value_name = "ROLE[@ACCOUNT[/PLACE]]")]
         grants: Vec<String>,
         /// Inherit this member's roles, including later changes
         #[arg(long, value_name = "MEMBER", conflicts_with_all = ["name", "grants"])]

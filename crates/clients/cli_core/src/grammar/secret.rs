@@ -316,6 +316,7 @@ fn parse_etag(text: &str) -> Result<String, &'static str> {
 }
 
 #[derive(Debug, Clone, Default, Args)]
+#[command(mut_group("PlaceArgs", |group| group.requires("from_vault").conflicts_with("store")))]
 pub struct ImportArgs {
     /// The store, by id or name
     #[arg(required_unless_present = "from_vault", default_value = "", hide_default_value = true)]
@@ -368,6 +369,8 @@ pub struct ImportArgs {
     /// Create a store for each Vault directory this many levels below the mount. The default is 1
     #[arg(long, value_name = "N", conflicts_with = "store")]
     pub depth: Option<u8>,
+    #[command(flatten)]
+    pub place: super::PlaceArgs,
     /// Leave out this Vault secret or directory, such as `secret/app/truststore`. `*` matches any text. Can be repeated
     #[arg(long, value_name = "PATTERN", conflicts_with = "store")]
     pub exclude: Vec<String>,

@@ -43,6 +43,8 @@ pub enum AliasStoreCommand {
         /// The name of the store, unique in the account
         name: String,
         #[command(flatten)]
+        belongs: super::PlaceArgs,
+        #[command(flatten)]
         place: RemoteArgs,
     },
     /// List the stores of the account

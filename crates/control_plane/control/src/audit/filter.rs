@@ -2,7 +2,7 @@
 
 use state::{
     AuditContext, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, CommandKind, GrantScope,
-    NotedPrincipal, RejectionKind, State, StoreSearch,
+    NotedPrincipal, RejectionKind, State, StorePlaces, StoreSearch,
 };
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
@@ -17,33 +17,39 @@ use crate::{
 };
 
 /// The accounts and stores, or the whole cluster, whose audit entries a caller may read.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Visibility(Vec<GrantScope>);
+#[derive(Clone, Default)]
+pub(crate) struct Visibility {
+    scopes: Vec<GrantScope>,
+    places: StorePlaces,
+}
 
 impl Visibility {
     /// Collects the scopes of the grants that allow the caller to read the log.
     pub(crate) fn for_caller(caller: &Caller) -> Self {
-        let scopes = caller.grants().iter().map(|grant| grant.scope);
-        Self(scopes.filter(|scope| caller.may_call(*scope)).collect())
+        let scopes = caller.grants().iter().map(|grant| grant.scope.clone());
+        Self {
+            scopes: scopes.filter(|scope| caller.may_call(scope.clone())).collect(),
+            places: caller.places().clone(),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.scopes.is_empty()
     }
 
     /// Returns true if the caller may see the whole log.
     pub(crate) fn is_whole(&self) -> bool {
-        self.covers(GrantScope::Cluster)
+        self.covers(&GrantScope::Cluster)
     }
 
     /// Returns true if `self` covers every scope that `other` covers.
     pub(crate) fn includes(&self, other: &Self) -> bool {
-        other.0.iter().all(|scope| self.covers(*scope))
+        other.scopes.iter().all(|scope| self.covers(scope))
     }
 
     /// Returns true if the caller may see entries in the scope `reach`.
-    pub(crate) fn covers(&self, reach: GrantScope) -> bool {
-        self.0.iter().any(|scope| scope.covers(reach))
+    pub(crate) fn covers(&self, reach: &GrantScope) -> bool {
+        self.scopes.iter().any(|scope| scope.includes(reach, &self.places))
     }
 
     /// Whether the caller may see everything in an entry, and therefore its stored bytes.
@@ -51,15 +57,15 @@ impl Visibility {
         if matches!(entry.outcome, AuditOutcome::Noted { .. }) {
             return self.is_whole();
         }
-        self.covers(reach(entry)) && entry.changes().iter().all(|change| self.covers(change.scope))
+        self.covers(&reach(entry)) && entry.changes().iter().all(|change| self.covers(&change.scope))
     }
 
     /// Removes what the caller may not see from an entry. Returns `None` if nothing in it concerns the caller.
     fn redact(&self, mut entry: AuditEntry) -> Option<AuditEntry> {
         if let Some(context) = &mut entry.context {
-            context.changes.retain(|change| self.covers(change.scope));
+            context.changes.retain(|change| self.covers(&change.scope));
         }
-        if self.covers(reach(&entry)) {
+        if self.covers(&reach(&entry)) {
             return Some(entry);
         }
 
@@ -71,10 +77,10 @@ impl Visibility {
         // login with a role there. Keep only that part.
         let account = entry.target.account;
         let sources = entry.detail.take().and_then(|detail| detail.copied_from);
-        let copied_from = sources.filter(|sources| self.covers(narrowest_scope(account, Some(sources.store))));
+        let copied_from = sources.filter(|sources| self.covers(&narrowest_scope(account, Some(sources.store))));
         let scope = match &copied_from {
             Some(sources) => narrowest_scope(account, Some(sources.store)),
-            None => entry.changes().first()?.scope,
+            None => entry.changes().first()?.scope.clone(),
         };
         let store = if let GrantScope::Store(_, store) = scope { Some(store) } else { None };
 
@@ -110,13 +116,16 @@ pub(crate) fn reach(entry: &AuditEntry) -> GrantScope {
 fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
     let detail = entry.detail.as_ref();
     let home = detail.and_then(|detail| detail.member.as_ref()).and_then(|member| member.account);
-    let granted = detail.and_then(|detail| detail.grant).and_then(|grant| grant.scope.account());
+    let granted = detail.and_then(|detail| detail.grant.as_ref()).and_then(|grant| grant.scope.account());
     entry.target.account.or(home).or(granted)
 }
 
 /// Lists the scopes of the roles and changes that an entry mentions.
 fn scopes_in(entry: &AuditEntry) -> impl Iterator<Item = GrantScope> {
-    entry.list_grants().map(|grant| grant.scope).chain(entry.changes().iter().map(|change| change.scope))
+    entry
+        .list_grants()
+        .map(|grant| grant.scope.clone())
+        .chain(entry.changes().iter().map(|change| change.scope.clone()))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -375,8 +384,9 @@ impl Filter {
         if let AuditOutcome::Noted { notes, .. } = &mut entry.outcome {
             let whole = self.is_whole_but_actions() && visibility.is_whole();
             let rows = std::mem::take(&mut notes.rows).into_iter().enumerate();
-            let picked = rows
-                .filter(|(_, row)| visibility.covers(narrowest_scope(row.account, row.store)) && self.matches_row(row));
+            let picked = rows.filter(|(_, row)| {
+                visibility.covers(&narrowest_scope(row.account, row.store)) && self.matches_row(row)
+            });
             let (indexes, rows): (Vec<_>, Vec<_>) = picked.unzip();
             notes.rows = rows;
             return (whole || !indexes.is_empty()).then_some((entry, indexes));

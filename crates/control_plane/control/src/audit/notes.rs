@@ -33,7 +33,7 @@ use wire::{ErrorKind, PublicError};
 use super::table::RowKey;
 use crate::{
     core::Core,
-    request::call::{Call, Credential, Trace},
+    request::call::{Call, Credential},
 };
 
 /// The spool's location within the data directory.
@@ -121,7 +121,10 @@ pub(crate) fn note_denied_sign_in(core: &Core, call: &Call, name: PrincipalName)
 }
 
 fn count_call(core: &Core, call: &Call, operation: &'static str, rejected: Option<RejectionKind>) {
-    let Trace { reach, audited_elsewhere, .. } = *call.lock_trace();
+    let (reach, audited_elsewhere) = {
+        let trace = call.lock_trace();
+        (trace.reach.clone(), trace.audited_elsewhere)
+    };
     if audited_elsewhere {
         return;
     }
@@ -129,7 +132,7 @@ fn count_call(core: &Core, call: &Call, operation: &'static str, rejected: Optio
 
     let (account, store) = match reach {
         None | Some(GrantScope::Cluster) => (None, None),
-        Some(GrantScope::Account(account)) => (Some(account), None),
+        Some(GrantScope::Account(account) | GrantScope::Place(account, _)) => (Some(account), None),
         Some(GrantScope::Store(account, store)) => (Some(account), Some(store)),
     };
     core.audit.notes.count(RowKey { principal, operation, account, store, rejected }, core.clock.wall(), &call.origin);

@@ -130,13 +130,13 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
         token_id: text(target.token),
         membership: target.member.as_ref().map(membership).unwrap_or_default(),
         member: text(detail.and_then(|detail| detail.member.as_ref())),
-        grant: detail.and_then(|detail| detail.grant).map(grant).unwrap_or_default(),
+        grant: detail.and_then(|detail| detail.grant.clone()).map(grant).unwrap_or_default(),
         replaced_token_id: text(detail.and_then(|detail| detail.replaced)),
         version: detail.and_then(|detail| detail.version).map_or(0, |version| version.get()),
-        grants: rights.iter().flat_map(|rights| &rights.grants).copied().map(grant).collect(),
+        grants: rights.iter().flat_map(|rights| &rights.grants).cloned().map(grant).collect(),
         token_name: text(rights.and_then(|rights| rights.name.as_ref())),
         permission: text(rights.and_then(|rights| rights.permission).map(Permission::name)),
-        reach: rights.iter().flat_map(|rights| &rights.reach).copied().map(scope).collect(),
+        reach: rights.iter().flat_map(|rights| &rights.reach).cloned().map(scope).collect(),
         domains: detail.iter().flat_map(|detail| &detail.domains).map(ToString::to_string).collect(),
         issuer: text(identity.map(|identity| &identity.issuer)),
         rule: text(identity.and_then(|identity| identity.rule.as_ref())),
@@ -197,6 +197,7 @@ fn scope(scope: GrantScope) -> String {
         GrantScope::Cluster => "the cluster".to_owned(),
         GrantScope::Account(account) => format!("account {account}"),
         GrantScope::Store(_, store) => format!("store {store}"),
+        GrantScope::Place(account, place) => format!("{place} in account {account}"),
     }
 }
 

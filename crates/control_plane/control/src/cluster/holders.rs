@@ -222,6 +222,20 @@ impl HolderSurvey {
         Ok(found)
     }
 
+    /// Lists the consumers that hold something from one of these stores, each with a node on which it does.
+    pub(crate) fn list_readers_of(
+        &self,
+        stores: &BTreeSet<StoreId>,
+        secrets: &BTreeSet<SecretId>,
+    ) -> BTreeSet<(NodeId, String)> {
+        let holds_any = |instance: &Instance| {
+            instance.stores.iter().any(|store| stores.contains(&store.id))
+                || instance.versions.iter().any(|held| secrets.contains(&held.secret))
+        };
+        let instances = self.each_instance().filter(|(_, instance)| holds_any(instance));
+        instances.map(|(node, instance)| (node.id, instance.holder.consumer.clone())).collect()
+    }
+
     /// Names the nodes on which the consumer has an instance.
     pub(crate) fn list_nodes_of(&self, consumer: &ConsumerRef) -> BTreeSet<String> {
         let instances = self.each_instance().filter(|(_, instance)| instance.belongs_to(consumer));

@@ -136,12 +136,10 @@ impl Core {
 }
 
 /// Returns the key domain whose edges must acknowledge a write to this store, or `None` if all edges must. While the
-/// store is moving to another domain, all edges must, because those of its former domain still serve some of its
+/// store may be moving to another domain, all edges must, because those of its former domain still serve some of its
 /// values.
 pub(crate) fn find_counted_domain(state: &State, store: StoreId) -> Option<KeyDomain> {
-    if state.domains().len() < 2
-        || state.reseals().ok()?.iter().any(|(of, job)| *of == Some(store) && job.ended.is_none())
-    {
+    if !state.has_several_domains() || state.is_resealing(Some(store)).ok()? || state.is_resealing(None).ok()? {
         return None;
     }
     state.domain_of_store(store).ok()

@@ -134,7 +134,7 @@ pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
 }
 
 /// Adds all missing envelopes that this node can create, for the nodes with ids above `served`.
-async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), ApiError> {
+pub(crate) async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), ApiError> {
     for (domain, epoch) in core.ring.epochs() {
         let mut after = served;
         loop {
@@ -168,7 +168,7 @@ async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), A
 }
 
 /// Seals an epoch for many recipients.
-async fn seal_envelopes(
+pub(crate) async fn seal_envelopes(
     core: &Core,
     domain: &KeyDomain,
     epoch: KekEpoch,

@@ -3,9 +3,12 @@
 //! A fleet can have more edges than fit into one command. So a new epoch includes envelopes for the first edges only,
 //! and [`epochs`](super::epochs) adds the rest.
 
+use std::collections::BTreeSet;
+
 use seal::{NodePublicKey, Recipient};
 use state::{
     EnvelopeHolder, RecordError, State,
+    limits::EDGES_CHANGED_MAX,
     record::{KekEpochRecord, NodeRole},
 };
 use types::{KekEpoch, KeyDomain, NodeId};
@@ -74,6 +77,25 @@ fn scan_for_lacking(
 /// Returns true if every recipient of the epoch has its envelope.
 pub(super) async fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> Result<bool, ApiError> {
     Ok(list_lacking(state, &epoch.domain, epoch.n, None, 1).await?.is_empty())
+}
+
+/// Lists the recipients of an environment's new epoch. `edges` are those that will hold it.
+pub(crate) fn list_with_edges(
+    state: &State,
+    domain: &KeyDomain,
+    edges: &BTreeSet<NodeId>,
+) -> Result<Vec<Addressee>, RecordError> {
+    Ok([list_first(state, domain, 0)?, list_edges(state, edges)?].concat())
+}
+
+/// Lists these edges, whichever domains they hold now.
+pub(crate) fn list_edges(state: &State, edges: &BTreeSet<NodeId>) -> Result<Vec<Addressee>, RecordError> {
+    let mut recipients = Vec::new();
+    for &edge in edges.iter().take(EDGES_CHANGED_MAX) {
+        let record = state.node(edge)?.filter(|record| record.role == NodeRole::Edge && record.revoked.is_none());
+        recipients.extend(record.and_then(|record| read_key(Recipient::Node(edge), &record.envelope_key)));
+    }
+    Ok(recipients)
 }
 
 /// Returns a node with its envelope key, or `None` if the node is not allowed to hold this domain's keys.

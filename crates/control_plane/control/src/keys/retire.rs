@@ -1,10 +1,10 @@
 //! Retires old key epochs: rewraps their data keys under the active epoch, then destroys the epochs.
 //!
 //! Each rotation, and each revocation of a node that holds keys, starts a new epoch, but a node can hold at most
-//! [`OPEN_EPOCHS_MAX`]. Retiring an epoch does not protect old values from the revoked node, which had their data keys,
+//! [`State::open_epochs_max`]. Retiring an epoch does not protect old values from the revoked node, which had their data keys,
 //! too. New values have new data keys.
 //!
-//! A retired epoch is normally destroyed after a day. A node holds at most 64 epochs, so above 32 that delay is
+//! A retired epoch is normally destroyed after a day. Once half of that room is used, the delay is
 //! skipped, and rotations wait to leave room for revocations. An epoch is also destroyed early if the later retired
 //! epochs of its domain total more than 50,000 envelopes. That rule never applies to the latest one.
 //!
@@ -16,7 +16,7 @@
 
 use state::{
     CommandBody, KekStep, Rewrap, State,
-    limits::{OPEN_EPOCHS_MAX, REQUEST_AGE},
+    limits::REQUEST_AGE,
     record::{DekRecord, KekEpochRecord, KekState, WrappedDek},
 };
 
@@ -31,9 +31,6 @@ use crate::{
 /// How long an epoch must be active before data keys are rewrapped under it. This gives the control nodes time to load
 /// its KEK.
 const SETTLED_MS: u64 = 5_000;
-/// If more than this many key epochs exist undestroyed, retired epochs are destroyed early. Normally a retired epoch is
-/// kept for a while, because its KEK is needed to recognise retried requests.
-const CROWDED: usize = OPEN_EPOCHS_MAX / 2;
 /// Limits the envelopes that are stored for retired key epochs, to about 60 MB. Beyond the limit, the oldest retired
 /// epochs are destroyed early. This matters if edges leave often: an epoch is then retired every hour, and each has an
 /// envelope for every node.
@@ -117,7 +114,7 @@ async fn find_due(
     epochs: &[KekEpochRecord],
 ) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, ApiError> {
     let now = keys::now(core, state);
-    let crowded = is_crowded(epochs);
+    let crowded = is_crowded(state, epochs)?;
     let rotation = state.kek_rotation()?.unwrap_or_default();
 
     let mut due = Vec::new();
@@ -152,6 +149,8 @@ async fn find_due(
     Ok(None)
 }
 
-pub(super) fn is_crowded(epochs: &[KekEpochRecord]) -> bool {
-    epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed).count() > CROWDED
+/// Whether retired epochs must be destroyed early. Normally a retired epoch is kept for a while, because its KEK is
+/// needed to recognise retried requests.
+pub(super) fn is_crowded(state: &State, epochs: &[KekEpochRecord]) -> Result<bool, ApiError> {
+    Ok(epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed).count() > state.open_epochs_max()? / 2)
 }

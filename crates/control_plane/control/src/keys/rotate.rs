@@ -89,7 +89,7 @@ async fn follow_departures(
         let is_due = find_departures_due(state, &active.domain)?.is_some_and(|due| due <= keys::now(core, state));
         let is_under_way =
             epochs.iter().any(|epoch| epoch.domain == active.domain && epoch.state == KekState::Announced);
-        if is_due && !is_under_way && !retire::is_crowded(epochs) {
+        if is_due && !is_under_way && !retire::is_crowded(state, epochs)? {
             return announce_next(core, state, &active.domain).await.map(Some);
         }
     }
@@ -130,7 +130,7 @@ async fn continue_rotation(
         // A node can hold only a limited number of epochs. Announce none while there are many, so that a revocation
         // always has room for its new epoch.
         if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced)
-            && !retire::is_crowded(epochs)
+            && !retire::is_crowded(state, epochs)?
         {
             return announce_next(core, state, domain).await.map(Some);
         }

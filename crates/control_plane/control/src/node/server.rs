@@ -244,6 +244,7 @@ impl Control {
             tasks: tasks.clone(),
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
             is_stopping: false.into(),
+            last_unlocked: Default::default(),
             watches: Default::default(),
             sorted: SortCache::default(),
             field_queues: std::array::from_fn(|_| Semaphore::new(1)),

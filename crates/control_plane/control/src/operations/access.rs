@@ -109,7 +109,7 @@ fn review_consumer(
     wanted: &Wanted,
 ) -> Result<v1::ListAccessReply, ApiError> {
     let consumer = resolve::consumer(state, caller, &parse_required("consumer", Some(consumer))?)?;
-    caller.require(GrantScope::Account(consumer.account))?;
+    caller.require(resolve::reach_of_consumer(state, caller, &consumer)?)?;
     let consumers = state.list_with_worker_versions(&consumer)?;
     if consumers.is_empty() {
         return Err(from_rejection(Reason::NoConsumer { consumer }.into()));
@@ -126,7 +126,9 @@ fn review_consumer(
 
     let mut stores = BTreeSet::new();
     for consumer in &consumers {
-        for store in reviewer.stores_read_by(consumer)? {
+        for store in
+            reviewer.stores_read_by(consumer)?.iter().filter(|store| caller.sees_store(consumer.account, **store))
+        {
             stores.insert(state.name_scope(GrantScope::Store(consumer.account, *store))?);
         }
     }
@@ -218,7 +220,9 @@ fn may_list(state: &State, caller: &Caller, item: &AccessItem) -> Result<bool, A
         AccessItem::OperatorToken(id) => {
             state.operator_with_id(*id)?.is_some_and(|token| token.is_managed_by(reads_tokens))
         }
-        AccessItem::ConsumerToken(consumer, _) | AccessItem::ReadGrant(consumer, _) => reads_account(consumer.account),
+        AccessItem::ConsumerToken(consumer, _) | AccessItem::ReadGrant(consumer, _) => {
+            caller.may(Right::ReadMetadata, resolve::reach_of_consumer(state, caller, consumer)?)
+        }
         AccessItem::WorkerVersion(account, ..) => reads_account(*account),
         // A consumer appears only for its bindings, which anyone with a role in the bound store can list.
         AccessItem::Consumer(consumer) => caller.sees_account(consumer.account),

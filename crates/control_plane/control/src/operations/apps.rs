@@ -15,7 +15,7 @@ use state::{
     State, record::DeletedAppRecord,
 };
 use types::{
-    ConsumerRef, SecretName, StoreId, StoreName,
+    ALL_ENVIRONMENTS, ConsumerRef, SecretName, StoreId, StoreName,
     variables::{NameRisk, name_variable},
 };
 use wire::{
@@ -32,7 +32,7 @@ pub(crate) use self::{
 };
 pub(crate) use super::secrets::promotion::PROMOTE;
 use super::{
-    outcome,
+    cut_offs, outcome,
     secrets::{Declarations, NewItem, check_count},
     write,
 };
@@ -77,11 +77,7 @@ async fn create(
 
         let mut declarations = Declarations::default();
         if !items.is_empty() {
-            let domain = if state.store(store)?.is_some() {
-                state.domain_of_store(store)?
-            } else {
-                state.default_domain(consumer.account)?
-            };
+            let domain = new.find_domain(state)?;
             let key = SealingKey::choose(&core, state, consumer.account, &domain, items.len())?;
             new.secrets = NewItem::seal_all(&items, &core, state, &key, store, writer, &mut declarations)?;
             new.new_dek = key.new_dek;
@@ -145,14 +141,18 @@ impl AppRequest {
         let imported = message.secrets.iter().map(|secret| name_variable(&secret.name));
         let imported = imported.filter(|name| is_raised || !NameRisk::is_new_in_level_12(name));
         allowed.extend(imported.filter(|name| NameRisk::of(name).is_some_and(NameRisk::is_allowed_by_import)));
-        let mut edits = parse_labels(Some(message.project.clone()), Some(message.environment.clone()))?;
+        let unless_empty = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        let mut edits = parse_place(unless_empty(&message.project), unless_empty(&message.environment))?;
         edits.extend(allowed.iter().cloned().map(AppEdit::Allow));
         Ok(Self { target, name, reuse: message.reuse, allowed, edits })
     }
 
     fn find_consumer(&self, state: &State, caller: &Caller) -> Result<ConsumerRef, ApiError> {
-        let consumer = resolve::consumer(state, caller, &self.target)?;
-        caller.require(GrantScope::Account(consumer.account))?;
+        let consumer = resolve::exact_consumer(state, caller, &self.target)?;
+        let store =
+            state.store_id(consumer.account, &self.name)?.filter(|store| caller.sees_store(consumer.account, *store));
+        let place = store.map(|store| state.place_of_store(store)).transpose()?.unwrap_or_default();
+        caller.require(GrantScope::of_place(consumer.account, place.with_edits(&self.edits)))?;
         Ok(consumer)
     }
 
@@ -185,14 +185,15 @@ fn show_created(
     secrets.iter().zip(items).map(|((id, _), item)| item.show_created(core, store, *id, reply.position)).collect()
 }
 
-fn parse_labels(project: Option<String>, environment: Option<String>) -> Result<Vec<AppEdit>, FieldError> {
+fn parse_place(project: Option<String>, environment: Option<String>) -> Result<Vec<AppEdit>, FieldError> {
     let mut edits = Vec::new();
     if let Some(text) = project {
-        edits.push(AppEdit::SetProject(if text.is_empty() { None } else { Some(parse::name("project", text)?) }));
+        edits.push(AppEdit::SetProject(parse::optional_name("project", text)?));
     }
-    if let Some(text) = environment {
-        let environment = if text.is_empty() { None } else { Some(parse::name("environment", text)?) };
-        edits.push(AppEdit::SetEnvironment(environment));
+    match environment {
+        Some(text) if text == ALL_ENVIRONMENTS => edits.push(AppEdit::AllEnvironments),
+        Some(text) => edits.push(AppEdit::SetEnvironment(parse::optional_name("environment", text)?)),
+        None => {}
     }
     Ok(edits)
 }
@@ -213,6 +214,9 @@ pub(crate) static CHANGE: Operation<v1::ChangeAppRequest, v1::ChangeAppReply> =
     Operation::change("apps.change", Need::Of(CommandKind::ChangeApp.right()), &change);
 
 async fn change(core: Arc<Core>, call: Call, message: v1::ChangeAppRequest) -> Result<v1::ChangeAppReply, ApiError> {
+    if message.environment.is_some() && !message.force {
+        cut_offs::check_move(&core, &call, &message, plan_change).await?;
+    }
     let (_, reply) = write::commit_request(&core, &call, &message, plan_change).await?;
     Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()), ..Default::default() })
 }
@@ -220,13 +224,29 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeAppRequest) -> R
 pub(crate) fn plan_change(planning: Planning<'_>, message: v1::ChangeAppRequest) -> Planned {
     let Planning { state, caller, .. } = planning;
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
-    let mut edits = parse_labels(message.project, message.environment)?;
+    let mut edits = parse_place(message.project, message.environment)?;
     edits.extend(parse_risky_names("allow", message.allow)?.into_iter().map(AppEdit::Allow));
     edits.extend(parse_risky_names("deny", message.deny)?.into_iter().map(AppEdit::Deny));
 
     let app = resolve::app(state, caller, &target)?;
     caller.require(app.reach())?;
     Ok(CommandBody::ChangeApp { consumer: app.consumer, edits }.into())
+}
+
+pub(crate) static RENAME: Operation<v1::RenameAppRequest, v1::ChangeAppReply> =
+    Operation::change("apps.rename", Need::Of(CommandKind::RenameApp.right()), &rename);
+
+async fn rename(core: Arc<Core>, call: Call, message: v1::RenameAppRequest) -> Result<v1::ChangeAppReply, ApiError> {
+    let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
+    let name: StoreName = parse::name("name", message.name)?;
+
+    let plan = |state: &State, caller: &Caller| {
+        let app = resolve::app(state, caller, &target)?;
+        caller.require(app.reach())?;
+        Ok(CommandBody::RenameApp { consumer: app.consumer, name: name.clone() })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()), ..Default::default() })
 }
 
 pub(crate) static DELETE: Operation<v1::DeleteAppRequest, v1::DeleteAppReply> =
@@ -236,8 +256,10 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteAppRequest) -> R
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
 
     let plan = |state: &State, caller: &Caller| {
-        caller.require(GrantScope::Account(resolve::consumer(state, caller, &target)?.account))?;
-        Ok(CommandBody::DeleteApp { consumer: resolve::app(state, caller, &target)?.consumer })
+        caller.require(resolve::reach_of_consumer(state, caller, &resolve::consumer(state, caller, &target)?)?)?;
+        let app = resolve::app(state, caller, &target)?.consumer;
+        resolve::check_present_name(target.name.as_str(), app.name.as_str())?;
+        Ok(CommandBody::DeleteApp { consumer: app })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
 
@@ -262,8 +284,8 @@ async fn undelete(
     call.count_change(&core)?;
 
     let (caller, state) = core.identify_on_newest(&call).await?;
-    let consumer = resolve::consumer(&state, &caller, &target)?;
-    caller.require(GrantScope::Account(consumer.account))?;
+    let consumer = resolve::exact_consumer(&state, &caller, &target)?;
+    write::authorize_command(&core, &state, &caller, &CommandBody::UndeleteApp { consumer: consumer.clone() })?;
 
     let Some(deleted) = state.deleted_app(&consumer, core.now().max(state.last_time()))? else {
         return Err(from_rejection(Reason::NoDeletedApp { consumer }.into()));

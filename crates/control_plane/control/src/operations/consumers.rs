@@ -19,7 +19,7 @@ pub(crate) use self::grants::{
 };
 use super::{
     compute_expiry,
-    ownership::{show_ownership, warn_if_outlives_caller},
+    ownership::{show_ownership, warn_about_expiry},
     page_token, parse_page, token_copies,
 };
 use crate::{
@@ -38,10 +38,10 @@ use crate::{
     },
 };
 
-/// Finds the consumer. Denies a caller that lacks permission to manage consumers in that account.
+/// Finds the consumer. Denies a caller that lacks the call's permission in the account, or in an app's own store.
 fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let consumer = resolve::consumer(state, caller, target)?;
-    caller.require(GrantScope::Account(consumer.account))?;
+    caller.require(resolve::reach_of_consumer(state, caller, &consumer)?)?;
     Ok(consumer)
 }
 
@@ -68,7 +68,8 @@ pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateConsumerReq
     let Planning { state, caller, .. } = planning;
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
 
-    let consumer = find_managed(state, caller, &target)?;
+    let consumer = resolve::exact_consumer(state, caller, &target)?;
+    caller.require(resolve::reach_of_consumer(state, caller, &consumer)?)?;
     Ok(CommandBody::CreateConsumer { consumer }.into())
 }
 
@@ -109,6 +110,7 @@ pub(crate) fn plan_delete(planning: Planning<'_>, message: v1::DeleteConsumerReq
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
 
     let consumer = find_managed(state, caller, &target)?;
+    resolve::check_present_name(target.name.as_str(), consumer.name.as_str())?;
     Ok(CommandBody::DeleteConsumer { consumer }.into())
 }
 
@@ -212,8 +214,7 @@ async fn list_tokens(
 ) -> Result<v1::ListConsumerTokensReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let consumer = resolve::consumer(state, caller, &target)?;
-    caller.require(GrantScope::Account(consumer.account))?;
+    let consumer = find_managed(state, caller, &target)?;
 
     let mut tokens = Vec::new();
     for token in state.consumer_tokens(&consumer)? {
@@ -230,8 +231,8 @@ async fn list_tokens(
 }
 
 fn find_managed_token(state: &State, caller: &Caller, text: &str) -> Result<Option<TokenId>, ApiError> {
-    let found = state.consumer_by_token(ConsumerToken::parse(text)?.hash())?;
-    Ok(found.filter(|found| caller.may_call(GrantScope::Account(found.consumer.account))).map(|found| found.token_id))
+    let Some(found) = state.consumer_by_token(ConsumerToken::parse(text)?.hash())? else { return Ok(None) };
+    Ok(caller.may_call(resolve::reach_of_consumer(state, caller, &found.consumer)?).then_some(found.token_id))
 }
 
 async fn token_reply(
@@ -272,7 +273,7 @@ async fn token_reply(
         token_id: stored.to_string(),
         token,
         expires_ms: expires.map_or(0, UnixMillis::get),
-        warning: warn_if_outlives_caller(core, call, expires),
+        warning: warn_about_expiry(core, call, expires),
         receipt: Some(reply.position.into()),
     })
 }

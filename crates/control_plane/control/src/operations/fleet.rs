@@ -57,6 +57,7 @@ fn show_node(
     record: &NodeRecord,
 ) -> Result<v1::FleetNode, ApiError> {
     let condition = core.find_condition(node, record.role).unwrap_or_default();
+    let held = show::domains(state, state.domains_of_node(node)?)?;
     let mut shown = v1::FleetNode {
         node_id: node.get(),
         node_name: record.name.to_string(),
@@ -67,7 +68,8 @@ fn show_node(
             .map_or(0, UnixMillis::get)
             .max(condition.certificate_ends_ms),
         version: condition.version,
-        domains: show::domains(state.domains_of_node(node)?),
+        domains: held.domains,
+        environments: held.environments,
         ..Default::default()
     };
 

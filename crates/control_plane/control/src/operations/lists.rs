@@ -20,7 +20,7 @@ use state::{
     record::{SecretRecord, StoreRecord},
 };
 use tokio::sync::Semaphore;
-use types::{AccountId, Position, Scope, SecretId, SecretName, StoreId, StoreName};
+use types::{AccountId, DEFAULT_STORE, Position, Scope, SecretId, SecretName, StoreId, StoreName};
 use wire::{
     ErrorKind,
     parse::{AccountTarget, ConsumerTarget, FieldError, StoreTarget},
@@ -48,8 +48,6 @@ const SCANS_MAX: usize = 2;
 const WAITING_MAX: usize = 64;
 /// A scan sorts and returns at most this many entries, which bounds its memory.
 const DEPTH_MAX: u64 = 100_000;
-/// The name of the store that is created automatically.
-const DEFAULT_STORE: &str = "default_secrets_store";
 
 /// Selects a part of a list, and its order.
 #[derive(Clone, Debug, Default)]
@@ -124,7 +122,7 @@ fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<
 
 /// Lists an account's stores, for both gRPC and REST. If the account has no store yet, the default store is created
 /// first, provided that the account's quota allows a store and the caller may create one. Dashboard requests never
-/// create it.
+/// create it, and neither does an account with environments get one.
 pub(crate) async fn list_with_default_store<T: Send>(
     core: &Core,
     call: &Call,
@@ -135,6 +133,7 @@ pub(crate) async fn list_with_default_store<T: Send>(
         let account = resolve::account(state, caller, target)?;
         let lacks_store = state.usage(account)?.stores == 0 && state.quota(account)?.stores > 0;
         let should_create = lacks_store
+            && !state.has_environments(account)
             && call.session().is_none()
             && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
         Ok((list(state, caller, account)?, should_create.then_some(account)))

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use state::{CommandBody, CommandKind, Grant, GrantScope, MemberRef, Right, State, target::Target};
-use types::{AccountId, ConsumerRef, PrincipalName};
+use types::{AccountId, ConsumerRef, PrincipalName, UnixMillis};
 use wire::{
     ErrorKind,
     parse::{self, AccountTarget, FieldError, IdOrName, StoreTarget},
@@ -11,7 +11,7 @@ use wire::{
 };
 
 use super::{
-    page_token, parse_page,
+    compute_expiry, page_token, parse_page,
     tokens::{GrantTarget, check_name_not_reserved, show_grant, show_reach},
 };
 use crate::{
@@ -93,13 +93,17 @@ fn show_member(state: &State, member: &MemberRef, grants: &ReadGrants) -> Result
         read_grants.push(format!("{}/{consumer}", state.name_scope(GrantScope::Account(consumer.account))?));
     }
 
+    let show_role = |grant| {
+        let expires_ms = record.expiry_of(grant).map_or(0, UnixMillis::get);
+        Ok::<_, ApiError>(v1::TokenGrant { expires_ms, ..show_grant(state, grant)? })
+    };
     Ok(Some(v1::RoleMember {
         read_grants,
         read_grant_account_ids,
         account_id: show_home(member.account),
         account_name: show_reach(state, member.home())?.account_name,
         name: member.name.to_string(),
-        roles: record.grants.iter().map(|grant| show_grant(state, grant)).collect::<Result<_, _>>()?,
+        roles: record.grants.iter().map(show_role).collect::<Result<_, _>>()?,
         created_ms: record.created.get(),
         modified_ms: record.modified.get(),
         token_ids: state.member_tokens(member).iter().map(ToString::to_string).collect(),
@@ -185,13 +189,16 @@ async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Re
 }
 
 pub(crate) fn plan_grant(planning: Planning<'_>, message: v1::GrantRoleRequest) -> Planned {
-    let Planning { state, caller, .. } = planning;
+    let Planning { state, caller, now, .. } = planning;
     let target = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
 
     let member = target.resolve(state, caller)?;
     let grant = role.resolve(state, caller, member.home())?;
-    Ok(CommandBody::GrantRole { member, grant }.into())
+    Ok(match compute_expiry("lifetime_ms", now, message.lifetime_ms)? {
+        Some(expires) => CommandBody::GrantRoleUntil { member, grant, expires }.into(),
+        None => CommandBody::GrantRole { member, grant }.into(),
+    })
 }
 
 pub(crate) static REVOKE: Operation<v1::RevokeRoleRequest, v1::MemberReply> =
@@ -253,9 +260,9 @@ async fn allowed(
         (None, None) => None,
     };
 
-    let outer = scope.unwrap_or(GrantScope::Cluster);
-    let granted = caller.grants().iter().map(|grant| grant.scope);
-    let nested: Vec<_> = granted.filter(|inner| outer.covers(*inner)).chain([outer]).collect();
+    let outer = scope.clone().unwrap_or(GrantScope::Cluster);
+    let granted = caller.grants().iter().map(|grant| grant.scope.clone());
+    let nested: Vec<_> = granted.filter(|inner| outer.covers(inner)).chain([outer.clone()]).collect();
     let within = list_allowed_operations(caller, &nested);
 
     let operations = match scope {
@@ -268,10 +275,12 @@ async fn allowed(
 /// Returns the sorted names of the operations that the caller may run in at least one of `scopes`.
 fn list_allowed_operations(caller: &Caller, scopes: &[GrantScope]) -> Vec<String> {
     let is_met = |need| match need {
-        Need::Of(right) => scopes.iter().any(|scope| caller.may(right, *scope)),
-        Need::OfSeen(see, change) => scopes.iter().any(|scope| caller.may(see, *scope) && caller.may(change, *scope)),
+        Need::Of(right) => scopes.iter().any(|scope| caller.may(right, scope.clone())),
+        Need::OfSeen(see, change) => {
+            scopes.iter().any(|scope| caller.may(see, scope.clone()) && caller.may(change, scope.clone()))
+        }
         Need::Everywhere(right) => caller.may(right, GrantScope::Cluster),
-        Need::Somewhere(right) => caller.grants().iter().any(|grant| caller.may(right, grant.scope)),
+        Need::Somewhere(right) => caller.grants().iter().any(|grant| caller.may(right, grant.scope.clone())),
         Need::Known | Need::OwnProof => true,
     };
 

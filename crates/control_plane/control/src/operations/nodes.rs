@@ -17,7 +17,7 @@ use seal::JoinToken;
 use state::{
     AccessItem, CommandBody, CommandKind, GrantScope, Modifier, NewJoinToken, ReplyBody, Right, State,
     limits::PAGE_MAX,
-    record::{DomainSet, JoinTokenRecord, NodeRecord, NodeRole},
+    record::{JoinTokenRecord, NodeRecord, NodeRole},
 };
 use types::{Hash, KeyDomain, NodeId, TokenId, UnixMillis};
 use wire::{
@@ -31,7 +31,8 @@ pub(crate) use self::{
     remove::{REMOVE, REMOVE_UNSEEN},
 };
 use super::{
-    ownership::{show_ownership, warn_if_outlives_caller},
+    environments::resolve_edge_domains,
+    ownership::{show_ownership, warn_about_expiry},
     page_token, parse_page, token_copies,
 };
 use crate::{
@@ -41,7 +42,8 @@ use crate::{
     keys::{self, exposure},
     operations::{
         operation::{Need, Operation},
-        show, write,
+        show::{self, ShownDomains},
+        write,
     },
     request::{call::Call, caller::Caller},
 };
@@ -71,6 +73,7 @@ fn parse_role(number: i32) -> Result<NodeRole, ApiError> {
 }
 
 fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node, ApiError> {
+    let ShownDomains { domains, environments } = show::domains(state, state.last_domains_of_node(node)?)?;
     Ok(v1::Node {
         node_id: node.get(),
         name: record.name.to_string(),
@@ -80,13 +83,14 @@ fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node
         labels: record.labels.into_iter().collect(),
         created_ms: record.created.get(),
         revoked_ms: record.revoked.map_or(0, UnixMillis::get),
-        domains: show::domains(state.domains_held_until(node)?.into_keys().collect::<DomainSet>()),
+        domains,
+        environments,
         left: state.has_left(node)?,
     })
 }
 
 fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<v1::JoinToken, ApiError> {
-    let domains = show::domains(state.domains_of_join_token(&token)?);
+    let ShownDomains { domains, environments } = show::domains(state, state.domains_of_join_token(&token)?)?;
     let last_used_ms = show_ownership(&state.ownership(&AccessItem::JoinToken(token.token_id))?).last_used_ms;
     let remove_after_ms = state.join_token_removal(token.token_id)?.unwrap_or(0);
     let state = if token.revoked.is_some() {
@@ -113,6 +117,7 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
         state: state.into(),
         node_ids: token.enrolled.into_iter().map(NodeId::get).collect(),
         domains,
+        environments,
     })
 }
 
@@ -187,11 +192,6 @@ async fn create_join_token(
     let role = parse_role(message.role)?;
     let name = if message.name.is_empty() { None } else { Some(parse::name("name", message.name)?) };
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
-    let domains =
-        message.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?;
-    // Detect a token that names only the default key domain. Such a token needs no domain record, so it works at every
-    // feature level.
-    let is_default = domains.is_empty() || role == NodeRole::Edge && domains.iter().all(KeyDomain::is_global);
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME_MS } else { message.expires_in_ms };
     let remove_after_ms = message.remove_after_ms;
@@ -208,17 +208,20 @@ async fn create_join_token(
 
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
-    let plan = |_: &State, caller: &Caller| {
+    let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
-        if is_default {
+        let domains = resolve_edge_domains(state, caller, &message.domains, &message.environments)?;
+        // A token for only the default key domain needs no record of its domains.
+        let names_none = message.domains.is_empty() && message.environments.is_empty();
+        if names_none || role == NodeRole::Edge && domains.iter().all(KeyDomain::is_global) {
             return Ok(CommandBody::CreateJoinToken { token: new.clone(), hash: token.hash() });
         }
-        Ok(CommandBody::CreateJoinTokenForDomains { token: new.clone(), hash: token.hash(), domains: domains.clone() })
+        Ok(CommandBody::CreateJoinTokenForDomains { token: new.clone(), hash: token.hash(), domains })
     };
 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::JoinTokenCreated { token: stored_id } = reply.body else { return Err(wrong_reply()) };
-    let warning = warn_if_outlives_caller(&core, &call, Some(expires));
+    let warning = warn_about_expiry(&core, &call, Some(expires));
     if stored_id == id {
         return Ok(v1::JoinTokenReply {
             token_id: stored_id.to_string(),

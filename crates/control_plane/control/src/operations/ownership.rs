@@ -16,11 +16,15 @@ pub(super) fn show_ownership(record: &OwnershipRecord) -> v1::Ownership {
     }
 }
 
-/// Returns a warning if a new credential expires later than the caller's own token, and otherwise an empty string.
-pub(super) fn warn_if_outlives_caller(core: &Core, call: &Call, expires: Option<UnixMillis>) -> String {
+/// Returns a warning if the caller's own access has limited a new credential's lifetime, or ends before it. Otherwise
+/// returns an empty string.
+pub(super) fn warn_about_expiry(core: &Core, call: &Call, expires: Option<UnixMillis>) -> String {
+    if let Some(expires) = expires.filter(|_| call.lock_trace().has_limited_lifetime) {
+        return format!("this credential expires at {}, together with your own access", runtime::date(expires.get()));
+    }
+
     let Credential::Token(hash) = call.credential else { return String::new() };
     let own_token = core.consensus.local_state().operator_by_token(hash).ok().flatten();
-
     match own_token.and_then(|token| token.expires) {
         Some(own_expiry) if expires.is_none_or(|expires| expires > own_expiry) => {
             format!("this credential keeps working after your own token expires at {}", runtime::date(own_expiry.get()))

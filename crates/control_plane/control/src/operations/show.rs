@@ -1,15 +1,15 @@
 //! Converts state records to API messages. None of these messages has a field for a secret value.
 
 use state::{
-    DeletedStore, Reminder, State,
+    DeletedStore, GrantScope, Reminder, State,
     record::{
         AccountRecord, BindingRecord, BindingTarget, ChangeStamp, ConsumerRecord, DeletedRecord, DomainSet,
         ReaderRecord, SecretRecord, StoreRecord,
     },
 };
 use types::{
-    AccountId, BindingName, Comment, ConsumerRef, NodeId, Position, ScopeSet, SecretId, SecretName, SecretScopes,
-    StoreId, UnixMillis, Version,
+    AccountId, BindingName, Comment, ConsumerRef, KeyDomain, NodeId, Position, ScopeSet, SecretId, SecretName,
+    SecretScopes, StoreId, UnixMillis, Version,
 };
 use wire::v1;
 
@@ -26,8 +26,26 @@ pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> R
     })
 }
 
-pub(crate) fn domains(domains: DomainSet) -> Vec<String> {
-    domains.iter().map(ToString::to_string).collect()
+/// A set of key domains, with those of environments under the environments' names.
+#[derive(Default)]
+pub(crate) struct ShownDomains {
+    pub(crate) domains: Vec<String>,
+    pub(crate) environments: Vec<String>,
+}
+
+pub(crate) fn domains(state: &State, mut domains: DomainSet) -> Result<ShownDomains, ApiError> {
+    let mut environments = Vec::new();
+    if !domains.iter().all(KeyDomain::is_global) {
+        let accounts = state.accounts(None, 2, |_| true)?.items.len();
+        for (account, name, domain) in state.list_all_environments()? {
+            if domains.remove(&domain) {
+                let prefix =
+                    if accounts > 1 { state.name_scope(GrantScope::Account(account))? + "/" } else { String::new() };
+                environments.push(prefix + name.as_str());
+            }
+        }
+    }
+    Ok(ShownDomains { domains: domains.iter().map(ToString::to_string).collect(), environments })
 }
 
 fn scope_names(scopes: ScopeSet) -> Vec<String> {
@@ -41,7 +59,18 @@ pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) ->
     let default_plan = state.default_plan(id)?.as_ref().map(show_plan);
     let versions_max = state.version_limit(id)?;
     let secrets = Some(state.count_secrets(id)? as u64);
-    Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, versions_max, secrets, ..store(id, record) })
+    let moving = state.is_resealing(Some(id))?;
+    let placed = placed_store(state, id, record)?;
+    Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, versions_max, secrets, moving, ..placed })
+}
+
+fn placed_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, ApiError> {
+    let place = state.place_of_store(id)?;
+    Ok(v1::Store {
+        project: place.project.map(String::from).unwrap_or_default(),
+        environment: place.environment.map(String::from).unwrap_or_default(),
+        ..store(id, record)
+    })
 }
 
 /// Builds the API message for a store, without its scopes and key domain.
@@ -64,7 +93,7 @@ pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) ->
         deleted_ms: found.record.deleted.get(),
         deleted_secrets: found.secrets as u64,
         undelete_until_ms: found.until.get(),
-        ..store(id, &found.record.store)
+        ..placed_store(state, id, &found.record.store)?
     })
 }
 

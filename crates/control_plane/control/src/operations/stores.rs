@@ -6,19 +6,19 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use state::{
     CommandBody, CommandKind, DeletionPreview, Reply, ReplyBody, Right, State, StoreEdit,
-    record::{DeletedRecord, OutcomeRecord},
+    record::{DeletedRecord, OutcomeRecord, Place},
     target::Target,
 };
-use types::{KeyDomain, Position, StoreId, StoreName, UnixMillis};
+use types::{ALL_ENVIRONMENTS, EnvironmentName, KeyDomain, Position, StoreId, StoreName, UnixMillis};
 use wire::{
     ErrorKind, parse,
-    parse::{AccountTarget, StoreTarget},
+    parse::{AccountTarget, FieldError, StoreTarget},
     v1,
 };
 
 pub(crate) use self::compare::COMPARE_MANY;
 pub(crate) use super::usage::PREVIEW_EDIT;
-use super::{lists, page_token, parse_page, secrets, usage};
+use super::{cut_offs, lists, page_token, parse_page, secrets, usage};
 use crate::{
     core::Core,
     error::{ApiError, convert_check_result, wrong_reply},
@@ -31,7 +31,7 @@ use crate::{
     request::{
         call::Call,
         caller::Caller,
-        resolve::{self, parse_required},
+        resolve::{self, ResolvedStore, parse_required},
     },
 };
 
@@ -47,12 +47,8 @@ async fn create(
     let ReplyBody::StoreCreated { store } = reply.body else { return Err(wrong_reply()) };
 
     // A retry gets the first response, even if the store has been deleted since.
-    let account_id = match body {
-        Some(CommandBody::CreateStore { account, .. } | CommandBody::CreateStoreInDomain { account, .. }) => {
-            account.to_string()
-        }
-        _ => String::new(),
-    };
+    let account_id =
+        body.and_then(|body| body.target().account()).map(|account| account.to_string()).unwrap_or_default();
     let created_ms = reply.time.get();
     let as_requested = || v1::Store {
         id: store.to_string(),
@@ -70,17 +66,33 @@ pub(crate) fn plan_create(planning: Planning<'_>, message: v1::CreateStoreReques
     let Planning { state, caller, entropy, .. } = planning;
     let account = AccountTarget::parse_optional("account", message.account)?;
     let name: StoreName = parse::name("name", message.name)?;
-    let domain: Option<KeyDomain> =
-        if message.domain.is_empty() { None } else { Some(parse::name("domain", message.domain)?) };
+    let domain: Option<KeyDomain> = parse::optional_name("domain", message.domain)?;
+    let names_environment = !message.environment.is_empty();
+    let place = Place {
+        project: parse::optional_name("project", message.project)?,
+        environment: parse_environment(message.environment)?,
+    };
 
     let store = StoreId::from_bytes(entropy.id());
     let account = resolve::account(state, caller, account.as_ref())?;
-    match domain {
-        Some(domain) => {
-            Ok(CommandBody::CreateStoreInDomain { account, store, name, domain, options: Default::default() }.into())
+    let body = match domain {
+        Some(_) if names_environment || !place.is_empty() => return Err(reject_domain_with_place()),
+        Some(domain) => CommandBody::CreateStoreInDomain { account, store, name, domain, options: Default::default() },
+        None if names_environment || (!place.is_empty() && !state.has_environments(account)) => {
+            CommandBody::CreateStoreInPlace { account, store, name, place }
         }
-        None => Ok(CommandBody::CreateStore { account, store, name }.into()),
-    }
+        None => CommandBody::CreateStore { account, store, name },
+    };
+    Ok(body.into())
+}
+
+/// Returns `None` for all environments, and for an empty text.
+fn parse_environment(text: String) -> Result<Option<EnvironmentName>, FieldError> {
+    if text == ALL_ENVIRONMENTS { Ok(None) } else { parse::optional_name("environment", text) }
+}
+
+fn reject_domain_with_place() -> ApiError {
+    FieldError::new("domain", "cannot be combined with a project or an environment").into()
 }
 
 /// How many times an undelete polls for the background job to finish emptying the deleted store. The polls take 10
@@ -174,24 +186,41 @@ fn preview_version_limit(state: &State, store: StoreId, versions: u64) -> Result
 }
 
 pub(crate) static CHANGE_DOMAIN: Operation<v1::MoveStoreRequest, v1::MoveStoreReply> =
-    Operation::change("stores.change_domain", Need::Everywhere(CommandKind::MoveStore.right()), &move_store);
+    Operation::change("stores.change_domain", Need::Of(CommandKind::ChangeStore.right()), &move_store);
 
 async fn move_store(
     core: Arc<Core>,
     call: Call,
     message: v1::MoveStoreRequest,
 ) -> Result<v1::MoveStoreReply, ApiError> {
-    let target: StoreTarget = parse_required("store", message.store)?;
-    let domain: KeyDomain = parse::name("domain", message.domain)?;
-
-    let plan = |state: &State, caller: &Caller| {
-        let store = resolve::store(state, caller, &target)?;
-        Ok(CommandBody::MoveStore { account: store.account, store: store.id, domain: domain.clone() })
-    };
-    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    if !message.environment.is_empty() && !message.force {
+        cut_offs::check_move(&core, &call, &message, plan_move).await?;
+    }
+    let (body, reply) = write::commit_request(&core, &call, &message, plan_move).await?;
 
     let store = show_edited_store(&core, &call, body)?;
     Ok(v1::MoveStoreReply { store, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) fn plan_move(planning: Planning<'_>, message: v1::MoveStoreRequest) -> Planned {
+    let Planning { state, caller, .. } = planning;
+    let target: StoreTarget = parse_required("store", message.store)?;
+    let mut edits = Vec::new();
+    if let Some(project) = message.project {
+        edits.push(StoreEdit::SetProject(parse::optional_name("project", project)?));
+    }
+    if !message.environment.is_empty() {
+        edits.push(StoreEdit::SetEnvironment(parse_environment(message.environment)?));
+    }
+    if !edits.is_empty() && !message.domain.is_empty() {
+        return Err(reject_domain_with_place());
+    }
+
+    let ResolvedStore { account, id: store, .. } = resolve::store(state, caller, &target)?;
+    if edits.is_empty() {
+        return Ok(CommandBody::MoveStore { account, store, domain: parse::name("domain", message.domain)? }.into());
+    }
+    Ok(CommandBody::ChangeStore { account, store, edits }.into())
 }
 
 pub(crate) static LIST: Operation<v1::ListStoresRequest, v1::ListStoresReply> =
@@ -247,6 +276,9 @@ pub(crate) fn plan_delete(planning: Planning<'_>, message: v1::DeleteStoreReques
     let force = message.force;
 
     let store = resolve::store(state, caller, &target)?;
+    if let Some(name) = target.store.name.as_ref().filter(|_| target.store.id != Some(store.id)) {
+        resolve::check_present_name(name.as_str(), store.record.name.as_str())?;
+    }
     Ok(CommandBody::DeleteStore { account: store.account, store: store.id, force }.into())
 }
 

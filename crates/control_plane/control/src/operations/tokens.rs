@@ -5,7 +5,7 @@ use std::sync::Arc;
 use seal::OperatorToken;
 use state::{
     AccessItem, CommandBody, CommandKind, Grant, GrantScope, MemberRef, Modifier, Operator, Permission, Reply,
-    ReplyBody, Right, Role, State, TokenHolder, limits::PAGE_MAX,
+    ReplyBody, Right, Role, State, TokenHolder, limits::PAGE_MAX, record::Place,
 };
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
@@ -17,7 +17,7 @@ use wire::{
 pub(crate) use super::logins::{LOG_OUT, REVOKE_LOGINS};
 use super::{
     compute_expiry, members,
-    ownership::{show_ownership, warn_if_outlives_caller},
+    ownership::{show_ownership, warn_about_expiry},
     page_token, parse_page, token_copies,
 };
 use crate::{
@@ -82,6 +82,7 @@ impl ReachTarget {
 pub(super) struct GrantTarget {
     role: Role,
     reach: ReachTarget,
+    place: Place,
 }
 
 impl GrantTarget {
@@ -90,12 +91,29 @@ impl GrantTarget {
         let role = Role::from_name(&grant.role).ok_or_else(|| {
             FieldError::new(
                 format!("{field}.role"),
-                "must be super-administrator, admin, deployer, reporter, reviewer, auditor, backup or rotator",
+                "must be super-administrator, admin, deployer, reader, reporter, reviewer, auditor, backup or rotator",
             )
         })?;
-        let v1::TokenGrant { account, store, account_name, store_name, .. } = grant;
+        if role == Role::Reader && !has_home {
+            return Err(FieldError::new(
+                format!("{field}.role"),
+                "can be reader only for a member, as it is a read grant",
+            ));
+        }
+
+        let v1::TokenGrant { account, store, account_name, store_name, project, environment, .. } = grant;
+        let place = Place {
+            project: parse::optional_name(&format!("{field}.project"), project)?,
+            environment: parse::optional_name(&format!("{field}.environment"), environment)?,
+        };
+        if !place.is_empty() && !store.is_empty() {
+            return Err(FieldError::new(
+                format!("{field}.store"),
+                "cannot be combined with a project or an environment",
+            ));
+        }
         let reach = v1::TokenReach { account, store, account_name, store_name };
-        Ok(Self { role, reach: ReachTarget::read(field, reach, has_home)? })
+        Ok(Self { role, reach: ReachTarget::read(field, reach, has_home)?, place })
     }
 
     pub(super) fn read_all(field: &str, grants: Vec<v1::TokenGrant>, has_home: bool) -> Result<Vec<Self>, FieldError> {
@@ -114,7 +132,7 @@ impl GrantTarget {
 
         let whole_account =
             ReachTarget { account: self.reach.account.clone(), store: None }.resolve(state, caller, member.home())?;
-        for grant in held.into_iter().filter(|grant| grant.role == self.role && whole_account.covers(grant.scope)) {
+        for grant in held.into_iter().filter(|grant| grant.role == self.role && whole_account.covers(&grant.scope)) {
             let GrantScope::Store(account, store) = grant.scope else { continue };
             let name = state.deleted_store_record(account, store)?.map(|deleted| deleted.store.name);
             if wanted.id == Some(store) || (name.is_some() && wanted.name == name) {
@@ -126,20 +144,15 @@ impl GrantTarget {
 
     /// Resolves the grant's account or store among those that the caller can see.
     pub(super) fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<Grant, ApiError> {
-        let needed = self.role.level();
-        let level = state.feature_level()?;
-        if level < needed {
-            let command = match self.role {
-                Role::Backup => "backup grant",
-                Role::Reviewer => "reviewer grant",
-                Role::Auditor => "auditor grant",
-                _ => "rotator grant",
-            };
-            let reason = state::Reason::CommandNeedsLevel { command, needed, level };
-            return Err(crate::error::from_rejection(reason.into()));
-        }
-
-        let scope = self.reach.resolve(state, caller, home)?;
+        let scope = match self.reach.resolve(state, caller, home)? {
+            GrantScope::Account(account) => GrantScope::of_place(account, self.place.clone()),
+            scope if self.place.is_empty() => scope,
+            _ => {
+                return Err(
+                    FieldError::new("account", "is missing: specify the project's or environment's account").into()
+                );
+            }
+        };
         if self.role == Role::Backup && scope != GrantScope::Cluster {
             return Err(FieldError::new(
                 "role",
@@ -147,15 +160,34 @@ impl GrantTarget {
             )
             .into());
         }
-        Ok(Grant { role: self.role, scope })
+
+        let grant = Grant { role: self.role, scope };
+        let needed = grant.level();
+        let level = state.feature_level()?;
+        if level < needed {
+            let reason = state::Reason::CommandNeedsLevel { command: "this role", needed, level };
+            return Err(crate::error::from_rejection(reason.into()));
+        }
+        Ok(grant)
     }
 }
 
 /// Converts a grant to its API message, with the names of its account and store. The names leak nothing: a caller who
 /// may see a grant either holds it, or administers everything that it covers.
 pub(super) fn show_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, ApiError> {
-    let v1::TokenReach { account, store, account_name, store_name } = show_reach(state, grant.scope)?;
-    Ok(v1::TokenGrant { role: grant.role.name().to_owned(), account, store, account_name, store_name })
+    let v1::TokenReach { account, store, account_name, store_name } = show_reach(state, grant.scope.clone())?;
+    let Place { project, environment } =
+        if let GrantScope::Place(_, place) = &grant.scope { place.clone() } else { Place::default() };
+    Ok(v1::TokenGrant {
+        role: grant.role.name().to_owned(),
+        account,
+        store,
+        account_name,
+        store_name,
+        project: project.map(String::from).unwrap_or_default(),
+        environment: environment.map(String::from).unwrap_or_default(),
+        expires_ms: 0,
+    })
 }
 
 pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenReach, ApiError> {
@@ -174,7 +206,7 @@ pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenRe
 /// Converts a token's reach to its API message. The reach can include an account or store that the caller cannot see,
 /// so such names are left out.
 fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Result<v1::TokenReach, ApiError> {
-    let mut shown = show_reach(state, scope)?;
+    let mut shown = show_reach(state, scope.clone())?;
     if scope.account().is_some_and(|account| !caller.sees_account(account)) {
         shown.account_name.clear();
     }
@@ -187,14 +219,15 @@ fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Resu
 fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1::OperatorToken, ApiError> {
     let Operator { token, terms, rights, .. } = operator;
     let ownership = state.ownership(&AccessItem::OperatorToken(token.token_id))?;
-    let reach = terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, *scope));
+    let reach =
+        terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, scope.clone()));
 
     // Hide accounts that the caller may not see. A login that matched several rules can have members in several
     // accounts.
-    let is_visible = |scope: GrantScope| {
+    let is_visible = |scope: &GrantScope| {
         operator.members().count() < 2 || scope.account().is_none_or(|account| caller.sees_account(account))
     };
-    let grants = rights.grants().iter().filter(|grant| is_visible(grant.scope));
+    let grants = rights.grants().iter().filter(|grant| is_visible(&grant.scope));
 
     Ok(v1::OperatorToken {
         token_id: token.token_id.to_string(),
@@ -202,7 +235,7 @@ fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1:
         grants: grants.map(|grant| show_grant(state, grant)).collect::<Result<_, _>>()?,
         created_ms: token.created.get(),
         expires_ms: token.expires.map_or(0, UnixMillis::get),
-        member: operator.members().find(|member| is_visible(member.home())).map(members::show_ref),
+        member: operator.members().find(|member| is_visible(&member.home())).map(members::show_ref),
         permission: rights.permission().name().to_owned(),
         reach: reach.collect::<Result<_, _>>()?,
         ownership: Some(show_ownership(&ownership)),
@@ -294,7 +327,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
                 let grants = grant_targets.iter().map(|grant| grant.resolve(state, caller, GrantScope::Cluster));
                 let grants = grants.collect::<Result<Vec<_>, _>>()?;
                 for grant in &grants {
-                    caller.require(grant.scope)?;
+                    caller.require(grant.scope.clone())?;
                 }
                 TokenHolder::Own { name: name.clone(), grants }
             }
@@ -302,7 +335,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
         };
 
         let home = if let TokenHolder::Member(member) = &holder { member.home() } else { GrantScope::Cluster };
-        let reach = reach.iter().map(|reach| reach.resolve(state, caller, home)).collect::<Result<Vec<_>, _>>()?;
+        let reach =
+            reach.iter().map(|reach| reach.resolve(state, caller, home.clone())).collect::<Result<Vec<_>, _>>()?;
 
         Ok(match holder {
             // An unrestricted token needs only `CreateOperatorToken`, which works at every feature level.
@@ -356,7 +390,7 @@ async fn show_new_token(
         token_id: stored_id.to_string(),
         token,
         expires_ms: expires.map_or(0, UnixMillis::get),
-        warning: warn_if_outlives_caller(core, call, expires),
+        warning: warn_about_expiry(core, call, expires),
         details,
     })
 }

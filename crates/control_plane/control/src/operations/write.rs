@@ -203,7 +203,9 @@ type Plan<'a> = dyn Fn(&State, &Caller) -> Result<PlannedCommand, ApiError> + Se
 
 fn commit_checked<'a>(core: &'a Core, call: &'a Call, plan: Box<Plan<'a>>) -> Committing<'a> {
     let find = move |state: &State, caller: &Caller| {
-        let planned = plan(state, caller)?;
+        let mut planned = plan(state, caller)?;
+        let is_limited = state.limit_lifetime(caller.principal(), &mut planned.body, core.now());
+        call.lock_trace().has_limited_lifetime = convert_check_result(is_limited.map(Ok))?;
         authorize_command(core, state, caller, &planned.body)?;
         Ok(planned)
     };

@@ -104,6 +104,8 @@ impl From<CommandBody> for PlannedCommand {
 pub(crate) struct Trace {
     /// The scope that the call targets, or that contains its target.
     pub(crate) reach: Option<GrantScope>,
+    /// Whether a new credential got the expiry of the caller's own access, because the request named none.
+    pub(crate) has_limited_lifetime: bool,
     /// True if the call was proposed as a Raft command or forwarded to another node. The command or the other node then
     /// audits the call, so this node writes no audit note.
     pub(crate) audited_elsewhere: bool,

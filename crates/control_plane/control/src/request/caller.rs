@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use seams::timeout;
 use state::{
-    Grant, GrantScope, Operator, Permission, Principal, Right, Rights, State,
+    Grant, GrantScope, Operator, Permission, Principal, Right, Rights, State, StorePlaces,
     record::{NodeRole, RequestOwner, SessionStage},
 };
 use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
@@ -30,6 +30,7 @@ const NEWEST_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Caller {
     principal: Principal,
     rights: Rights,
+    places: StorePlaces,
     identity: CallerIdentity,
     /// The permission that the called operation requires.
     needs: Option<Right>,
@@ -47,7 +48,7 @@ pub(crate) fn find_valid_token(
 }
 
 fn find_token_at(state: &State, hash: &[u8; 32], time: UnixMillis) -> Result<Option<Operator>, state::RecordError> {
-    Ok(state.operator(*hash)?.filter(|operator| operator.token.expires.is_none_or(|expires| expires > time)))
+    Ok(state.operator_at(*hash, time)?.filter(|operator| operator.token.expires.is_none_or(|expires| expires > time)))
 }
 
 /// The identity of a caller. Status replies show it to the caller.
@@ -83,6 +84,7 @@ impl Caller {
         Ok(Self {
             principal: Principal::Operator { token: *hash },
             rights,
+            places: state.store_places(),
             identity: CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires },
             needs: call.need.and_then(Need::right),
             trace: call.trace.clone(),
@@ -98,7 +100,8 @@ impl Caller {
 
         Ok(Self {
             principal: Principal::Node { node },
-            rights: Rights::new(Permission::Read, Vec::new(), &[]),
+            rights: Rights::new(Permission::Read, Vec::new(), &[], state),
+            places: StorePlaces::default(),
             identity: CallerIdentity::Node(node),
             needs: call.need.and_then(Need::right),
             trace: call.trace.clone(),
@@ -196,14 +199,19 @@ impl Caller {
     /// Returns true if the caller has the permission `right` on `target`.
     pub(crate) fn may(&self, right: Right, target: GrantScope) -> bool {
         match self.identity {
-            CallerIdentity::Operator { .. } => self.rights.allows(right, target),
+            CallerIdentity::Operator { .. } => self.rights.allows(right, &target, &self.places),
             CallerIdentity::Node(_) => right.open_to_nodes(),
         }
     }
 
     /// Like [`Caller::may`], but also true if the token is read-only.
     pub(crate) fn has_role(&self, right: Right, target: GrantScope) -> bool {
-        self.rights.has_role(right, target)
+        self.rights.has_role(right, &target, &self.places)
+    }
+
+    /// The places of the stores, as they were when the caller was identified.
+    pub(crate) const fn places(&self) -> &StorePlaces {
+        &self.places
     }
 
     /// Returns true if the caller has the operation's required permission on `target`.
@@ -220,10 +228,8 @@ impl Caller {
     /// check, and then return only the items within the caller's reach.
     pub(crate) fn require_somewhere(&self) -> Result<(), ApiError> {
         let right = self.needed_right()?;
-        let is_relevant = |grant: &&Grant| self.may(right, grant.scope) || self.rights.has_role(right, grant.scope);
-
-        match self.grants().iter().find(is_relevant) {
-            Some(grant) => self.require(grant.scope),
+        match self.grants().iter().find(|grant| grant.has_right(right)) {
+            Some(grant) => self.require(grant.scope.clone()),
             None if self.may(right, GrantScope::Cluster) => Ok(()),
             None => {
                 self.trace_reach(GrantScope::Cluster);
@@ -240,13 +246,13 @@ impl Caller {
 
     /// Like [`Caller::require`], for an additional permission that only some requests need.
     pub(crate) fn require_right(&self, right: Right, target: GrantScope) -> Result<(), ApiError> {
-        self.trace_reach(target);
-        if self.may(right, target) {
+        self.trace_reach(target.clone());
+        if self.may(right, target.clone()) {
             return Ok(());
         }
 
         // Give a more specific error if the role allows the call, but the token is read-only.
-        if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(right, target) {
+        if matches!(self.identity, CallerIdentity::Operator { .. }) && self.has_role(right, target.clone()) {
             let what = right.name();
             let needed = right.permission().name();
             let message =
@@ -258,6 +264,7 @@ impl Caller {
             GrantScope::Cluster => "the whole cluster",
             GrantScope::Account(_) => "this account",
             GrantScope::Store(..) => "this store",
+            GrantScope::Place(_, place) => &place.to_string(),
         };
         Err(Self::rejection(right, scope))
     }

@@ -154,7 +154,11 @@ pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
         Ok(found) => found.filter(|record| record.account == account).map(|record| Ok((id, record))),
         Err(error) => Some(Err(error)),
     };
-    let by_name = |name: &StoreName| state.store_by_name(account, name).transpose();
+    let by_former_name = |name: &StoreName| match state.find_renamed_store(account, name.as_str()) {
+        Ok(found) => found.and_then(by_id),
+        Err(error) => Some(Err(error)),
+    };
+    let by_name = |name: &StoreName| state.store_by_name(account, name).transpose().or_else(|| by_former_name(name));
     let found = target.store.resolve(by_id, by_name).transpose()?;
 
     let found = found.filter(|(id, record)| record.account == account && caller.sees_store(account, *id));
@@ -329,8 +333,33 @@ pub(crate) fn secret_in_store(
 
 /// Finds the account of a consumer. `apply` checks whether the consumer exists.
 pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
+    Ok(state.follow_rename(exact_consumer(state, caller, target)?)?)
+}
+
+/// Rejects the deletion of an app by a former name. Its caller may only want to be rid of that name.
+pub(crate) fn check_present_name(given: &str, present: &str) -> Result<(), ApiError> {
+    if given == present {
+        return Ok(());
+    }
+    Err(ApiError::new(ErrorKind::Precondition, format!("{given} is now called {present}: use that name to delete it")))
+}
+
+/// Like [`consumer`], but ignores former names. A request that creates or deletes must not hit a renamed app.
+pub(crate) fn exact_consumer(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let account = account(state, caller, target.account.as_ref())?;
     Ok(ConsumerRef { account, kind: target.kind, name: target.name.clone() })
+}
+
+/// Returns the scope in which a role concerns a consumer: an app's own store, or else the account. An app that the
+/// caller may not see is treated like any other consumer.
+pub(crate) fn reach_of_consumer(
+    state: &State,
+    caller: &Caller,
+    consumer: &ConsumerRef,
+) -> Result<GrantScope, ApiError> {
+    let account = consumer.account;
+    let app = state.app(consumer)?.filter(|app| caller.sees_store(account, app.store));
+    Ok(app.map_or(GrantScope::Account(account), |app| GrantScope::Store(account, app.store)))
 }
 
 pub(crate) struct ResolvedApp {

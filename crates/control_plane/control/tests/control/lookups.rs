@@ -160,6 +160,8 @@ async fn lookups_never_return_older_data_after_restart() {
     // Restart, and authenticate by uid instead of by token. The lookup must still return the new value.
     let uid = std::fs::metadata(fixture.data()).unwrap().uid();
     let rule = PeerRule {
+        created: None,
+        uploaded_only: false,
         user: None,
         uid: Some(uid),
         account: account.parse().unwrap(),

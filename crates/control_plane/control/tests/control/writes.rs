@@ -137,7 +137,7 @@ async fn rewriting_an_unchanged_value_adds_no_version() {
     fixture.start().await.stop().await;
     // These tokens may write, but not read.
     let writes = state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster };
-    let [one, other] = fixture.operators([vec![writes], vec![writes]]).await;
+    let [one, other] = fixture.operators([vec![writes.clone()], vec![writes]]).await;
 
     let node = fixture.start().await;
     let reader = node.operator();

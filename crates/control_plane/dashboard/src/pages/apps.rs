@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The command template for the inputs that `render_label_fields` renders.
-const LABELS: &str = "[ --project {project}][ --environment {environment}]";
+pub(super) const LABELS: &str = "[ --project {project}][ --environment {environment}]";
 
 /// Returns the matching apps that the user may see, without the counts of their variables.
 async fn find(request: &PageRequest, by: By) -> Result<Vec<v1::App>, Problem> {
@@ -78,11 +78,12 @@ fn begin_page(request: &PageRequest, title: impl Into<String>) -> Page<'_> {
     Page::new(request, Section::Apps, title).breadcrumb("Apps", request.account_url("/apps"))
 }
 
-fn render_label_fields(project: &str, environment: &str) -> Markup {
+pub(super) fn render_label_fields(project: &str, environment: &str) -> Markup {
     html! {
         div.pair {
-            (input("Project", "project").value(project).placeholder("shop").hint("Optional. Groups apps."))
-            (input("Environment", "environment").value(environment).placeholder("staging").hint("Optional."))
+            (input("Project", "project").value(project).placeholder("shop").hint("Optional. Roles can name it."))
+            (input("Environment", "environment").value(environment).placeholder("staging")
+                .hint("Only its edges can decrypt the values. * stands for all environments."))
         }
     }
 }

@@ -99,7 +99,10 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         @for node in matching.iter().skip(request.row_offset() as usize).take(ROWS as usize) {
             @let (tone, state) = node_status(node);
             tr {
-                td { span.name { (node.node_name) } }
+                td {
+                    span.name { (node.node_name) }
+                    @if node.role() == NodeRole::Edge { " " (ui::chips(&node.environments, "")) }
+                }
                 td.wide {
                     (display::role_name(node.role()))
                     @if node.role() == NodeRole::Control && !node.connected_to.is_empty() { ", leads" }

@@ -217,7 +217,12 @@ fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1
             (select("Account", "account", account_options, &request.last_account))
         }
     };
-    let admission = html! { (input("Key domains", "domains").placeholder("global")) };
+    let admission = html! {
+        div.pair {
+            (input("Environments", "environments").placeholder("none"))
+            (input("Key domains", "domains").placeholder("global"))
+        }
+    };
 
     let issuer_options = issuers.iter().map(|issuer| (issuer.name.as_str(), issuer.name.as_str()));
     let fields = html! {
@@ -233,7 +238,8 @@ fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1
 
     let command = "cinnabar issuer rule create {issuer}/{name}[ --claim {claims:lines}]\
         [ --member {member|MEMBER}][ --account {home}][ --expires-in {lifetime}]\
-        [ --consumer {consumer|KIND/NAME} --account {account}][{gives=admission} --edge][ --domain {domains:words}]";
+        [ --consumer {consumer|KIND/NAME} --account {account}][{gives=admission} --edge]\
+        [ --environment {environments:words}][ --domain {domains:words}]";
     let form = Form::from_template(request.url("/issuers/rules"), command);
     html! {
         @if request.may::<v1::CreateRuleRequest>() {
@@ -316,7 +322,10 @@ pub(crate) async fn create_rule(request: &PageRequest) -> PageResult {
 
 fn read_result(form: &Fields) -> Result<Gives, Problem> {
     Ok(match form.text("gives").as_str() {
-        "admission" => Gives::Admission(v1::AdmissionRule { domains: form.words("domains") }),
+        "admission" => Gives::Admission(v1::AdmissionRule {
+            domains: form.words("domains"),
+            environments: form.words("environments"),
+        }),
         "lookup" => {
             let account =
                 form.text("account").parse().map_err(|_| Problem::invalid("account", "Choose an account."))?;

@@ -15,12 +15,13 @@ use crate::{
     },
 };
 
-const ROLES: [(&str, &str); 8] = [
+const ROLES: [(&str, &str); 9] = [
     ("reporter", "Reporter: sees names and versions"),
     ("reviewer", "Reviewer: also sees members, tokens and rules"),
     ("auditor", "Auditor: also reads the audit log"),
     ("admin", "Admin: writes secrets"),
     ("deployer", "Deployer: binds secrets, deploys Workers"),
+    ("reader", "Reader: reads the values of apps after signing in"),
     ("backup", "Backup: saves backups"),
     ("rotator", "Rotator: rotates database passwords"),
     ("super-administrator", "Super Administrator: everything"),
@@ -45,11 +46,12 @@ pub(crate) fn tabbed_page<'a>(request: &'a PageRequest, current: &str) -> (Page<
     (Page::new(request, Section::Access, "Access"), ui::tabs("Access", &views))
 }
 
-/// Formats a role as the CLI does: `ROLE[@ACCOUNT[/STORE]]`.
+/// Formats a role as the CLI does: `ROLE[@ACCOUNT[/PLACE]]`.
 pub(crate) fn describe_grant(grant: &v1::TokenGrant) -> String {
     let account = describe_segment("@", &grant.account_name, &grant.account);
     let store = describe_segment("/", &grant.store_name, &grant.store);
-    format!("{}{account}{store}", grant.role)
+    let place = describe_segment("/", &grant.describe_place(), "");
+    format!("{}{account}{store}{place}", grant.role)
 }
 
 /// Returns `prefix` followed by the name of an account or store, or else its id. Returns nothing if both are empty.
@@ -88,6 +90,10 @@ pub(crate) fn role_fields(request: &PageRequest, accounts: &[v1::Account]) -> Ma
             (select_account(request, "Applies to", "account", accounts, default_account))
             (input("Limit to store", "store").placeholder("all stores"))
         }
+        div.pair {
+            (input("Limit to project", "project").placeholder("all projects"))
+            (input("Limit to environment", "environment").placeholder("all environments"))
+        }
     }
 }
 
@@ -96,6 +102,8 @@ pub(crate) fn read_role(form: &Fields) -> v1::TokenGrant {
         role: form.text("role"),
         account: form.text("account"),
         store: form.text("store"),
+        project: form.text("project"),
+        environment: form.text("environment"),
         ..Default::default()
     }
 }
@@ -155,12 +163,15 @@ fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
                             @let role = describe_grant(grant);
                             div.chip {
                                 (role)
+                                @if grant.expires_ms != 0 { " expires " (ui::when(grant.expires_ms)) }
                                 @if request.may::<v1::RevokeRoleRequest>() {
                                     @let form = form(member, "/members/revoke", &format!(" {}", quote(&role)));
                                     @let form = form
                                         .with("role", &grant.role)
                                         .with("account", &grant.account)
-                                        .with("store", &grant.store);
+                                        .with("store", &grant.store)
+                                        .with("project", &grant.project)
+                                        .with("environment", &grant.environment);
                                     (form.confirm(
                                         "Remove",
                                         &format!("Remove {role}?"),
@@ -197,6 +208,7 @@ fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Marku
                     .required()
                     .autofocus())
                 (role_fields(request, accounts))
+                (input("Expires in", "lifetime").hint("Such as 4h. Leave this empty for a role that lasts."))
             };
             @let home = if request.who.all_accounts {
                 "[  # if the member belongs to the account, add --account {account}]"
@@ -205,7 +217,7 @@ fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Marku
             };
             @let form = Form::from_template(
                 request.url("/members/grant"),
-                format!("cinnabar role grant {{member}} {{role}}{ROLE_TARGET}{home}"),
+                format!("cinnabar role grant {{member}} {{role}}{ROLE_TARGET}[ --for {{lifetime}}]{home}"),
             );
             (form.dialog("Grant role", "primary", "Grant role", fields, submit("Grant")))
         }
@@ -221,21 +233,28 @@ pub(crate) async fn grant(request: &PageRequest) -> PageResult {
     let member_in = |home: &str| Some(v1::MemberRef { account: home.to_owned(), name: form.text("member") });
     let default_home = if request.who.all_accounts { "" } else { &role.account };
 
+    let lifetime_ms = form.duration("lifetime")?;
+    let grant =
+        |member| v1::GrantRoleRequest { member, role: Some(role.clone()), request_id: form.request_id(), lifetime_ms };
+
     for member in [member_in(&role.account), member_in(default_home)] {
         match request.call(v1::ShowMemberRequest { member: member.clone() }).await {
             Err(problem) if problem.kind == ErrorKind::NotFound => continue,
             found => found?,
         };
-        request.call(v1::GrantRoleRequest { member, role: Some(role), request_id: form.request_id() }).await?;
+        request.call(grant(member)).await?;
         return finish(&request.url("/members"), "granted", None);
     }
 
-    let message = v1::CreateMemberRequest {
-        member: member_in(default_home),
-        roles: vec![role],
-        request_id: form.second_request_id(),
-    };
-    request.call(message).await?;
+    // A member cannot be created with a role that expires.
+    let roles = Vec::from_iter((lifetime_ms == 0).then(|| role.clone()));
+    let member = member_in(default_home);
+    request
+        .call(v1::CreateMemberRequest { member: member.clone(), roles, request_id: form.second_request_id() })
+        .await?;
+    if lifetime_ms > 0 {
+        request.call(grant(member)).await?;
+    }
     finish(&request.url("/members"), "member-created", None)
 }
 

@@ -49,7 +49,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     };
 
     let create = html! {
-        @if request.may::<v1::CreateAppWithValuesRequest>() && request.may::<v1::WriteSecretsRequest>() {
+        @if request.may_in_place::<v1::CreateAppWithValuesRequest>() && request.may_in_place::<v1::WriteSecretsRequest>() {
             a.button href=(request.account_url("/new-app")) { "Create app" }
         }
         @if request.may::<v1::CreateConsumerRequest>() {

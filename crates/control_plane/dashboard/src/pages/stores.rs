@@ -50,7 +50,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 td { a.name href=(request.account_url(&format!("/stores/{}", store.name))) { (store.name) } }
                 td { (ui::number(store.secrets.unwrap_or_default())) }
                 td.wide { (ui::chips(&store.scopes, "none")) }
-                td.wide { (store.domain) }
+                td { (display::or_dash(&store.environment)) }
+                td.wide { @if !types::KeyDomain::is_named_after(&store.domain, &store.environment) { (store.domain) } }
                 td { (ui::when(store.created_ms)) }
             }
         }
@@ -61,14 +62,18 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             (super::search::render_form(request))
             a.button href=(request.account_url("/compare")) { "Compare stores" }
         }
-        @if request.may::<v1::CreateStoreRequest>() {
-            @let name = html! { (input("Name", "name").placeholder("production").required().autofocus()) };
-            @let form = Form::in_account(request, request.account_url("/stores"), "store create {name}");
+        @if request.may_in_place::<v1::CreateStoreRequest>() {
+            @let name = html! {
+                (input("Name", "name").placeholder("production").required().autofocus())
+                (super::apps::render_label_fields("", ""))
+            };
+            @let command = format!("store create {{name}}{}", super::apps::LABELS);
+            @let form = Form::in_account(request, request.account_url("/stores"), &command);
             (form.dialog("Create store", "primary", "Create store", name, submit("Create")))
         }
     };
 
-    let advice = if request.may::<v1::CreateStoreRequest>() {
+    let advice = if request.may_in_place::<v1::CreateStoreRequest>() {
         "Create one first, such as production."
     } else {
         "Ask an Admin to create one."
@@ -83,7 +88,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 @if stores.is_empty() && is_first_page {
                     (ui::empty("No stores yet", advice, html! {}))
                 } @else {
-                    (ui::table(&["Name", "Secrets", "~Default scopes", "~Key domain", "Created"], rows))
+                    (ui::table(&["Name", "Secrets", "~Default scopes", "Environment", "~Key domain", "Created"], rows))
                 }
                 (ui::pager::by_token(request, &next_page))
             }
@@ -94,8 +99,12 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
     let account = request.account_id();
     let name = request.form.text("name");
     let request_id = request.form.request_id();
+    let project = request.form.text("project");
+    let environment = request.form.text("environment");
 
-    let reply = request.call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() }).await?;
+    let reply = request
+        .call(v1::CreateStoreRequest { account, name, request_id, project, environment, ..Default::default() })
+        .await?;
     let store = reply.store.unwrap_or_default();
     finish(&request.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }

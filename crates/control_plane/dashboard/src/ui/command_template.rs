@@ -21,8 +21,8 @@ pub(crate) const VALUE: &str = "[ --file {file|FILE}][ --generate {length}]";
 /// The command template for the inputs that `scope_fields` renders.
 pub(crate) const SCOPES: &str = "[ --scope {scopes|none}]";
 pub(crate) const COMMENT: &str = "[ --comment {comment}]";
-/// The `@ACCOUNT/STORE` suffix of a role argument, filled from `role_fields`.
-pub(crate) const ROLE_TARGET: &str = "[@{account}][/{store}]";
+/// The `@ACCOUNT/PLACE` suffix of a role argument, filled from `role_fields`.
+pub(crate) const ROLE_TARGET: &str = "[@{account}][/{store}][/project={project}][/environment={environment}]";
 pub(crate) const ACCOUNT: &str = " --account {account_name}";
 
 /// Expands a template without its optional groups, for browsers that run no script.

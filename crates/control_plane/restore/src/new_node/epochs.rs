@@ -6,7 +6,7 @@ use seal::{FileRoot, KekName, NodePublicKey, RootProvider};
 use seams::Entropy as _;
 use state::{
     EnvelopeHolder, State, TypedKey, Write,
-    limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
+    limits::PAGE_MAX,
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
 use types::{KekEpoch, NodeId};
@@ -85,7 +85,7 @@ pub(super) fn replace_active_epochs(
 
         // Keep the old epoch if the limit on open key epochs is reached. There is no room until the leader removes
         // unused epochs.
-        if open >= OPEN_EPOCHS_MAX {
+        if open >= state.open_epochs_max()? {
             let domain = &old_epoch.domain;
             withdrawals.to_check.insert(format!(
                 "key domain {domain} got no new KEK because the key epoch limit is reached: run `cinnabar key \

@@ -31,7 +31,8 @@ impl Withdrawals {
         for (consumer, member) in state.list_read_grants(None) {
             let own = state.read_grant(&consumer, &member)?.and_then(|grant| grant.expires);
             let expires_sooner = |later| own.is_none_or(|own| later < own);
-            if later.read_grant(&consumer, &member)?.is_none_or(|later| later.expires.is_some_and(expires_sooner)) {
+            let later_name = later.follow_rename(consumer.clone())?;
+            if later.read_grant(&later_name, &member)?.is_none_or(|later| later.expires.is_some_and(expires_sooner)) {
                 self.commands.push(CommandBody::RevokeReadGrant { consumer, member });
             }
         }
@@ -47,7 +48,7 @@ impl Withdrawals {
             };
 
             let grants = state.member(&member)?.into_iter().flat_map(|own| own.grants);
-            for grant in grants.filter(|grant| !later.grants.contains(grant)) {
+            for grant in grants.filter(|grant| !later.grants.contains(grant) || later.expiry_of(grant).is_some()) {
                 self.commands.push(CommandBody::RevokeRole { member: member.clone(), grant });
             }
         }

@@ -10,7 +10,7 @@ use anyhow::Result;
 use feed::SignedReplica;
 use state::{
     CommandBody, Keyspace, NewNode, Propagated, State, TypedKey, Write,
-    record::{NodeRecord, NodeRole, SecretRecord},
+    record::{NodeRecord, NodeRole, Place, RuleResult, SecretRecord},
 };
 use types::{ConsumerRef, IssuerName, KeyDomain, NodeId, SecretId, SecretScopes, StoreId, UnixMillis};
 
@@ -41,6 +41,8 @@ struct Comparison<'a> {
 impl Withdrawals {
     pub(crate) fn add_lost_history(&mut self, state: &State, replica: &SignedReplica) -> Result<()> {
         let known_until = replica.checkpoint.map_or(UnixMillis::new(u64::MAX), |signed| signed.statement.time);
+        self.compare_environments(state, &replica.state)?;
+        self.add_later_names(state, &replica.state)?;
         let mut comparison =
             Comparison { purpose: Purpose::Repair, state, replica: &replica.state, known_until, found: self };
 
@@ -77,6 +79,15 @@ impl Withdrawals {
 
     /// Compares the records for edges with those in a later backup of the same generation.
     pub(super) fn add_later_records(&mut self, state: &State, later: &State) -> Result<()> {
+        self.compare_environments(state, later)?;
+        for (key, _) in state.propagated().records() {
+            if let TypedKey::Store { store } = key.decode()?
+                && let Some(record) = later.store(store)?
+            {
+                self.follow_place(state, record.account, store, later.place_of_store(store)?)?;
+            }
+        }
+
         let mut comparison = Comparison::for_undo(state, later, self);
         for (key, _) in state.propagated().records() {
             match key.decode()? {
@@ -203,7 +214,16 @@ impl<'a> Comparison<'a> {
             && domain != self.state.domain_of_store(store)?
             && let Some(store) = Names(self.state).secret_or_store(store, None)?
         {
-            self.found.to_check.insert(format!("{store} is in the key domain {domain} on the edges: move it again"));
+            match self.replica.environment_of_domain(&domain)? {
+                Some((account, name)) => {
+                    let place = Place { project: None, environment: Some(name) };
+                    self.found.follow_place(self.state, account, own.store, place)?;
+                }
+                None => {
+                    let note = format!("{store} is in the key domain {domain} on the edges: move it again");
+                    self.found.to_check.insert(note);
+                }
+            }
         }
 
         let change = match later {
@@ -222,9 +242,11 @@ impl<'a> Comparison<'a> {
 
     fn compare_consumer(&mut self, consumer: ConsumerRef) -> Result<()> {
         let Some(own) = self.state.consumer(&consumer)? else { return Ok(()) };
-        if self.replica.consumer(&consumer)?.is_none() {
+        let later_name = self.replica.follow_rename(consumer.clone())?;
+        if self.replica.consumer(&later_name)?.is_none() {
             self.withdraw_if_known(own.created, CommandBody::DeleteConsumer { consumer });
-        } else if let Some((own, later)) = self.state.stored_app(&consumer)?.zip(self.replica.stored_app(&consumer)?) {
+        } else if let Some((own, later)) = self.state.stored_app(&consumer)?.zip(self.replica.stored_app(&later_name)?)
+        {
             let edits: Vec<_> = own.allowed.difference(&later.allowed).cloned().map(AppEdit::Deny).collect();
             if !edits.is_empty() {
                 self.found.commands.push(CommandBody::ChangeApp { consumer, edits });
@@ -248,7 +270,11 @@ impl<'a> Comparison<'a> {
 
     fn compare_binding(&mut self, consumer: ConsumerRef, name: types::BindingName) -> Result<()> {
         let Some(own) = self.state.binding(&consumer, &name)? else { return Ok(()) };
-        if self.replica.binding(&consumer, &name)?.is_none_or(|later| later.target.bound_to() != own.target.bound_to())
+        let later_name = self.replica.follow_rename(consumer.clone())?;
+        if self
+            .replica
+            .binding(&later_name, &name)?
+            .is_none_or(|later| later.target.bound_to() != own.target.bound_to())
         {
             self.withdraw_if_known(own.created, CommandBody::Unbind { consumer, name });
         }
@@ -258,9 +284,14 @@ impl<'a> Comparison<'a> {
     fn compare_issuer(&mut self, issuer: IssuerName) -> Result<()> {
         let Some(own) = self.state.issuer(&issuer)? else { return Ok(()) };
         let later_rules = self.replica.lookup_rules(&issuer)?;
-        for entry in self.state.lookup_rules(&issuer)?.into_iter().filter(|entry| !later_rules.contains(entry)) {
-            let (rule, record) = entry;
-            self.withdraw_if_known(record.created, CommandBody::DeleteRule { rule });
+        for mut entry in self.state.lookup_rules(&issuer)? {
+            if let RuleResult::Consumer(consumer) = &mut entry.1.result {
+                *consumer = self.replica.follow_rename(consumer.clone())?;
+            }
+            if !later_rules.contains(&entry) {
+                let (rule, record) = entry;
+                self.withdraw_if_known(record.created, CommandBody::DeleteRule { rule });
+            }
         }
 
         match self.replica.issuer(&issuer)? {
@@ -279,7 +310,10 @@ impl<'a> Comparison<'a> {
     fn find_lost_record(&mut self, key: TypedKey) -> Result<()> {
         match key {
             TypedKey::Node { node } if self.state.node_even_former(node)?.is_none() => self.register_again(node)?,
-            TypedKey::KekEpoch { domain, .. } if self.state.active_kek_epoch(&domain)?.is_none() => {
+            TypedKey::KekEpoch { domain, .. }
+                if self.state.active_kek_epoch(&domain)?.is_none()
+                    && self.replica.environment_of_domain(&domain)?.is_none() =>
+            {
                 self.found
                     .to_check
                     .insert(format!("the key domain {domain} is lost: create it again, and rejoin its edges"));

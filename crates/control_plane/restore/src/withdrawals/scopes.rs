@@ -200,7 +200,7 @@ fn list_edits<'a>(state: &State, entry: &'a AuditEntry) -> Result<Vec<Edit<'a>>>
     let mut edits = Vec::new();
     for change in entry.changes().iter().filter(|change| is_scope_edit(change)) {
         let (GrantScope::Store(_, store), Some(AuditValue::Text(before)), Some(AuditValue::Text(after))) =
-            (change.scope, &change.before, &change.after)
+            (change.scope.clone(), &change.before, &change.after)
         else {
             continue;
         };

@@ -30,6 +30,15 @@ pub struct PeerRule {
     ///
     /// Example: `["worker/web", "container/*"]`
     pub consumers: Vec<ConsumerPattern>,
+    /// When the rule's only consumer was created, in milliseconds since 1970. `cinnabar app allow` records this, so that
+    /// the rule does not apply to a later app of the same name.
+    ///
+    /// Example: `1767225600000`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<u64>,
+    /// Limits `worker/*` to uploaded Workers. Otherwise it also includes every app. `cinnabar app allow` sets this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uploaded_only: bool,
 }
 
 impl PeerRule {
@@ -59,6 +68,18 @@ impl PeerRule {
                 format!("is empty for {}; list consumers, or remove the rule", self.describe_user()),
             ));
         }
+        if self.created.is_some() && !matches!(self.consumers[..], [ConsumerPattern::One(..)]) {
+            return Err((
+                "peer.created",
+                "needs a rule with exactly one consumer; add another rule for the others".into(),
+            ));
+        }
+        if self.uploaded_only && self.consumers != [ConsumerPattern::Kind(ConsumerKind::Worker)] {
+            return Err((
+                "peer.uploaded_only",
+                "needs a rule with only `worker/*`; add another rule for the rest".into(),
+            ));
+        }
         Ok(())
     }
 }
@@ -86,6 +107,11 @@ pub struct UnitRule {
     ///
     /// Example: `"worker/shop"`
     pub consumer: ConsumerPattern,
+    /// As in `[[peer]]`.
+    ///
+    /// Example: `1767225600000`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<u64>,
 }
 
 impl UnitRule {
@@ -193,8 +219,12 @@ mod tests {
 
     #[test]
     fn systemd_unit_rule_supports_templates() {
-        let rule =
-            |name: &str| UnitRule { name: name.into(), account: ACCOUNT, consumer: "worker/web".parse().unwrap() };
+        let rule = |name: &str| UnitRule {
+            name: name.into(),
+            account: ACCOUNT,
+            consumer: "worker/web".parse().unwrap(),
+            created: None,
+        };
 
         for (name, unit, expected) in [
             ("shop.service", "shop.service", true),
@@ -217,6 +247,8 @@ mod tests {
             uid: Some(uid),
             account: ACCOUNT,
             consumers: vec![pattern.parse().unwrap()],
+            created: None,
+            uploaded_only: false,
         };
 
         assert!(

@@ -10,8 +10,7 @@ use super::{ByteSize, EdgeConfig, InvalidSetting, check_range, control::CHANGE_S
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelayConfig {
-    /// Listener for downstream edges, which list it in `control.relays`. Unless `nodes_only` is set, it also exposes
-    /// the control plane API.
+    /// Listener for downstream edges, which list it in `control.relays`.
     ///
     /// Example: `"[::]:7600"`
     pub listen: SocketAddr,
@@ -30,12 +29,17 @@ pub struct RelayConfig {
     /// rollouts stall.
     #[serde(default = "tunnels_max")]
     pub tunnels_max: usize,
-    /// Forward only requests from nodes, and block the operator API (gRPC and REST).
-    #[serde(default)]
+    /// Forward only requests from nodes, and block the operator API (gRPC and REST). With `false`, whoever can reach the
+    /// relay can reach that API, past any firewall around the control nodes.
+    #[serde(default = "nodes_only")]
     pub nodes_only: bool,
 }
 
 const RELAY_PORT: u16 = 7600;
+
+const fn nodes_only() -> bool {
+    true
+}
 
 const fn subscribers_max() -> usize {
     4096
@@ -63,7 +67,7 @@ impl RelayConfig {
             subscribers_max: subscribers_max(),
             window_bytes: window_bytes(),
             tunnels_max: tunnels_max(),
-            nodes_only: false,
+            nodes_only: nodes_only(),
         }
     }
 

@@ -4,6 +4,7 @@ pub(super) mod consumers;
 pub(super) mod files;
 pub(super) mod issuer_options;
 pub(super) mod issuers;
+pub(super) mod lifetimes;
 pub(super) mod logins;
 pub(super) mod logouts;
 pub(super) mod members;

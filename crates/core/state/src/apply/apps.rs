@@ -6,19 +6,21 @@
 pub(super) mod conflicts;
 pub(super) mod deletion;
 pub(super) mod guard;
+pub(super) mod owners;
+pub(super) mod renaming;
 pub(super) mod rewiring;
 pub(super) mod store_orders;
 
 use types::{
-    BindingName, ConsumerRef, Scope, ScopeSet, StoreId, StoreName,
+    AccountId, BindingName, ConsumerRef, KeyDomain, Scope, ScopeSet, StoreId, StoreName,
     variables::{NameRisk, name_variable},
 };
 
-use super::{Halt, Identity, Verdict, View, backups, gate, reject};
+use super::{Halt, Identity, Verdict, View, backups, gate, places, reject};
 use crate::{
-    AppEdit, CommandBody, NewApp, Prefix, Reason, ReplyBody, key,
+    AppEdit, CommandBody, Feature, NewApp, Prefix, Reason, RecordError, ReplyBody, State, key,
     limits::ALLOWED_NAMES_MAX,
-    record::{AppRecord, BindingTarget, BoundTo},
+    record::{AppRecord, BindingTarget, BoundTo, Place},
 };
 
 /// Runs ordinary commands as parts of the current one, with its caller's rights.
@@ -57,9 +59,14 @@ pub(crate) fn create(view: &mut View<'_>, steps: &Steps<'_>, new: &NewApp) -> Ve
         return reject(Reason::AppNameInUse { name });
     }
 
-    prepare_store(view, steps, consumer, store, &name)?;
+    if new.reuse {
+        renaming::release_name(view, steps.identity, consumer)?;
+    }
+
+    prepare_store(view, steps, new, &name)?;
     if !view.has(key::Consumer { consumer: consumer.clone() }) {
-        steps.run(view, &CommandBody::CreateConsumer { consumer: consumer.clone() })?;
+        // The permission to create the app includes its consumer.
+        (steps.handler)(view, steps.identity, &CommandBody::CreateConsumer { consumer: consumer.clone() })?;
     }
     bind_own_store(view, steps, consumer, store, &name)?;
 
@@ -75,17 +82,18 @@ pub(crate) fn create(view: &mut View<'_>, steps: &Steps<'_>, new: &NewApp) -> Ve
 }
 
 /// Creates the app's store unless it exists, and makes sure that it has the consumer's scope.
-fn prepare_store(
-    view: &mut View<'_>,
-    steps: &Steps<'_>,
-    consumer: &ConsumerRef,
-    store: StoreId,
-    name: &StoreName,
-) -> Verdict<()> {
-    let account = consumer.account;
-    let scope = Scope::of_kind(consumer.kind);
+fn prepare_store(view: &mut View<'_>, steps: &Steps<'_>, new: &NewApp, name: &StoreName) -> Verdict<()> {
+    let account = new.consumer.account;
+    let store = new.store;
+    let scope = Scope::of_kind(new.consumer.kind);
     let exists = view.state.store_id(account, name)? == Some(store);
-    if !exists {
+    if !exists && view.supports(Feature::Places)? {
+        let place = Place::default().with_edits(&new.edits);
+        if place.environment.is_none() && !new.edits.contains(&AppEdit::AllEnvironments) {
+            places::check_may_omit_environment(view, account)?;
+        }
+        steps.run(view, &CommandBody::CreateStoreInPlace { account, store, name: name.clone(), place })?;
+    } else if !exists {
         steps.run(view, &CommandBody::CreateStore { account, store, name: name.clone() })?;
     }
 
@@ -142,10 +150,11 @@ fn apply_edits(
     mut app: AppRecord,
     edits: &[AppEdit],
 ) -> Verdict<()> {
+    let place = move_app(view, identity, consumer.account, &app, edits)?;
+    app = app.with_place(place);
     for edit in edits {
         match edit {
-            AppEdit::SetProject(project) => app.project.clone_from(project),
-            AppEdit::SetEnvironment(environment) => app.environment.clone_from(environment),
+            AppEdit::SetProject(_) | AppEdit::SetEnvironment(_) | AppEdit::AllEnvironments => {}
             AppEdit::Allow(name) => {
                 check_can_be_allowed(name)?;
                 guard::check_may_bind_to(view, identity, consumer)?;
@@ -164,6 +173,41 @@ fn apply_edits(
     }
     view.put(key::App { consumer: consumer.clone() }, &app);
     Ok(())
+}
+
+/// Moves an app's store as `edits` say, and returns its place.
+fn move_app(
+    view: &mut View<'_>,
+    identity: &Identity,
+    account: AccountId,
+    app: &AppRecord,
+    edits: &[AppEdit],
+) -> Verdict<Place> {
+    if !view.supports(Feature::Places)? {
+        return Ok(app.place().with_edits(edits));
+    }
+
+    let from = places::read_place(view, app.store)?;
+    let to = from.clone().with_edits(edits);
+    let is_left_open = to.environment.is_none() && !edits.contains(&AppEdit::AllEnvironments);
+    if is_left_open && places::is_in_environment(view, account, &from) {
+        places::check_may_omit_environment(view, account)?;
+    }
+    places::move_store(view, identity, account, app.store, &to)?;
+    Ok(to)
+}
+
+impl NewApp {
+    /// The key domain that the app's values must be sealed for.
+    pub fn find_domain(&self, state: &State) -> Result<KeyDomain, RecordError> {
+        let account = self.consumer.account;
+        let from = state.place_of_store(self.store)?;
+        let domain = state.domain_for(account, &from.clone().with_edits(&self.edits))?;
+        if state.store(self.store)?.is_some() && domain == state.domain_for(account, &from)? {
+            return state.domain_of_store(self.store);
+        }
+        Ok(domain)
+    }
 }
 
 fn check_can_be_allowed(name: &str) -> Verdict<()> {

@@ -11,7 +11,7 @@ use crate::{
     CommandBody, CommandKind, CopySources, EncodedAuditEntry, Feature, Grant, GrantScope, MemberRef, Modifier,
     NewEpoch, NodePublicKeys, Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder,
     key,
-    limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
+    limits::{AUDITED_DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     properties::AuditType,
     record::{AuditHeadRecord, BindingTarget, BoundTo, OperatorTokenRecord},
     state::{member_of, own_account},
@@ -161,7 +161,9 @@ fn add_affected_secrets(
                 target.secrets = vec![secret];
             }
         }
-        CommandBody::ChangeApp { ref consumer, .. } | CommandBody::DeleteApp { ref consumer } => {
+        CommandBody::ChangeApp { ref consumer, .. }
+        | CommandBody::RenameApp { ref consumer, .. }
+        | CommandBody::DeleteApp { ref consumer } => {
             target.store = view.state.app(consumer)?.map(|app| app.store);
         }
         CommandBody::UndeleteApp { ref consumer } => {
@@ -189,6 +191,7 @@ fn describe_action(command: &Command) -> CommandKind {
         // These keep the actions of the commands that they replace, which programs that read the log expect.
         CommandKind::ChangeStore => CommandKind::EditStore,
         CommandKind::DecideRollout => CommandKind::StepRollout,
+        CommandKind::CreateStoreInPlace => CommandKind::CreateStore,
         kind @ (CommandKind::CreateApp | CommandKind::WriteSecrets) => kind,
         _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
             CommandKind::SetVariables
@@ -237,7 +240,7 @@ pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     match body {
         CommandBody::CreateMember { member, grants } => {
             // `grant` holds only one role. Several roles are recorded in the detail's `rights` field instead.
-            let grant = if grants.len() == 1 { grants.first().copied() } else { None };
+            let grant = if grants.len() == 1 { grants.first().cloned() } else { None };
             Some(AuditDetail { member: Some(member.clone()), grant, ..none })
         }
         CommandBody::CreateReadGrant { member, .. }
@@ -246,8 +249,10 @@ pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
         | CommandBody::CreateToken { holder: TokenHolder::Member(member), .. } => {
             Some(AuditDetail { member: Some(member.clone()), ..none })
         }
-        CommandBody::GrantRole { member, grant } | CommandBody::RevokeRole { member, grant } => {
-            Some(AuditDetail { member: Some(member.clone()), grant: Some(*grant), ..none })
+        CommandBody::GrantRole { member, grant }
+        | CommandBody::GrantRoleUntil { member, grant, .. }
+        | CommandBody::RevokeRole { member, grant } => {
+            Some(AuditDetail { member: Some(member.clone()), grant: Some(grant.clone()), ..none })
         }
         CommandBody::Destroy { version: Some(version), .. } => Some(AuditDetail { version: Some(*version), ..none }),
         CommandBody::RollOperatorToken { replaces, .. } | CommandBody::TakeOverToken { replaces, .. } => {
@@ -257,10 +262,10 @@ pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
         | CommandBody::CreateStoreInDomain { domain, .. }
         | CommandBody::MoveStore { domain, .. } => Some(AuditDetail { domains: vec![domain.clone()], ..none }),
         CommandBody::CreateJoinTokenForDomains { domains, .. } => {
-            Some(AuditDetail { domains: domains.iter().take(DOMAINS_MAX).cloned().collect(), ..none })
+            Some(AuditDetail { domains: domains.iter().take(AUDITED_DOMAINS_MAX).cloned().collect(), ..none })
         }
         CommandBody::RotateKek { domains, .. } if !domains.is_empty() => {
-            Some(AuditDetail { domains: copy_at_most(domains, DOMAINS_MAX), ..none })
+            Some(AuditDetail { domains: copy_at_most(domains, AUDITED_DOMAINS_MAX), ..none })
         }
         CommandBody::ChangeAccount { edits, .. } => edits.iter().rev().find_map(|edit| match edit {
             AccountEdit::DefaultDomain(domain) => {

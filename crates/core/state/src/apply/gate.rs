@@ -8,7 +8,8 @@ use types::{
 
 use super::{
     Stop, Verdict, View,
-    access::{files, logins, operators},
+    access::{files, lifetimes, logins, operators},
+    apps::owners,
     reject,
 };
 use crate::{
@@ -72,7 +73,7 @@ pub(crate) fn identify_principal(state: &State, principal: Principal, now: UnixM
             Some(_) => reject(Reason::CallerNoControlNode { node }),
             None => reject(Reason::CallerNotRegistered { node }),
         },
-        Principal::Operator { token } => match state.operator(token)? {
+        Principal::Operator { token } => match state.operator_at(token, now)? {
             Some(operator) if operator.token.expires.is_none_or(|expires| now < expires) => {
                 Ok(Identity::Operator(Box::new(operator)))
             }
@@ -83,32 +84,34 @@ pub(crate) fn identify_principal(state: &State, principal: Principal, now: UnixM
 }
 
 /// Checks that the caller has `right` on `target`.
-pub(crate) fn permit(identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
+pub(crate) fn permit(view: &View<'_>, identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
     match identity {
         Identity::System if right == Right::Housekeep => Ok(()),
         Identity::System => reject(Reason::BootstrapOnlyFounds),
         Identity::Node(_) if right.open_to_nodes() => Ok(()),
         Identity::Node(node) => reject(Reason::NotOpenToNodes { node: *node, operation: right.name() }),
-        Identity::Operator(operator) if operator.rights.allows(right, target) => Ok(()),
-        Identity::Operator(operator) => reject(explain_denial(operator, right, target)),
+        Identity::Operator(operator) if operator.rights.allows(right, &target, view) => Ok(()),
+        Identity::Operator(operator) => reject(explain_denial(view, operator, right, &target)),
     }
 }
 
 /// Chooses the reason for a denial. An operator without any permissions on `target` gets the same response as
 /// if the target did not exist.
-fn explain_denial(operator: &Operator, right: Right, target: GrantScope) -> Reason {
+fn explain_denial(view: &View<'_>, operator: &Operator, right: Right, target: &GrantScope) -> Reason {
     let rights = &operator.rights;
     let name = &operator.token.name;
 
-    match target {
-        GrantScope::Account(account) if rights.grants().iter().all(|grant| !reaches_into(grant.scope, target)) => {
+    match *target {
+        GrantScope::Account(account) | GrantScope::Place(account, _)
+            if rights.grants().iter().all(|grant| !reaches_into(&grant.scope, target)) =>
+        {
             Reason::NoAccount { account }
         }
-        GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.covers(target)) => {
+        GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.includes(target, view)) => {
             Reason::NoStore { store }
         }
         _ if right.roles().is_empty() => Reason::OnlyForNodes { principal: name.clone(), operation: right.name() },
-        _ if rights.has_role(right, target) => Reason::TokenOnlyReads {
+        _ if rights.has_role(right, target, view) => Reason::TokenOnlyReads {
             principal: name.clone(),
             operation: right.name(),
             permission: right.permission().name(),
@@ -118,15 +121,24 @@ fn explain_denial(operator: &Operator, right: Right, target: GrantScope) -> Reas
 }
 
 /// Returns whether a grant reaches an account, or at least one of its stores.
-fn reaches_into(grant: GrantScope, account: GrantScope) -> bool {
+fn reaches_into(grant: &GrantScope, account: &GrantScope) -> bool {
     grant.covers(account) || grant.account() == account.account()
 }
 
 /// Checks that the caller has every permission that a command requires.
 pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<()> {
+    check_roles(view, identity, body)?;
+
+    // A caller must not create anything that outlives its own access.
+    let Identity::Operator(caller) = identity else { return Ok(()) };
+    logins::check_new_token(view, caller.token.token_id, body)?;
+    lifetimes::check(view, caller, body)
+}
+
+pub(crate) fn check_roles(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<()> {
     let permitted = list_required_permissions(view, body)?
         .into_iter()
-        .try_for_each(|(right, target)| permit(identity, right, target));
+        .try_for_each(|(right, target)| permit(view, identity, right, target));
 
     // Apply the exceptions to the permission table.
     match (body, permitted) {
@@ -158,9 +170,8 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
             Some(_) if may_list(view, identity, *token)? => reject(rejection),
             _ => operators::reject_unknown_token(*token),
         },
-        // A login must not create anything that outlives it.
-        (_, Ok(())) if let Identity::Operator(caller) = identity => {
-            logins::check_new_token(view, caller.token.token_id, body)
+        (_, Err(Stop::Rejected(denial))) if view.supports(Feature::AppOwners)? => {
+            owners::permit_owner(view, identity, body, denial)
         }
         (_, permitted) => permitted,
     }
@@ -288,7 +299,7 @@ impl State {
 /// Whether the consumer is an app, and the caller may bind in its store.
 fn owns_app(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef) -> Verdict<bool> {
     let Some(app) = view.state.app(consumer)? else { return Ok(false) };
-    Ok(permit(identity, Right::Bind, GrantScope::Store(consumer.account, app.store)).is_ok())
+    Ok(permit(view, identity, Right::Bind, GrantScope::Store(consumer.account, app.store)).is_ok())
 }
 
 /// Lists the scopes that a caller must administer to manage a token. Empty if there is no such token.
@@ -301,12 +312,12 @@ fn read_token_scopes(view: &View<'_>, token: TokenId) -> Verdict<Vec<GrantScope>
 /// Returns whether the caller can list a token.
 fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Verdict<bool> {
     let Identity::Operator(operator) = identity else { return Ok(false) };
-    Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Right::ReadTokens, scope)))
+    Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Right::ReadTokens, &scope, view)))
 }
 
 /// A login that matched several rules acts as additional members. Returns whether the caller has `right` in the home
 /// (account or cluster) of any additional member of the login `token`.
 fn is_joined_login_of(view: &View<'_>, identity: &Identity, right: Right, token: TokenId) -> Verdict<bool> {
     let joined = view.read(key::JoinedRules { token })?.unwrap_or_default();
-    Ok(joined.rules.iter().any(|(_, member)| permit(identity, right, member.home()).is_ok()))
+    Ok(joined.rules.iter().any(|(_, member)| permit(view, identity, right, member.home()).is_ok()))
 }

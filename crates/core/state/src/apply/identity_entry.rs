@@ -4,7 +4,7 @@ use types::IssuerName;
 
 use crate::{
     AuditDetail, AuditIdentity, CommandBody, IssuerEdit, Modifier, RuleRef,
-    limits::{CLAIM_BYTES_MAX, CLAIMS_MAX, DOMAINS_MAX},
+    limits::{AUDITED_DOMAINS_MAX, CLAIM_BYTES_MAX, CLAIMS_MAX},
     record::{Claims, IssuerKeys, RuleResult, claim_display_name},
 };
 
@@ -24,7 +24,7 @@ pub(crate) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
         CommandBody::CreateRule { rule, claims, result } => match (result, describe_rule(rule, claims)) {
             (RuleResult::Login(terms), detail) => AuditDetail { member: Some(terms.member.clone()), ..detail },
             (RuleResult::Edge(domains), detail) => {
-                AuditDetail { domains: domains.iter().take(DOMAINS_MAX).cloned().collect(), ..detail }
+                AuditDetail { domains: domains.iter().take(AUDITED_DOMAINS_MAX).cloned().collect(), ..detail }
             }
             (RuleResult::Consumer(_), detail) => detail,
         },

@@ -3,6 +3,7 @@
 pub(super) mod deks;
 pub(super) mod domain_commands;
 pub(super) mod domains;
+pub(super) mod environments;
 pub(super) mod kek_rotation;
 pub(super) mod keks;
 pub(super) mod reseal;

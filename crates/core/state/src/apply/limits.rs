@@ -28,7 +28,10 @@ pub(crate) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
             AccountEdit::WorkerVersions(versions @ 2..=WORKER_VERSIONS_MAX) => workers.versions = versions,
             AccountEdit::WorkerVersions(_) => return reject(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX }),
             AccountEdit::ScriptBytes(bytes) => view.put(key::ScriptQuota { account }, &bytes),
-            AccountEdit::DefaultDomain(ref domain) => domains::assign(view, key::AccountDomain { account }, domain)?,
+            AccountEdit::DefaultDomain(ref domain) => {
+                domains::check_not_of_environment(view, domain)?;
+                domains::assign(view, key::AccountDomain { account }, domain)?;
+            }
             AccountEdit::Rename(ref name) => super::secrets::stores::rename_account(view, account, name)?,
         }
     }

@@ -383,5 +383,8 @@ pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     if to == Feature::FairUndelete.level() {
         super::secrets::trash::count_existing_shares(view)?;
     }
+    if to == Feature::Places.level() {
+        super::places::place_existing_apps(view)?;
+    }
     Ok(ReplyBody::LevelRaised)
 }

@@ -102,14 +102,14 @@ fn make_stand_in_key() -> Key {
 
 /// Lists the roles that can change what `grant` can list.
 fn widen_grant(grant: &Grant) -> Vec<Grant> {
-    let roles: &[Role] = if grant.allows(Right::ReadTokens, grant.scope) {
+    let roles: &[Role] = if grant.has_right(Right::ReadTokens) {
         &[Role::SuperAdministrator]
-    } else if grant.allows(Right::ReadMetadata, grant.scope) {
+    } else if grant.has_right(Right::ReadMetadata) {
         &[Role::Admin, Role::Deployer]
     } else {
         &[]
     };
-    roles.iter().map(|role| Grant { role: *role, scope: grant.scope }).collect()
+    roles.iter().map(|role| Grant { role: *role, scope: grant.scope.clone() }).collect()
 }
 
 /// Rejects a command that has other effects than it expects. Having none is fine: somebody has made the same change.

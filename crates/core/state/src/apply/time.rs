@@ -136,6 +136,14 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
         }
         fix.clamp([&mut grant.created]);
     })?;
+    batch.edit::<key::Member>(Keyspace::Member, |member| {
+        if member.modified > fix.now
+            && let Some(expiries) = &mut member.extras.expiries
+        {
+            expiries.values_mut().for_each(|expires| fix.shift(expires));
+            fix.clamp([&mut member.modified]);
+        }
+    })?;
     batch.edit::<key::Trust>(Keyspace::Trust, |trust| {
         if trust.since > fix.now
             && let Some(former) = trust.former.last_mut()
@@ -162,6 +170,7 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
         fix.clamp(record.replaced.iter_mut().chain([&mut record.first]))
     })?;
     batch.edit::<key::LastRevoked>(Keyspace::LastRevoked, |record| fix.clamp([&mut record.until]))?;
+    batch.edit::<key::LostDomains>(Keyspace::LostDomains, |record| fix.clamp(record.domains.values_mut()))?;
     batch.edit::<key::Absence>(Keyspace::Absence, |record| fix.clamp([&mut record.last_contact]))?;
     batch.edit::<key::LastBackup>(Keyspace::LastBackup, |record| fix.clamp([&mut record.saved]))?;
     batch.edit::<key::Rollout>(Keyspace::Rollout, |record| fix.clamp([&mut record.began, &mut record.stage_began]))?;

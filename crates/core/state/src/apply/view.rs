@@ -185,6 +185,15 @@ impl<'a> View<'a> {
         self.write(to.clone(), self.stored(&from.encode()).map(|bytes| Content::unhashed(to, bytes)));
     }
 
+    /// Gives a record another key, if it exists.
+    pub(crate) fn move_record<K: RecordKey + Into<TypedKey>>(&mut self, from: K, to: K) -> Result<(), Halt> {
+        if let Some(record) = self.read(from.clone())? {
+            self.delete(from);
+            self.put(to, &record);
+        }
+        Ok(())
+    }
+
     pub(crate) fn delete(&mut self, key: impl Into<TypedKey>) {
         self.write(key.into().encode(), None);
     }

@@ -10,8 +10,10 @@ pub(crate) enum ObjectKind {
     App,
     Binding,
     ConsumerToken,
+    Environment,
     Issuer,
     Member,
+    Node,
     ReadGrant,
     Rule,
     Secret,
@@ -26,8 +28,10 @@ impl ObjectKind {
             Self::App => "app ",
             Self::Binding => "binding ",
             Self::ConsumerToken => "consumer-token ",
+            Self::Environment => "environment ",
             Self::Issuer => "issuer ",
             Self::Member => "member ",
+            Self::Node => "node ",
             Self::ReadGrant => "read-grant ",
             Self::Rule => "rule ",
             Self::Secret => "secret ",
@@ -60,6 +64,7 @@ pub struct AuditField {
 
 impl AuditField {
     pub const ALLOWED_VARIABLE: Self = Self { object: ObjectKind::App, name: "allowed_variable" };
+    pub const RENAMED_TO: Self = Self { object: ObjectKind::App, name: "renamed_to" };
     pub(crate) const BINDING_TARGET: Self = Self { object: ObjectKind::Binding, name: "target" };
     pub(crate) const ROLE: Self = Self { object: ObjectKind::Member, name: "role" };
     pub(crate) const VERSION: Self = Self { object: ObjectKind::Secret, name: "version" };
@@ -67,6 +72,9 @@ impl AuditField {
     pub const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
     pub(crate) const COMMENT: Self = Self { object: ObjectKind::Secret, name: "comment" };
     pub const STORE_SCOPES: Self = Self { object: ObjectKind::Store, name: "scopes" };
+    pub const STORE_PROJECT: Self = Self { object: ObjectKind::Store, name: "project" };
+    pub const STORE_ENVIRONMENT: Self = Self { object: ObjectKind::Store, name: "environment" };
+    pub const NODE_ENVIRONMENT: Self = Self { object: ObjectKind::Node, name: "environment" };
     pub const STORE_VERSIONS: Self = Self { object: ObjectKind::Store, name: "versions" };
 
     /// Every credential has this property for as long as it exists.
@@ -82,6 +90,11 @@ impl AuditChange {
 
     pub fn is_of_binding(&self, consumer: &ConsumerRef, name: &BindingName) -> bool {
         self.object == name_binding(consumer, name)
+    }
+
+    /// Returns the name of the environment, if this change is about one.
+    pub fn read_environment(&self) -> Option<&str> {
+        self.object.strip_prefix(ObjectKind::Environment.prefix())
     }
 
     pub fn is_of_store(&self) -> bool {

@@ -11,7 +11,10 @@ use super::{
     AuditChange, AuditEntry, AuditOutcome, AuditValue,
     fields::{ACCESS, AuditField, NODE_ROLE, ObjectKind, URL},
 };
-use crate::{CommandKind, Grant, GrantScope, Prefix, RecordError, Role, State, key, record::BoundTo};
+use crate::{
+    CommandKind, Grant, GrantScope, Prefix, RecordError, Role, State, key,
+    record::{BoundTo, Place},
+};
 
 /// These change who reads as a consumer. Before feature level 11, their entries name no store.
 const CONSUMER_ACTIONS: [CommandKind; 8] = [
@@ -33,6 +36,8 @@ pub struct StoreSearch {
     name: Option<StoreName>,
     /// The consumers that are bound to the store now.
     readers: BTreeSet<ConsumerRef>,
+    /// Where the store is now.
+    place: Place,
 }
 
 impl StoreSearch {
@@ -43,7 +48,7 @@ impl StoreSearch {
         id: Option<StoreId>,
         name: Option<StoreName>,
     ) -> Result<Self, RecordError> {
-        let mut search = Self { account, id, name, readers: BTreeSet::new() };
+        let mut search = Self { account, id, name, ..Self::default() };
         let Some(store) = id else { return Ok(search) };
 
         let all = Prefix::secrets(store);
@@ -53,6 +58,7 @@ impl StoreSearch {
                 .readers
                 .extend(state.bound_by_after(target, None, usize::MAX).into_iter().map(|(consumer, _)| consumer));
         }
+        search.place = state.place_of_store(store)?;
         search.account = state.store(store)?.map(|record| record.account).or(account);
         Ok(search)
     }
@@ -85,11 +91,11 @@ impl StoreSearch {
         let source_name = entry.context.as_ref().map(|context| context.source_store_name.as_str());
         let is_source =
             entry.copied_from().is_some_and(|sources| self.is_store(entry.target.account, sources.store, source_name));
-        let is_own_scope = |scope| matches!(scope, GrantScope::Store(_, store) if Some(store) == self.id);
+        let is_own_scope = |scope: &GrantScope| matches!(*scope, GrantScope::Store(_, store) if Some(store) == self.id);
 
         self.is_target(entry)
             || is_source
-            || entry.list_grants().any(|grant| is_own_scope(grant.scope))
+            || entry.list_grants().any(|grant| is_own_scope(&grant.scope))
             || entry.changes().iter().any(|change| self.is_in_store(change))
     }
 
@@ -109,14 +115,16 @@ impl StoreSearch {
     }
 
     fn changes_access(&self, entry: &AuditEntry) -> bool {
-        let includes_store = |scope| scope == GrantScope::Cluster || scope == GrantScope::whole(self.account);
+        let own_place =
+            self.account.map_or(GrantScope::Cluster, |account| GrantScope::of_place(account, self.place.clone()));
+        let includes_store = |scope: &GrantScope| scope.covers(&own_place);
         let is_of_reader = entry.target.consumer.as_ref().is_some_and(|consumer| self.readers.contains(consumer));
         // What did not fit may have been the deletion of a credential.
         let is_cut = entry.context.as_ref().is_some_and(|context| context.changes_left_out > 0)
             && entry.target.store.is_none()
-            && includes_store(GrantScope::whole(entry.target.account));
+            && includes_store(&GrantScope::whole(entry.target.account));
         let is_old_grant = entry.context.is_none()
-            && entry.list_grants().any(|grant| grant.role.reaches_values() && includes_store(grant.scope));
+            && entry.list_grants().any(|grant| grant.role.reaches_values() && includes_store(&grant.scope));
 
         // Another URL or key lets other people match an issuer's rules. A new issuer has none.
         let is_of_issuer = |change: &&AuditChange| change.object.starts_with(ObjectKind::Issuer.prefix());
@@ -124,7 +132,7 @@ impl StoreSearch {
         let edits_issuer = issuer_changes.peek().is_some()
             && !issuer_changes.any(|change| change.field == URL && change.before.is_none());
 
-        entry.changes().iter().any(|change| includes_store(change.scope) && change.gives_or_takes_access())
+        entry.changes().iter().any(|change| includes_store(&change.scope) && change.gives_or_takes_access())
             || edits_issuer
             || (is_of_reader && CONSUMER_ACTIONS.contains(&entry.action))
             || is_cut

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use types::{ConsumerRef, EnvironmentName, ProjectName, StoreId};
 
 use super::{NewDek, NewSecret};
+use crate::record::Place;
 
 /// An app with its first values.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,4 +28,22 @@ pub enum AppEdit {
     Allow(String),
     /// Withdraws that permission.
     Deny(String),
+    /// Says that the app is for all environments. Merely leaving out the environment must not send its values to every
+    /// edge. Since feature level 12.
+    AllEnvironments,
+}
+
+impl Place {
+    /// Returns the place of an app after these edits.
+    pub fn with_edits(mut self, edits: &[AppEdit]) -> Self {
+        for edit in edits {
+            match edit {
+                AppEdit::SetProject(project) => self.project.clone_from(project),
+                AppEdit::SetEnvironment(environment) => self.environment.clone_from(environment),
+                AppEdit::AllEnvironments => self.environment = None,
+                AppEdit::Allow(_) | AppEdit::Deny(_) => {}
+            }
+        }
+        self
+    }
 }

@@ -4,17 +4,17 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, AccountName, BindingName, Comment, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain,
-    NodeId, Position, PrincipalName, ScopeSet, SecretId, SecretScopes, StoreId, StoreName, TokenId, UnixMillis,
-    ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, AccountName, BindingName, Comment, ConsumerRef, DekId, EnvironmentName, FeatureLevel, IssuerName,
+    KekEpoch, KeyDomain, NodeId, Position, PrincipalName, ScopeSet, SecretId, SecretScopes, StoreId, StoreName,
+    TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{
-    AccountEdit, Admission, AppEdit, CopiedSecret, EnrolNode, HealthReport, InitCluster, KekStep, KeyEdit, LimitsEdit,
-    MemberNote, NewApp, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet,
-    NewValue, PointerMove, Reminder, ReminderEdit, ReportedRead, ResealCursor, ResealStep, Rewrap, RolloutAction,
-    RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, StoreEdit, StoreWrite, TokenHolder, WorkerEdit,
-    WorkerLimitsEdit, WorkerUpload,
+    AccountEdit, Admission, AppEdit, CopiedSecret, EnrolNode, EnvironmentChange, HealthReport, InitCluster, KekStep,
+    KeyEdit, LimitsEdit, MemberNote, NewApp, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode,
+    NewSecret, NewSignerSet, NewValue, PointerMove, Reminder, ReminderEdit, ReportedRead, ResealCursor, ResealStep,
+    Rewrap, RolloutAction, RolloutDecision, RotateAuthority, SealedInput, SecretEdit, Stage, StoreEdit, StoreWrite,
+    TokenHolder, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
     rotators::{RotatorChange, RotatorStep},
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
     limits::Quota,
     record::{
         AbsenceRecord, BoundTo, Claims, ClientSecret, DomainSet, FileIdentity, FileObject, IssuerKeys, IssuerSettings,
-        RolloutPlan, RuleResult, StoreOptions, WorkerContent,
+        Place, RolloutPlan, RuleResult, StoreOptions, WorkerContent,
     },
 };
 
@@ -455,6 +455,17 @@ pub enum CommandBody {
     UndoChange { account: AccountId, store: StoreId, change: Position, secrets: Vec<SecretId> },
     /// Records that edges are away, or with `None` that they are back. Since feature level 12.
     NoteAbsences { edges: BTreeMap<NodeId, Option<AbsenceRecord>> },
+    /// Like `CreateStore`, in a project and an environment. Without an environment, the store is for all. Since feature
+    /// level 12, like the commands below.
+    CreateStoreInPlace { account: AccountId, store: StoreId, name: StoreName, place: Place },
+    /// Like `GrantRole`, for a role that expires.
+    GrantRoleUntil { member: MemberRef, grant: Grant, expires: UnixMillis },
+    /// Creates an environment, or changes its edges. The stores that had its name as a label move into it.
+    SetEnvironment(Box<EnvironmentChange>),
+    /// Deletes an environment without stores and edges, and its keys.
+    DeleteEnvironment { account: AccountId, name: EnvironmentName },
+    /// Renames an app and its store. Readers and writers can still use the old name.
+    RenameApp { consumer: ConsumerRef, name: StoreName },
 }
 
 impl CommandBody {

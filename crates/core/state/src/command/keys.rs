@@ -1,7 +1,9 @@
 //! Payloads of commands about data keys and KEK epochs.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
-use types::{AccountId, DekId, KekEpoch, KeyDomain};
+use types::{AccountId, DekId, EnvironmentName, KekEpoch, KeyDomain, NodeId};
 
 use crate::{
     EnvelopeHolder,
@@ -62,4 +64,19 @@ pub enum KekStep {
     Retire,
     /// Makes every node delete the key. This is rejected while the epoch wraps a data key.
     Destroy,
+}
+
+/// Creates an environment if it is missing, and changes which edges hold it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnvironmentChange {
+    pub account: AccountId,
+    pub name: EnvironmentName,
+    /// The environment's key domain. A new environment gets a new one.
+    pub domain: KeyDomain,
+    pub add_edges: BTreeSet<NodeId>,
+    pub remove_edges: BTreeSet<NodeId>,
+    /// The first epoch of a new environment, or the one that replaces what the removed edges know.
+    pub new_epoch: Option<NewEpoch>,
+    /// The envelopes of the existing epochs for the added edges. The leader adds those that are missing.
+    pub envelopes: Vec<(KekEpoch, EnvelopeHolder, EnvelopeRecord)>,
 }

@@ -364,6 +364,16 @@ kinds! {
         audit Update [MovePointer], retry Reply, issues Nothing, backup Valid, restore Report(Write);
     NoteAbsences = 163, "note-absences", level 12, needs Housekeep on Cluster,
         audit Routine [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    CreateStoreInPlace = 164, "create-store-in-place", level 12, needs ManageStores on Account,
+        audit Create [CreateStore], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    GrantRoleUntil = 165, "grant-role-until", level 12, needs ManageTokens on Target,
+        audit Update [GrantRole], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    SetEnvironment = 166, "set-environment", level 12, needs ManageDomains on Cluster,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(Environment);
+    DeleteEnvironment = 167, "delete-environment", level 12, needs ManageDomains on Cluster,
+        audit Delete [], retry Reply, issues Nothing, backup Valid, restore Ignore;
+    RenameApp = 168, "rename-app", level 12, needs Bind on Target,
+        audit Update [], retry Reply, issues Nothing, backup Valid, restore Replay(Rename);
 }
 
 impl CommandKind {

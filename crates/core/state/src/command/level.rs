@@ -2,13 +2,15 @@
 //! step must say since when it exists.
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use std::slice;
+
 use types::{FeatureLevel, variables::NameRisk};
 
 use super::{
     AccountEdit, AppEdit, CommandBody, IssuerEdit, KeyEdit, RolloutDecision, RotatorChange, RotatorStep, SecretEdit,
-    StoreEdit,
+    StoreEdit, TokenHolder,
 };
-use crate::Feature;
+use crate::{Feature, Grant};
 
 /// The level of a variant that is as old as its command.
 const ORIGINAL: FeatureLevel = FeatureLevel::new(1);
@@ -25,6 +27,10 @@ impl CommandBody {
             Self::CreateApp(new) => new.edits.iter().map(AppEdit::level).max(),
             Self::EditIssuer { edits, .. } => edits.iter().map(IssuerEdit::level).max(),
             Self::ChangeKeySettings { edits } => edits.iter().map(KeyEdit::level).max(),
+            Self::GrantRole { grant, .. } | Self::RevokeRole { grant, .. } => find_level(slice::from_ref(grant)),
+            Self::CreateMember { grants, .. }
+            | Self::CreateOperatorToken { grants, .. }
+            | Self::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => find_level(grants),
             Self::ChangeRotator { change, .. } => Some(change.level()),
             Self::StepRotator { step, .. } => Some(step.level()),
             Self::DecideRollout { decision, .. } => Some(decision.level()),
@@ -34,6 +40,11 @@ impl CommandBody {
         let optional = self.optional().and_then(|fields| fields.level());
         self.kind().level().max(payload.max(optional).unwrap_or(ORIGINAL))
     }
+}
+
+/// Below feature level 12, only the proposer checks the level of a role.
+fn find_level(grants: &[Grant]) -> Option<FeatureLevel> {
+    grants.iter().map(Grant::level).filter(|level| *level >= Feature::Places.level()).max()
 }
 
 impl AccountEdit {
@@ -67,6 +78,7 @@ impl AppEdit {
     fn level(&self) -> FeatureLevel {
         match self {
             Self::Allow(name) if NameRisk::is_new_in_level_12(name) => Feature::ContainerSettings.level(),
+            Self::AllEnvironments => Feature::Places.level(),
             Self::SetProject(..) | Self::SetEnvironment(..) | Self::Allow(..) | Self::Deny(..) => ORIGINAL,
         }
     }

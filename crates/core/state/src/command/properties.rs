@@ -94,6 +94,8 @@ pub enum Replay {
     ConsumerDeletion,
     ConsumerTokenRevocation,
     ConsumerTokenRoll,
+    Environment,
+    Rename,
     IssuerDeletion,
     MemberDeletion,
     NewConsumerToken,

@@ -4,7 +4,7 @@
 //! new variant instead of a new command.
 
 use serde::{Deserialize, Serialize};
-use types::{FeatureLevel, ScopeSet};
+use types::{EnvironmentName, FeatureLevel, ProjectName, ScopeSet};
 
 use crate::Feature;
 
@@ -13,6 +13,9 @@ use crate::Feature;
 pub enum StoreEdit {
     /// Sets the scopes that secrets without their own inherit.
     SetScopes(ScopeSet),
+    SetProject(Option<ProjectName>),
+    /// `None` makes it a store for all environments.
+    SetEnvironment(Option<EnvironmentName>),
 }
 
 impl StoreEdit {
@@ -20,6 +23,7 @@ impl StoreEdit {
     pub(super) const fn level(&self) -> FeatureLevel {
         match self {
             Self::SetScopes(_) => Feature::StoreEditLists.level(),
+            Self::SetProject(_) | Self::SetEnvironment(_) => Feature::Places.level(),
         }
     }
 }

@@ -190,11 +190,13 @@ impl CommandBody {
             | Self::SetVaultMount { account, .. }
             | Self::ChangeAccount { account, .. }
             | Self::RecordFile { account, .. }
+            | Self::DeleteEnvironment { account, .. }
             | Self::MintDek { account, .. } => Target::Account(*account),
+            Self::SetEnvironment(change) => Target::Account(change.account),
             Self::EditLimits { account, .. } => account.map_or(Target::Cluster, Target::Account),
-            Self::CreateStore { account, store, .. } | Self::CreateStoreInDomain { account, store, .. } => {
-                Target::Store(*account, *store, StoreEffect::Create)
-            }
+            Self::CreateStore { account, store, .. }
+            | Self::CreateStoreInDomain { account, store, .. }
+            | Self::CreateStoreInPlace { account, store, .. } => Target::Store(*account, *store, StoreEffect::Create),
             Self::EditStore { account, store, .. } | Self::ChangeStore { account, store, .. } => {
                 Target::Store(*account, *store, StoreEffect::Edit)
             }
@@ -274,7 +276,9 @@ impl CommandBody {
 
             // Apps, consumers and workers.
             Self::CreateApp(new) => Target::NewApp(new),
-            Self::ChangeApp { consumer, .. } | Self::UndeleteApp { consumer } => Target::App(consumer),
+            Self::ChangeApp { consumer, .. } | Self::RenameApp { consumer, .. } | Self::UndeleteApp { consumer } => {
+                Target::App(consumer)
+            }
             Self::CreateConsumer { consumer }
             | Self::DeleteApp { consumer }
             | Self::DeleteConsumer { consumer }
@@ -307,6 +311,7 @@ impl CommandBody {
             Self::CreateMember { member, .. }
             | Self::DeleteMember { member }
             | Self::GrantRole { member, .. }
+            | Self::GrantRoleUntil { member, .. }
             | Self::RevokeRole { member, .. } => Target::Member(member),
             Self::CreateOperatorToken { token, grants, .. }
             | Self::CreateToken { token, holder: TokenHolder::Own { grants, .. }, .. } => {

@@ -3,9 +3,9 @@
 use std::str::FromStr;
 
 use types::{
-    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch,
-    KeyDomain, LogIndex, NodeId, NodeName, Position, PrincipalName, RequestId, Revision, RootKeyId, RuleName, SecretId,
-    SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, EnvironmentName, Generation, IssuerName,
+    KekEpoch, KeyDomain, LogIndex, NodeId, NodeName, Position, PrincipalName, RequestId, Revision, RootKeyId, RuleName,
+    SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{
@@ -194,8 +194,8 @@ parts!(
     |id, key| key.put_bytes(id.as_bytes()), |key| key.take_bytes().map(Self::from_bytes)
 );
 parts!(
-    BindingName, ConsumerName, IssuerName, KeyDomain, NodeName, PrincipalName, RuleName, SecretName, StoreName,
-    WorkerName:
+    BindingName, ConsumerName, EnvironmentName, IssuerName, KeyDomain, NodeName, PrincipalName, RuleName, SecretName,
+    StoreName, WorkerName:
     |name, key| key.name(name.as_str()), |key| key.name()
 );
 parts!(ConsumerKind: |kind, key| key.part(&u8::from(*kind)), |key| Self::try_from(key.next::<u8>()?).ok());

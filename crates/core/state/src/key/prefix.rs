@@ -67,6 +67,14 @@ impl Prefix {
         Self(Writer::new(Keyspace::DeletedApp).part(&account).end_prefix())
     }
 
+    pub(crate) fn former_names(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::FormerName).part(&account).end_prefix())
+    }
+
+    pub(crate) fn environments(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::Environment).part(&account).end_prefix())
+    }
+
     pub(crate) fn listings(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::Listing).part(&account).end_prefix())
     }

@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, IssuerName, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet,
-    SecretId, StoreId, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, EnvironmentName, IssuerName, KeyDomain, LogIndex, NodeId, Position,
+    RequestId, ScopeSet, SecretId, StoreId, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{
@@ -161,7 +161,7 @@ keyspaces! {
     0x21 => Trust: record::TrustRecord,
     /// Scopes of stores, unless they are the default, `workers`.
     0x22 => StoreScopes { store: StoreId }: ScopeSet,
-    /// The key domains of edges whose join token listed domains. All other edges hold `global`.
+    /// The key domains of edges. An edge without this record holds `global`.
     0x23 => NodeDomains { node: NodeId }: record::DomainSet,
     /// OIDC issuers.
     0x24 => Issuer { issuer: IssuerName }: record::IssuerRecord,
@@ -189,6 +189,10 @@ keyspaces! {
     0x34 => VersionLimit { store: StoreId }: u64,
     /// The versions of a secret that were destroyed, rather than evicted by newer ones.
     0x35 => Destroyed { secret: SecretId }: record::DestroyedRecord,
+    /// Environments, each with its key domain.
+    0x36 => Environment { account: AccountId, name: EnvironmentName }: KeyDomain,
+    /// The earlier names of renamed apps, each with the present one.
+    0x37 => FormerName { consumer: ConsumerRef }: types::ConsumerName,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operator tokens by hash.
@@ -282,6 +286,10 @@ keyspaces! {
     0xac => AutoRemoval { node: NodeId }: record::AutoRemoval,
     /// The secrets that are marked as JSON objects. A deleted secret keeps this while it can be undeleted.
     0xad => JsonObject { store: StoreId, secret: SecretId }: record::JsonObjectRecord,
+    /// The projects and environments of stores. A deleted store keeps its place while it can be undeleted.
+    0xae => StorePlace { store: StoreId }: record::Place,
+    /// The key domains that edges have lost.
+    0xaf => LostDomains { node: NodeId }: record::LostDomainsRecord,
     /// The settings of key rotation, one record.
     0xb0 => KeySettings: record::KeySettingsRecord,
     /// The rotation of KEKs that is in progress, one record.

@@ -61,7 +61,7 @@ macro_rules! readers {
 }
 
 impl Propagated {
-    fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, RecordError> {
+    pub(crate) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, RecordError> {
         self.read_key(&key.encode())
     }
 

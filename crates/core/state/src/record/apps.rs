@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{
-    BindingName, EnvironmentName, KeyDomain, LogIndex, Position, ProjectName, ScopeSet, SecretId, StoreId, StoreName,
-    UnixMillis, Version,
+    BindingName, ConsumerName, EnvironmentName, KeyDomain, LogIndex, Position, ProjectName, ScopeSet, SecretId,
+    StoreId, StoreName, UnixMillis, Version,
 };
 
-use super::BindingTarget;
+use super::{BindingTarget, Place};
 use crate::{format::stored, optional::optional_fields};
 
 /// An app, stored under its consumer. Propagated. It exists only while the consumer is bound to the whole `store`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppRecord {
     pub store: StoreId,
+    /// From feature level 12, this and `environment` are a copy of the store's [`Place`].
     pub project: Option<ProjectName>,
     pub environment: Option<EnvironmentName>,
     /// The risky variable names that the app's own store may use.
@@ -34,14 +35,24 @@ optional_fields! {
         1 => store_orders: BTreeMap<String, Vec<StoreId>>, level 11;
         /// The last change to its bindings or allowed names. The histories of stores do not have such changes.
         2 => rewired: Position, level 12;
+        /// Set only in a deleted app.
+        3 => deleted_consumer: DeletedConsumer, level 12;
     }
 }
 
 impl AppRecord {
     /// The record that is implied when a consumer is bound to the whole store of its own name.
     pub const fn migrated(store: StoreId) -> Self {
-        let extras = AppExtras { store_orders: None, rewired: None };
+        let extras = AppExtras { store_orders: None, rewired: None, deleted_consumer: None };
         Self { store, project: None, environment: None, allowed: BTreeSet::new(), is_strict: false, extras }
+    }
+
+    pub fn place(&self) -> Place {
+        Place { project: self.project.clone(), environment: self.environment.clone() }
+    }
+
+    pub(crate) fn with_place(self, Place { project, environment }: Place) -> Self {
+        Self { project, environment, ..self }
     }
 }
 
@@ -68,4 +79,11 @@ pub struct DeletedAppStore {
     pub scopes: ScopeSet,
     pub domain: KeyDomain,
     pub secrets: u32,
+}
+
+/// What the machines' rules know an app by. They apply again once it is undeleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedConsumer {
+    pub created: UnixMillis,
+    pub former_names: Vec<ConsumerName>,
 }

@@ -1,9 +1,11 @@
 //! Members, operator token restrictions, and account limits. Control only, since feature level 3.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use types::UnixMillis;
 
-use crate::{Grant, GrantScope, MemberRef, Permission, format::stored};
+use crate::{Grant, GrantScope, MemberRef, Permission, format::stored, optional::optional_fields};
 
 /// A member, stored under its account (or the cluster) and its name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,8 +16,42 @@ pub struct MemberRecord {
     pub created: UnixMillis,
     /// When its roles were last changed, in log time.
     pub modified: UnixMillis,
+    #[serde(skip)]
+    pub extras: MemberExtras,
 }
-stored!(MemberRecord, "a member record");
+stored!(MemberRecord, "a member record", optional extras);
+
+optional_fields! {
+    MemberExtras {
+        /// The roles that expire. They stay in the record until it is next written.
+        1 => expiries: BTreeMap<Grant, UnixMillis>, level 12;
+    }
+}
+
+impl MemberRecord {
+    /// Returns `None` for a lasting role.
+    pub fn expiry_of(&self, grant: &Grant) -> Option<UnixMillis> {
+        self.extras.expiries.as_ref()?.get(grant).copied()
+    }
+
+    pub(crate) fn set_expiry(&mut self, grant: &Grant, expires: Option<UnixMillis>) {
+        let mut expiries = self.extras.expiries.take().unwrap_or_default();
+        match expires {
+            Some(expires) => expiries.insert(grant.clone(), expires),
+            None => expiries.remove(grant),
+        };
+        self.extras.expiries = Some(expiries).filter(|expiries| !expiries.is_empty());
+    }
+
+    /// Drops the roles that have expired by `now`.
+    pub(crate) fn at_time(mut self, now: UnixMillis) -> Self {
+        for (grant, _) in self.extras.expiries.clone().into_iter().flatten().filter(|(_, expires)| *expires <= now) {
+            self.grants.retain(|held| *held != grant);
+            self.set_expiry(&grant, None);
+        }
+        self
+    }
+}
 
 /// The member, the permission and the reach of an operator token, stored under the token's id. A token without this
 /// record may do everything that its own roles allow.
@@ -31,7 +67,7 @@ stored!(TokenTermsRecord, "a token terms record");
 
 impl TokenTermsRecord {
     pub(crate) fn reaches(&self, scope: GrantScope) -> bool {
-        self.reach.is_empty() || self.reach.iter().any(|reach| reach.covers(scope))
+        self.reach.is_empty() || self.reach.iter().any(|reach| reach.covers(&scope))
     }
 }
 

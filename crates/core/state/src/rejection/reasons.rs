@@ -13,9 +13,9 @@
 //!    force", "or replace it" and "unbind some", and ", the most that " for a limit that no quota raises.
 
 use types::{
-    AccountId, AccountName, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId,
-    NodeName, Position, PrincipalName, Scope, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version,
-    WorkerName, WorkerVersionId,
+    AccountId, AccountName, BindingName, ConsumerRef, DekId, EnvironmentName, FeatureLevel, IssuerName, KekEpoch,
+    KeyDomain, NodeId, NodeName, Position, PrincipalName, Scope, SecretId, SecretName, StoreId, StoreName, TokenId,
+    ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{Arguments, Declaration, List, Optional, Rejection, RejectionKind};
@@ -143,6 +143,29 @@ reasons! {
     125 VersionLimitInvalid { min: usize, max: usize }: InvalidArgument,
         "a store must keep from {min} to {max} versions";
     126 AccountNameTaken { account: AccountName }: AlreadyExists, "an account named {account} already exists";
+    127 NoEnvironment { environment: EnvironmentName }: NotFound, "the account has no environment {environment}";
+    128 EnvironmentMissing { environments: List, more: Optional<usize> }: InvalidArgument,
+        "name an environment, or say that this is for all of them; the account has {environments}[ and {more} more]";
+    129 EnvironmentsMixed { consumer: ConsumerRef, environment: EnvironmentName, other: EnvironmentName }: Precondition,
+        "{consumer} would read from two environments, {environment} and {other}";
+    130 MoveNeedsBothPlaces { place: String }: Denied,
+        "changing a project or environment needs the roles admin and deployer in the old and the new place, and \
+         this token lacks one for {place}";
+    131 DomainOfEnvironment { domain: KeyDomain, environment: EnvironmentName }: Precondition,
+        "the key domain {domain} has exactly the stores of the environment {environment}";
+    132 EnvironmentHasStores { environment: EnvironmentName, count: usize }: Precondition,
+        "the environment {environment} still has stores ({count}), counting deleted ones that can be undeleted";
+    133 EnvironmentHasEdges { environment: EnvironmentName, holder: String }: Precondition,
+        "the {holder} still has the environment {environment}";
+    134 EnvironmentBusy: Precondition, "values are being re-encrypted, and may still need the environment's keys";
+    135 EnvironmentChanged: Reseal, "the environment was changed while its keys were being encrypted";
+    136 EnvironmentNeedsEdge { node: NodeName }: InvalidArgument,
+        "{node} is not an active edge; control nodes hold all environments, and relays hold none";
+    137 TooManyEdgesChanged { max: usize }: TooLarge, "one change can add or remove at most {max} edges";
+    138 WorkerNeedsEnvironment { worker: WorkerName }: Precondition,
+        "the Worker {worker} has no environment for its secrets: run `cinnabar app create {worker} --environment NAME`";
+    139 OwnStoreElsewhere { store: String }: Precondition,
+        "the store {store} is not in the environment that its name says, so it cannot take a Worker's secrets";
 
     // Secrets.
     200 NoSecret { secret: SecretId }: NotFound, "no secret {secret} in this store";
@@ -310,6 +333,12 @@ reasons! {
         "an app would have to remember the original store of more than {max} names; unbind a store that it shares";
     333 VariableAmbiguous { variable: String, secrets: List }: Precondition,
         "several secrets would supply an app's variable {variable}, so the app could not get it: {secrets}";
+    334 AppReadsOtherStores { consumer: ConsumerRef }: Denied,
+        "this would give access to all that {consumer} reads, so it needs the role deployer in each of those stores";
+    335 FormerName { name: String, app: ConsumerRef }: AlreadyExists,
+        "{name} is a former name of {app}, and programs may still use it";
+    336 TooManyFormerNames { max: usize }: QuotaExceeded, "an app can have at most {max} former names";
+    337 NameReservedForStore { name: StoreName }: InvalidArgument, "Cinnabar itself manages the store {name}";
 
     // Operator tokens and members.
     400 NoToken { token: TokenId }: NotFound, "no token {token}";
@@ -355,6 +384,15 @@ reasons! {
     424 ListedByOtherFile { object: String, file: String }: Precondition, "the {object} belongs to the file {file}";
     425 FileMalformed { max: usize, max_bytes: usize }: InvalidArgument,
         "a file's name has 1 to {max_bytes} bytes, and one call records 1 to {max} objects of its account";
+    426 RoleLastsLonger { member: MemberRef, role: &'static str }: Precondition,
+        "{member} already has the role {role} there for longer; to shorten it, revoke it first";
+    427 OutlivesCaller { seconds: u64 }: Denied,
+        "this would outlive your own access, which expires in {seconds} s; set a shorter lifetime";
+    428 RoleOutlivesCaller { seconds: u64 }: Denied,
+        "the role would outlive your own, which expires in {seconds} s; grant it for a shorter time";
+    429 NeedsLastingAccess { seconds: u64 }: Denied,
+        "issuers, rules and control nodes cannot expire, but your own access does in {seconds} s; use a token and \
+         a role without an expiry";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

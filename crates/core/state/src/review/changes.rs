@@ -9,10 +9,10 @@ use types::{AccountId, ConsumerKind, SecretName, StoreId, StoreName, UnixMillis}
 
 use super::{AccessEntry, AccessPath, Reviewer, ValueAccess};
 use crate::{
-    AccessItem, GrantScope, RecordError, Right, State,
+    AccessItem, Grant, GrantScope, RecordError, Right, State,
     limits::PAGE_MAX,
     read_all_pages,
-    record::{BindingTarget, FileObject},
+    record::{BindingTarget, FileObject, Place},
 };
 
 /// A store, or one of its secrets.
@@ -133,7 +133,7 @@ fn is_governed(listed: &BTreeSet<FileObject>, entry: &AccessEntry, path: &Access
     match path {
         AccessPath::Role(grant) => match grant.scope {
             GrantScope::Store(..) => !entry.members.is_empty(),
-            GrantScope::Account(_) => has_listed_member,
+            GrantScope::Account(_) | GrantScope::Place(..) => has_listed_member,
             GrantScope::Cluster => false,
         },
         AccessPath::Consumer(consumer) => listed.contains(&FileObject::Consumer(consumer.clone())),
@@ -251,6 +251,7 @@ struct Collector<'a> {
     reviewer: Reviewer<'a>,
     account: AccountId,
     rotated_stores: BTreeSet<StoreId>,
+    placed_stores: Vec<(StoreId, Place)>,
 }
 
 impl<'a> Collector<'a> {
@@ -261,7 +262,12 @@ impl<'a> Collector<'a> {
                 rotated_stores.insert(store);
             }
         }
-        Ok(Self { reviewer: Reviewer::new(state), account, rotated_stores })
+        Ok(Self {
+            reviewer: Reviewer::new(state),
+            account,
+            rotated_stores,
+            placed_stores: state.list_placed_stores(account)?,
+        })
     }
 
     fn add_path(&mut self, holding: &mut Holding, path: &AccessPath) -> Result<(), RecordError> {
@@ -272,10 +278,19 @@ impl<'a> Collector<'a> {
                     self.add_store(holding, path, store)?;
                 }
             }
+            AccessPath::Role(Grant { scope: GrantScope::Place(account, place), .. }) => {
+                if *account == self.account {
+                    let inside = self.placed_stores.iter().filter(|(_, own)| place.includes(own));
+                    for store in Vec::from_iter(inside.map(|(store, _)| *store)) {
+                        self.add_store(holding, path, store)?;
+                    }
+                }
+            }
             AccessPath::Role(grant) => {
-                holding.reads.has_all_stores |= grant.allows(Right::Bind, whole_account);
-                holding.changes.has_all_stores |= grant.allows(Right::ManageSecrets, whole_account);
-                if !holding.changes.has_all_stores && grant.allows(Right::RunRotator, whole_account) {
+                let allows = |right| grant.allows(right, &whole_account, self.reviewer.state);
+                holding.reads.has_all_stores |= allows(Right::Bind);
+                holding.changes.has_all_stores |= allows(Right::ManageSecrets);
+                if !holding.changes.has_all_stores && allows(Right::RunRotator) {
                     for store in self.rotated_stores.clone() {
                         self.add_store(holding, path, store)?;
                     }

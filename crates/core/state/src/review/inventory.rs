@@ -6,7 +6,7 @@ use types::{ConsumerRef, PrincipalName, TokenId, UnixMillis};
 
 use super::{AccessEntry, AccessPath};
 use crate::{
-    AccessItem, Keyspace, MemberRef, Operator, Permission, Prefix, RecordError, State, key,
+    AccessItem, Keyspace, MemberRef, Operator, Permission, Prefix, RecordError, Role, State, key,
     limits::PAGE_MAX,
     read_all_pages,
     record::{Actor, RuleResult},
@@ -56,7 +56,7 @@ impl<'a> Inventory<'a> {
     ) -> Result<Self, RecordError> {
         let mut inventory = Self { state, now, granted: BTreeMap::new(), entries: Vec::new() };
         inventory.add_read_grants(grants)?;
-        inventory.add_members()?;
+        inventory.add_members(consumers)?;
         for operator in read_all_pages(|after| state.operators(after, PAGE_MAX, |_| true)) {
             inventory.add_operator(&operator?)?;
         }
@@ -107,11 +107,19 @@ impl<'a> Inventory<'a> {
         Ok(())
     }
 
-    fn add_members(&mut self) -> Result<(), RecordError> {
-        for member in read_all_pages(|after| self.state.members(None, after, PAGE_MAX, |_| true)) {
-            let (member, record) = member?;
-            let paths = record.grants.into_iter().map(AccessPath::Role).collect();
-            let entry = self.make_entry(AccessItem::Member(member.clone()), &member.name, paths)?;
+    fn add_members(&mut self, consumers: &[ConsumerRef]) -> Result<(), RecordError> {
+        let members = read_all_pages(|after| self.state.members(None, after, PAGE_MAX, |_| true));
+        let members = members.collect::<Result<Vec<_>, _>>()?;
+        let has_reader = members.iter().flat_map(|(_, record)| &record.grants).any(|grant| grant.role == Role::Reader);
+        let apps = if has_reader { self.state.find_own_stores(consumers.iter().cloned())? } else { Vec::new() };
+
+        for (member, record) in members {
+            let grants = record.at_time(self.now).grants;
+            let read = self.state.list_apps_read_by_role(&grants, &apps);
+            self.granted.entry(member.clone()).or_default().extend(read.iter().cloned());
+
+            let paths = grants.into_iter().map(AccessPath::Role).chain(read.into_iter().map(AccessPath::Consumer));
+            let entry = self.make_entry(AccessItem::Member(member.clone()), &member.name, paths.collect())?;
             self.entries.push(AccessEntry { members: vec![member], ..entry });
         }
         Ok(())
@@ -123,7 +131,7 @@ impl<'a> Inventory<'a> {
             Permission::Edit => AccessPath::Role,
             Permission::Read => AccessPath::ReadOnlyRole,
         };
-        let mut paths: BTreeSet<_> = operator.rights.grants().iter().copied().map(role_path).collect();
+        let mut paths: BTreeSet<_> = operator.rights.grants().iter().cloned().map(role_path).collect();
 
         if actor.subject.is_some() || self.state.uses_read_grants(actor.token)? {
             for consumer in operator.members().filter_map(|member| self.granted.get(member)).flatten() {

@@ -6,11 +6,35 @@ use types::{AccountId, KeyDomain, NodeId, StoreId};
 
 use super::State;
 use crate::{
-    Keyspace, Prefix, Propagated, RecordError, TypedKey, key,
+    Feature, Keyspace, Prefix, Propagated, RecordError, TypedKey, key,
+    limits::{EARLIER_OPEN_EPOCHS_MAX, OPEN_EPOCHS_MAX},
+    map::Records,
     record::{CurrentDeksRecord, DomainSet, JoinTokenRecord, NodeRole},
 };
 
+/// The records of one state that decide which keys a node needs. They change rarely, and comparing two states' takes
+/// nanoseconds, so what is derived from them need not be computed for every write.
+#[derive(Clone)]
+pub struct KeyRecords([Records; 3]);
+
+impl PartialEq for KeyRecords {
+    /// May be false although the records are equal.
+    fn eq(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).all(|(own, other)| own.is_same_tree(other))
+    }
+}
+
 impl Propagated {
+    pub fn key_records(&self) -> KeyRecords {
+        let keyspaces = [Keyspace::KekEpoch, Keyspace::Node, Keyspace::NodeDomains];
+        KeyRecords(keyspaces.map(|keyspace| self.records.tree_for(&[keyspace.number()]).clone()))
+    }
+
+    pub fn has_several_domains(&self) -> bool {
+        let global = Prefix::kek_epochs(&KeyDomain::global());
+        self.scan(&Prefix::keyspace(Keyspace::KekEpoch)).any(|(key, _)| !key.as_bytes().starts_with(global.as_bytes()))
+    }
+
     /// All key domains of the cluster.
     pub fn domains(&self) -> DomainSet {
         let epochs = Prefix::keyspace(Keyspace::KekEpoch);
@@ -33,14 +57,12 @@ impl Propagated {
         }
     }
 
-    /// The key domains whose values a node can never decrypt. Empty if the node is not in this state's registry yet.
+    /// The key domains whose values a node cannot decrypt. Empty if the node is not in this state's registry yet.
     pub fn foreign_domains(&self, node: NodeId) -> Result<DomainSet, RecordError> {
-        let all = self.domains();
-        // Fast path: edges call this for each new state, and most clusters have only `global`.
-        if all.len() < 2 || self.node(node)?.is_none() {
+        if !self.has_several_domains() || self.node(node)?.is_none() {
             return Ok(DomainSet::new());
         }
-        Ok(&all - &self.domains_of_node(node)?)
+        Ok(&self.domains() - &self.domains_of_node(node)?)
     }
 
     /// The key domains that a node with this role holds. `named` is its join token's list of domains, if there was one.
@@ -54,6 +76,11 @@ impl Propagated {
 }
 
 impl State {
+    /// The number of undestroyed KEK epochs that every node has room for.
+    pub fn open_epochs_max(&self) -> Result<usize, RecordError> {
+        Ok(if self.supports(Feature::ManyDomains)? { OPEN_EPOCHS_MAX } else { EARLIER_OPEN_EPOCHS_MAX })
+    }
+
     /// The key domain in which a store's new values are sealed, even if the store is deleted. After the store moves to
     /// another domain, existing values stay in the old domain until they are resealed.
     pub fn domain_of_store(&self, store: StoreId) -> Result<KeyDomain, RecordError> {

@@ -62,6 +62,11 @@ impl State {
         self.keys_of(&all).map(read).filter_map(Result::transpose).collect()
     }
 
+    /// Whether a job is resealing this store's values, or those of all stores for `None`.
+    pub fn is_resealing(&self, store: Option<StoreId>) -> Result<bool, RecordError> {
+        Ok(self.read_control(key::Reseal { store })?.is_some_and(|job| job.ended.is_none()))
+    }
+
     /// Returns the domains that the plaintext of a version was ever sealed for. `domain` is the one that it is sealed
     /// for now.
     pub fn origin(

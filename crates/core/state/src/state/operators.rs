@@ -1,11 +1,13 @@
 //! Operator tokens and their effective permissions.
 
-use types::{AccountId, TokenId};
+use std::collections::BTreeSet;
+
+use types::{AccountId, TokenId, UnixMillis};
 
 use super::{Page, State, lists::page};
 use crate::{
-    Content, Grant, GrantScope, Key, Keyspace, MemberRef, Permission, Prefix, RecordError, Rights, TypedKey, Write,
-    format,
+    Content, Grant, GrantScope, Key, Keyspace, MemberRef, Permission, Places, Prefix, RecordError, Rights, TypedKey,
+    Write, format,
     format::Stored as _,
     key,
     limits::Limits,
@@ -23,27 +25,26 @@ pub struct Operator {
     pub rights: Rights,
     /// The additional members of a login that matched several rules.
     joined: Vec<MemberRef>,
+    /// The times at which one of its roles expires.
+    pub(crate) role_expiries: BTreeSet<UnixMillis>,
 }
 
 impl Operator {
-    /// Computes a token's effective permissions from its record, its restrictions (`terms`) and its member, if any.
+    /// Computes a token's effective permissions from its record, its restrictions (`terms`) and its members' roles.
     pub(crate) fn new(
         token: OperatorTokenRecord,
         terms: Option<TokenTermsRecord>,
-        member: Option<MemberRecord>,
+        member_grants: Vec<Grant>,
+        places: &impl Places,
     ) -> Self {
         let rights = match &terms {
-            None => Rights::new(Permission::Edit, token.grants.clone(), &[]),
+            None => Rights::new(Permission::Edit, token.grants.clone(), &[], places),
             Some(terms) => {
-                let grants = match &terms.member {
-                    // A member that was deleted has no roles.
-                    Some(_) => member.map(|member| member.grants).unwrap_or_default(),
-                    None => token.grants.clone(),
-                };
-                Rights::new(terms.permission, grants, &terms.reach)
+                let grants = if terms.member.is_some() { member_grants } else { token.grants.clone() };
+                Rights::new(terms.permission, grants, &terms.reach, places)
             }
         };
-        Self { token, terms, rights, joined: Vec::new() }
+        Self { token, terms, rights, joined: Vec::new(), role_expiries: BTreeSet::new() }
     }
 
     /// The member whose roles the token has.
@@ -74,7 +75,7 @@ pub(crate) fn member_of(terms: Option<&TokenTermsRecord>) -> Option<&MemberRef> 
 pub(crate) fn managed_within(grants: &[Grant], member: Option<&MemberRef>) -> Vec<GrantScope> {
     match member {
         Some(member) => vec![member.home()],
-        None => grants.iter().map(|grant| grant.scope).collect(),
+        None => grants.iter().map(|grant| grant.scope.clone()).collect(),
     }
 }
 
@@ -94,24 +95,34 @@ impl State {
     /// Finds an operator by the SHA-256 of the token, even if the token has expired. Returns `None` for an invalidated
     /// login.
     pub fn operator(&self, hash: [u8; 32]) -> Result<Option<Operator>, RecordError> {
+        self.operator_at(hash, self.time)
+    }
+
+    /// Like [`State::operator`], with the roles that are left at the time `now`.
+    pub fn operator_at(&self, hash: [u8; 32], now: UnixMillis) -> Result<Option<Operator>, RecordError> {
         let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
         let terms = self.token_terms(token.token_id)?;
         let member = match member_of(terms.as_ref()) {
             Some(_) if self.is_invalidated_login(token.token_id)? => return Ok(None),
-            Some(member) => self.member(member)?,
+            Some(member) => self.member_at(member, now)?,
             None => None,
         };
-        let Some(mut member) = member else { return Ok(Some(Operator::new(token, terms, None))) };
+        // A member that was deleted has no roles.
+        let Some(member) = member else { return Ok(Some(Operator::new(token, terms, Vec::new(), self))) };
 
         // A login that matched several rules has the roles of all their members.
         let joined = self.read_control(key::JoinedRules { token: token.token_id })?.unwrap_or_default();
         let joined: Vec<_> = joined.rules.into_iter().map(|(_, member)| member).collect();
+        let mut grants = member.grants;
+        let mut role_expiries = BTreeSet::from_iter(member.extras.expiries.unwrap_or_default().into_values());
         for other in &joined {
-            member.grants.extend(self.member(other)?.into_iter().flat_map(|other| other.grants));
+            let Some(other) = self.member_at(other, now)? else { continue };
+            grants.extend(other.grants);
+            role_expiries.extend(other.extras.expiries.unwrap_or_default().into_values());
         }
-        member.grants.sort_unstable();
-        member.grants.dedup();
-        Ok(Some(Operator { joined, ..Operator::new(token, terms, Some(member)) }))
+        grants.sort_unstable();
+        grants.dedup();
+        Ok(Some(Operator { joined, role_expiries, ..Operator::new(token, terms, grants, self) }))
     }
 
     /// Returns the hash that a token had before it was first rolled.
@@ -160,8 +171,13 @@ impl State {
         self.read_control(key::TokenTerms { token })
     }
 
+    /// Leaves out the roles that have expired by log time.
     pub fn member(&self, member: &MemberRef) -> Result<Option<MemberRecord>, RecordError> {
-        self.read_control(key::Member { member: member.clone() })
+        self.member_at(member, self.time)
+    }
+
+    pub fn member_at(&self, member: &MemberRef, now: UnixMillis) -> Result<Option<MemberRecord>, RecordError> {
+        Ok(self.read_control(key::Member { member: member.clone() })?.map(|record| record.at_time(now)))
     }
 
     /// The members of an account, by name. With `None`, all members: first those of the cluster, then those of
@@ -178,25 +194,32 @@ impl State {
             None => Prefix::keyspace(Keyspace::Member),
         };
         page(self.scan_control_after(&prefix, after), limit, |key: &Key, content: &Content| match key.decode() {
-            Ok(TypedKey::Member { member }) if keep(&member) => Ok(Some((member, decode(key, content)?))),
+            Ok(TypedKey::Member { member }) if keep(&member) => {
+                Ok(Some((member, decode::<MemberRecord>(key, content)?.at_time(self.time))))
+            }
             _ => Ok(None),
         })
     }
 
-    /// Formats a scope as `ACCOUNT[/STORE]`, or as an empty string for the cluster. A deleted store appears as its id.
+    /// Formats a scope as `ACCOUNT[/STORE]` or `ACCOUNT/PLACE`, or as an empty string for the cluster. A deleted store
+    /// appears as its id.
     pub fn name_scope(&self, scope: GrantScope) -> Result<String, RecordError> {
         let Some(account) = scope.account() else { return Ok(String::new()) };
         let account = self.account(account)?.map_or_else(|| account.to_string(), |record| record.name.into());
-        let GrantScope::Store(_, store) = scope else { return Ok(account) };
+        let store = match scope {
+            GrantScope::Store(_, store) => store,
+            GrantScope::Place(_, place) => return Ok(format!("{account}/{place}")),
+            GrantScope::Cluster | GrantScope::Account(_) => return Ok(account),
+        };
 
         let store = self.store(store)?.map_or_else(|| store.to_string(), |record| record.name.into());
         Ok(format!("{account}/{store}"))
     }
 
     /// Formats a role as `ROLE[@ACCOUNT[/STORE]]`. Audit entries store this text, so its format must not change.
-    pub fn name_grant(&self, grant: Grant) -> Result<String, RecordError> {
+    pub fn name_grant(&self, grant: &Grant) -> Result<String, RecordError> {
         let separator = if grant.scope == GrantScope::Cluster { "" } else { "@" };
-        Ok(format!("{}{separator}{}", grant.role.name(), self.name_scope(grant.scope)?))
+        Ok(format!("{}{separator}{}", grant.role.name(), self.name_scope(grant.scope.clone())?))
     }
 
     /// The tokens of a member, by id.

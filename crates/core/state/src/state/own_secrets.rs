@@ -1,15 +1,26 @@
-//! Detects writes to per-Worker secrets that would have no effect. A worker version pins the values of its own secrets,
+//! Chooses the store for per-Worker secrets, and detects writes to them that would have no effect. A worker version pins the values of its own secrets,
 //! and ignores the store's current version. A direct write to the store would therefore report success without changing
 //! what the worker reads.
 
-use types::{AccountId, SecretId, SecretName, StoreId, Version, WorkerName, WorkerVersionId};
+use types::{
+    AccountId, ConsumerKind, ConsumerName, ConsumerRef, EnvironmentName, SecretId, SecretName, StoreId, StoreName,
+    Version, WorkerName, WorkerVersionId,
+};
 
 use super::State;
 use crate::{
     CommandBody, Reason, RecordError,
-    record::{BoundTo, OWN_SECRETS_STORE},
+    record::{BoundTo, OWN_SECRETS_STORE, Place, WorkerContent, WorkerTarget},
     target::{SecretEffect, Target},
 };
+
+/// The store for a Worker's own secrets.
+pub struct OwnStore {
+    /// `None` until an upload creates it.
+    pub id: Option<StoreId>,
+    pub name: StoreName,
+    pub place: Place,
+}
 
 impl State {
     /// Returns a rejection reason if the command writes a per-Worker secret directly, so that its worker would not see
@@ -43,7 +54,68 @@ impl State {
     }
 
     pub(crate) fn holds_own_secrets(&self, store: StoreId) -> Result<bool, RecordError> {
-        Ok(self.store(store)?.is_some_and(|record| record.name.as_str() == OWN_SECRETS_STORE))
+        let Some(record) = self.store(store)? else { return Ok(false) };
+        Ok(match record.name.as_str().strip_prefix(OWN_SECRETS_STORE) {
+            Some("") => true,
+            Some(suffix) => self.environment_of_store(store)?.is_some_and(|own| suffix == format!("-{own}")),
+            None => false,
+        })
+    }
+
+    /// Ignores a label.
+    fn environment_of_store(&self, store: StoreId) -> Result<Option<EnvironmentName>, RecordError> {
+        let (Some(record), Some(name)) = (self.store(store)?, self.place_of_store(store)?.environment) else {
+            return Ok(None);
+        };
+        Ok(self.domain_of_environment(record.account, &name)?.map(|_| name))
+    }
+
+    /// Chooses the store for the own secrets of a Worker that gets this content.
+    ///
+    /// The Worker's environment is that of the app with its name. Otherwise it is that of its present secrets, so that a
+    /// wrong or missing binding does not send them to other edges. Otherwise it is that of the stores that it binds.
+    pub fn choose_own_store(
+        &self,
+        account: AccountId,
+        worker: &WorkerName,
+        content: &WorkerContent,
+    ) -> Result<Result<OwnStore, Reason>, RecordError> {
+        let consumer =
+            ConsumerName::new(worker.as_str()).map(|name| ConsumerRef { account, kind: ConsumerKind::Worker, name });
+        let app = consumer.ok().map(|consumer| self.app(&consumer)).transpose()?.flatten().map(|app| app.store);
+        let newest = self.newest_worker_version(account, worker)?;
+        let present = newest.and_then(|(_, newest)| newest.content.own_values().next().map(|(_, (store, ..))| store));
+        let bound = content.bindings.iter().filter_map(|binding| match binding.target {
+            WorkerTarget::Secret { store, .. } => Some(store),
+            _ => None,
+        });
+
+        let mut stores = app.into_iter().chain(present).chain(bound);
+        let environment = stores.find_map(|store| self.environment_of_store(store).transpose()).transpose()?;
+        if environment.is_none() && app.is_none() && present.is_none() && self.has_environments(account) {
+            return Ok(Err(Reason::WorkerNeedsEnvironment { worker: worker.clone() }));
+        }
+        self.find_own_store(account, environment)
+    }
+
+    fn find_own_store(
+        &self,
+        account: AccountId,
+        environment: Option<EnvironmentName>,
+    ) -> Result<Result<OwnStore, Reason>, RecordError> {
+        let suffix = environment.as_ref().map(|name| format!("-{name}")).unwrap_or_default();
+        for name in [OWN_SECRETS_STORE.to_owned(), format!("{OWN_SECRETS_STORE}{suffix}")] {
+            let Ok(name) = StoreName::new(name) else { continue };
+            let id = self.store_id(account, &name)?;
+            let fits = match id {
+                Some(store) => environment.is_none() || self.environment_of_store(store)? == environment,
+                None => name.as_str().strip_prefix(OWN_SECRETS_STORE) == Some(&suffix),
+            };
+            if fits {
+                return Ok(Ok(OwnStore { id, name, place: Place { project: None, environment } }));
+            }
+        }
+        Ok(Err(Reason::OwnStoreElsewhere { store: format!("{OWN_SECRETS_STORE}{suffix}") }))
     }
 
     /// Returns a rejection reason if a worker is pinned to a version of this secret. The worker's serving versions and

@@ -210,17 +210,25 @@ impl State {
     /// to new values, or `None` if it still has access. A node that has left keeps access until the next KEK epoch is
     /// active.
     pub fn domains_held_until(&self, node: NodeId) -> Result<BTreeMap<KeyDomain, Option<UnixMillis>>, RecordError> {
+        let lost = self.read_control(key::LostDomains { node })?.unwrap_or_default().domains;
+        let mut held = BTreeMap::from_iter(lost.into_iter().map(|(domain, until)| (domain, Some(until))));
         let Some(former) = self.former_node(node)? else {
             let revoked = self.node(node)?.and_then(|record| record.revoked);
-            return Ok(self.domains_of_node(node)?.into_iter().map(|domain| (domain, revoked)).collect());
+            held.extend(self.domains_of_node(node)?.into_iter().map(|domain| (domain, revoked)));
+            return Ok(held);
         };
 
-        let mut held: BTreeMap<_, _> = former.domains.into_iter().map(|domain| (domain, former.node.revoked)).collect();
+        held.extend(former.domains.into_iter().map(|domain| (domain, former.node.revoked)));
         for (domain, epoch) in former.departure.into_iter().flat_map(|departure| departure.epochs) {
             let departures = self.read_control(key::Departures { domain: domain.clone(), epoch })?;
             held.insert(domain, departures.and_then(|departures| departures.replaced));
         }
         Ok(held)
+    }
+
+    /// The key domains that a node holds, or held when it left or was revoked.
+    pub fn last_domains_of_node(&self, node: NodeId) -> Result<DomainSet, RecordError> {
+        self.former_node(node)?.map_or_else(|| self.domains_of_node(node), |former| Ok(former.domains))
     }
 
     /// The domains whose new values a node can still open. Revoking it requires a new epoch for each.

@@ -87,6 +87,10 @@ prop_compose! {
 
         match keyspace {
             Keyspace::Settings => TypedKey::Settings,
+            Keyspace::Environment => TypedKey::Environment { account, name: domain.as_str().parse().unwrap() },
+            Keyspace::FormerName => TypedKey::FormerName { consumer },
+            Keyspace::StorePlace => TypedKey::StorePlace { store },
+            Keyspace::LostDomains => TypedKey::LostDomains { node: NodeId::new(large) },
             Keyspace::SignerSet => TypedKey::SignerSet { version: small },
             Keyspace::Generation => TypedKey::Generation { generation: types::Generation::new(small) },
             Keyspace::Node => TypedKey::Node { node: NodeId::new(large) },

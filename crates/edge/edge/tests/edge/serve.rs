@@ -154,6 +154,8 @@ async fn peer_rule_maps_uid_to_consumer() {
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
     let edge = cluster
         .edge_with(vec![PeerRule {
+            created: None,
+            uploaded_only: false,
             user: None,
             uid: Some(uid),
             account: ACCOUNT,
@@ -267,8 +269,14 @@ async fn last_http1_response_has_connection_close_header() {
 async fn frame_protocol_accepts_tokens_and_uids() {
     let mut cluster = TestCluster::start().await;
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
-    let rule =
-        PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] };
+    let rule = PeerRule {
+        created: None,
+        uploaded_only: false,
+        user: None,
+        uid: Some(uid),
+        account: ACCOUNT,
+        consumers: vec!["worker/web".parse().unwrap()],
+    };
     let config = cluster.config(vec![rule]);
     let edge = start_with_greeting(&mut cluster, config).await;
 

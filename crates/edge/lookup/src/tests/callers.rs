@@ -149,7 +149,7 @@ fn requested_consumer_must_match_credential() {
 #[test]
 fn peer_rules_map_uids_to_consumers() {
     let fixture = Fixture::new();
-    let rule = |uid, account, pattern| LocalUserRule { uid, account, pattern };
+    let rule = |uid, account, pattern| LocalUserRule::new(uid, account, pattern);
     let one = |text: &str| PeerPattern::One(consumer(text).kind, consumer(text).name);
     let authenticator = Authenticator::new(vec![
         rule(1000, ACCOUNT, one("worker/web")),

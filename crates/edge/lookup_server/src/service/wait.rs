@@ -21,6 +21,7 @@ impl Service {
     pub(crate) async fn fetch_when_ready(
         &self,
         consumer: ConsumerRef,
+        created: Option<types::UnixMillis>,
         unit: &str,
         wanted: &LookupTarget,
         timeout: Duration,
@@ -29,6 +30,7 @@ impl Service {
         let caller = self
             .authenticator
             .verify_caller(&connection, None, None)?
+            .created_at(created)
             .with_mark(ReaderKind::Unmarked, Some(unit.into()));
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
 

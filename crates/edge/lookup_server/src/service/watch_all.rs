@@ -94,7 +94,7 @@ impl OpenWatch {
         let mut rules = authenticator.watch_rules();
         let mut part = pin!(self.watch.next());
         loop {
-            authenticator.confirm_caller(&self.caller)?;
+            authenticator.confirm_caller(&self.caller, self.service.lookup.serving())?;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Err(LookupError::Stopping),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use cli_core::{AppCreate, Failure, ImportArgs, Session, misused};
+use cli_core::{AppCreate, Failure, ImportArgs, PlaceArgs, Session, misused};
 use client::{Client, ClientError};
 use import_file::Entry;
 use runtime::config::ConsumerPattern;
@@ -12,9 +12,9 @@ use types::{
 };
 use wire::{ErrorKind, v1};
 
-use super::LocalEdge;
+use super::{LocalEdge, like::Model};
 use crate::{
-    commands::{fetch, imports},
+    commands::{environments, fetch, imports},
     import,
 };
 
@@ -29,6 +29,7 @@ struct Creation<'a> {
     session: &'a Session,
     client: &'a Client,
     arguments: &'a AppCreate,
+    place: PlaceArgs,
     consumer: v1::ConsumerRef,
     import: &'a ImportArgs,
     app_exists: bool,
@@ -65,14 +66,21 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     let store = session.store(&name)?;
     let mut app_exists = false;
     let mut secrets = BTreeMap::new();
-    if let Some(found) = unless_not_found(fetch::store(&client, store.clone()).await)? {
+    // The name may be a former one of another store.
+    let found = unless_not_found(fetch::store(&client, store.clone()).await)?;
+    if let Some(found) = found.filter(|found| found.name == name || found.id == name) {
         app_exists = is_own_store(&client, &consumer, &found).await?;
         if app_exists {
             check_scope(&found, Scope::of_kind(kind))?;
         }
         secrets.extend(fetch::secrets(&client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)));
     }
-    let creation = Creation { session, client: &client, arguments, consumer, import: &import, app_exists };
+    let model = match &arguments.like {
+        Some(app) => Some(Model::fetch(session, &client, app, arguments).await?),
+        None => None,
+    };
+    let place = model.as_ref().map_or(&arguments.place, |model| &model.place).clone();
+    let creation = Creation { session, client: &client, arguments, place, consumer, import: &import, app_exists };
 
     // Only missing secrets are imported, and they must fit the quota.
     let (existing, new): (Vec<Entry>, Vec<_>) =
@@ -85,9 +93,12 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     let verb = if access.dry_run { "would be" } else { "is" };
     let summary = format!("store {name} {verb} bound to {kind}/{name}; secrets to import: {}", new.len());
     let is_importing = !access.dry_run && !new.is_empty();
-    let receipt = if access.dry_run { creation.rehearse(&new).await? } else { creation.write(new).await? };
+    let mut receipt = if access.dry_run { creation.rehearse(&new).await? } else { creation.write(new).await? };
 
-    session.out.say(&summary);
+    match model {
+        Some(model) => receipt = model.copy_to(&creation.consumer, &secrets, access.dry_run).await?.or(receipt),
+        None => session.out.say(&summary),
+    }
     if !is_importing && session.out.is_json() {
         session.out.line("[]")?;
     }
@@ -162,15 +173,14 @@ async fn check_existing_are_equal(
 
 /// Checks the names that the cluster would reject, so that a dry run reports them too.
 fn check_options(arguments: &AppCreate) -> Result<(), Failure> {
-    arguments.project.as_deref().map(types::ProjectName::new).transpose().map_err(misused)?;
-    arguments.environment.as_deref().map(types::EnvironmentName::new).transpose().map_err(misused)?;
+    arguments.place.project.as_deref().map(types::ProjectName::new).transpose().map_err(misused)?;
+    arguments.place.environment.as_deref().map(types::EnvironmentName::new).transpose().map_err(misused)?;
     Ok(())
 }
 
 impl Creation<'_> {
     fn has_settings(&self) -> bool {
-        let AppCreate { project, environment, access, .. } = self.arguments;
-        project.is_some() || environment.is_some() || !access.variable.is_empty()
+        !self.arguments.place.is_empty() || !self.arguments.access.variable.is_empty()
     }
 
     /// Lists the names to allow. A name whose secret already exists is not among them, because someone else has chosen
@@ -228,33 +238,39 @@ impl Creation<'_> {
             return self.create_with_values(new).await;
         }
 
-        let mut receipt = None;
-        let AppCreate { project, environment, access, .. } = self.arguments;
-        if self.has_settings() {
-            let request = v1::ChangeAppRequest {
-                consumer: Some(self.consumer.clone()),
-                project: project.clone(),
-                environment: environment.clone(),
-                allow: access.variable.clone(),
-                ..Default::default()
-            };
-            receipt = self.client.change_app(request).await?.receipt;
-        }
-
+        let receipt = if self.has_settings() { self.change_settings().await? } else { None };
         if new.is_empty() {
             return Ok(receipt);
         }
         imports::import_entries(self.session, self.client, self.import, new, None).await.map_err(explain_race)
     }
 
+    async fn change_settings(&self) -> Result<Option<v1::Receipt>, Failure> {
+        let Self { session, client, arguments, .. } = *self;
+        let request = v1::ChangeAppRequest {
+            consumer: Some(self.consumer.clone()),
+            project: arguments.place.project.clone(),
+            environment: arguments.place.environment(),
+            allow: arguments.access.variable.clone(),
+            ..Default::default()
+        };
+        let send = async |force| client.change_app(v1::ChangeAppRequest { force, ..request.clone() }).await;
+        let reply = environments::confirm_move(session, arguments.yes, send).await?;
+
+        if request.environment.is_some() {
+            environments::wait_for_move(session, client, session.store(&self.import.store)?).await?;
+        }
+        Ok(reply.receipt)
+    }
+
     /// Builds the request for the app without values.
     fn build_request(&self) -> v1::CreateAppWithValuesRequest {
-        let AppCreate { project, environment, access, yes, .. } = self.arguments;
+        let AppCreate { access, yes, .. } = self.arguments;
         v1::CreateAppWithValuesRequest {
             consumer: Some(self.consumer.clone()),
             reuse: *yes,
-            project: project.clone().unwrap_or_default(),
-            environment: environment.clone().unwrap_or_default(),
+            project: self.place.project.clone().unwrap_or_default(),
+            environment: self.place.environment().unwrap_or_default(),
             allow: access.variable.clone(),
             ..Default::default()
         }
@@ -328,7 +344,7 @@ impl Creation<'_> {
 }
 
 /// Gives the edges a moment to receive a change to an app, and says so if some have not.
-pub(super) async fn wait_briefly(session: &Session, client: &Client, app: &str, receipt: Option<v1::Receipt>) {
+pub(crate) async fn wait_briefly(session: &Session, client: &Client, app: &str, receipt: Option<v1::Receipt>) {
     let Some(position) = receipt.and_then(|receipt| receipt.position).map(Position::from) else { return };
     match client.wait_live(position, REPLICATION_WAIT).await {
         Ok(_) => {}

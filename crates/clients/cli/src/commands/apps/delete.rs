@@ -55,8 +55,8 @@ pub(super) async fn run(session: &Session, arguments: &AppDelete) -> Result<(), 
 fn warn_about_rules(session: &Session, name: &str, app: &v1::ConsumerRef, nodes: &[String]) {
     let out = session.out;
     out.warn(&format!(
-        "[[peer]] and [[unit]] rules stay in each machine's edge.toml, and would apply to a new app of this name. \
-         Remove them there with `cinnabar app deny {name}`"
+        "[[peer]] and [[unit]] rules stay in each machine's edge.toml. Those without `created` would apply to a new app \
+         of this name. Remove them there with `cinnabar app deny {name}`"
     ));
 
     for rule in local_edge::describe_rules_of(session, app) {

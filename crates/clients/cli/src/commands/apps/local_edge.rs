@@ -19,10 +19,12 @@ use runtime::config::{self, ConsumerPattern, EdgeConfig};
 use rustix::process::{Pid, Signal};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
-use types::{AccountId, Position};
+use types::{AccountId, ConsumerKind, Position};
 use wire::{ErrorKind, local::LocalView};
 
 pub(super) use self::deny::describe_rules_of;
+pub(crate) use self::deny::list_wide_rules;
+use self::deny::{Rule, list_rules, remove_rules};
 
 /// How long to wait for a newly created account or consumer to replicate to the edge.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,16 +107,24 @@ impl<'a> LocalEdge<'a> {
             ));
         }
 
-        self.add_rules(account).map(drop)
+        let view = self.poll(&self.consumer, Duration::ZERO, |_| true).await?;
+        self.add_rules(account, &view).map(drop)
     }
 
-    /// Adds the rules, and waits until the edge has applied them and has reached `position`.
+    /// Waits until the edge has reached `position`, adds the rules, and waits until it has applied them.
     pub(super) async fn allow(&self, account: AccountId, position: Position) -> Result<(), Failure> {
         let out = self.session.out;
         let file = self.file.display();
 
+        // A rule records when its app was created, so the edge must have the app first.
+        let app = &self.access.app;
+        let view = self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?;
+        if view.position < position {
+            return Err(Failure::deadline(format!("{app} has not reached this edge yet: see `cinnabar status`")));
+        }
+
         let _lock = self.lock()?;
-        let changed = self.add_rules(account)?;
+        let changed = self.add_rules(account, &view)?;
         let readers = [&self.access.user[..], &self.access.unit].concat().join(", ");
 
         if self.access.dry_run {
@@ -128,14 +138,9 @@ impl<'a> LocalEdge<'a> {
         self.grant_socket_access()?;
         self.reload().await?;
 
-        let app = &self.access.app;
-        let view = self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?;
         match view.obstacles.iter().find(|(id, _)| *id == account) {
             Some((_, why)) => {
                 return Err(Failure::failed(format!("{file} has the rules, but this edge cannot serve {app}: {why}")));
-            }
-            None if view.position < position => {
-                return Err(Failure::deadline(format!("{app} has not reached this edge yet: see `cinnabar status`")));
             }
             None => out.say(&format!("{readers} can read the secrets of {app} on this machine ({file})")),
         }
@@ -159,52 +164,69 @@ impl<'a> LocalEdge<'a> {
         disk::replace_file(&self.file, text.as_bytes(), Some(access)).map_err(failed)
     }
 
-    /// Returns the updated configuration text, or `None` if the rules already exist.
-    fn add_rules(&self, account: AccountId) -> Result<Option<String>, Failure> {
-        let text = self.read_text()?;
-        let mut known = config::parse::<EdgeConfig>(&self.file, &text).map_err(misused)?;
-        let consumer = &self.consumer;
-        let mut rules = Vec::new();
-
-        known.peer.retain(|rule| rule.account == account && rule.consumers.contains(consumer));
-        for user in &self.users {
-            if known.peer.iter().any(|rule| rule.find_uid() == Some(user.uid.as_raw())) {
-                continue;
+    /// Lists the patterns that name the app: by its present name, and by former ones.
+    fn list_names(&self, account: AccountId, view: &LocalView) -> Vec<ConsumerPattern> {
+        match (&self.consumer, view.consumers.iter().find(|found| found.account == account)) {
+            (ConsumerPattern::One(kind, _), Some(found)) => {
+                found.names.iter().map(|name| ConsumerPattern::One(*kind, name.clone())).collect()
             }
-            rules.push((
-                "peer",
-                [("user", value(&user.name)), ("consumers", value(Array::from_iter([consumer.to_string()])))],
-            ));
+            _ => vec![self.consumer.clone()],
         }
+    }
 
-        for unit in &self.access.unit {
-            let unit = complete_unit(unit);
+    /// Returns the updated configuration text, or `None` if the rules already exist. It replaces a wider or outdated rule
+    /// of the same reader for the same app.
+    fn add_rules(&self, account: AccountId, view: &LocalView) -> Result<Option<String>, Failure> {
+        let text = self.read_text()?;
+        let known = config::parse::<EdgeConfig>(&self.file, &text).map_err(misused)?;
+        let names = self.list_names(account, view);
+        let found = view.consumers.iter().find(|found| found.account == account && view.has_narrow_rules);
+        let created = found.map(|found| found.created.get());
+        let uploaded_only = view.has_narrow_rules && self.consumer == ConsumerPattern::Kind(ConsumerKind::Worker);
+
+        let own = |rule: &Rule<'_>| rule.account() == account && self.selects(rule) && rule.names(&names);
+        let (right, outdated): (Vec<_>, Vec<_>) =
+            list_rules(&known).filter(own).partition(|rule| rule.limits() == (created, uploaded_only));
+
+        let consumer = names.first().unwrap_or(&self.consumer).to_string();
+        let mut rules = Vec::new();
+        for user in &self.users {
+            if !right
+                .iter()
+                .any(|rule| matches!(rule, Rule::Peer(_, peer) if peer.find_uid() == Some(user.uid.as_raw())))
+            {
+                rules
+                    .push(("peer", [("user", value(&user.name)), ("consumers", value(Array::from_iter([&consumer])))]));
+            }
+        }
+        for unit in self.access.unit.iter().map(|unit| complete_unit(unit)) {
             match known.unit.iter().find(|rule| rule.is_for(&unit)) {
-                Some(rule) if rule.account == account && rule.consumer == *consumer => {}
-                Some(rule) => {
+                Some(rule) if rule.account != account || !names.contains(&rule.consumer) => {
                     return Err(Failure::usage(format!(
                         "{unit} already reads as {}: edit {}",
                         rule.consumer,
                         self.file.display()
                     )));
                 }
-                None => rules.push(("unit", [("name", value(unit)), ("consumer", value(consumer.to_string()))])),
+                Some(rule) if rule.created == created => {}
+                found => {
+                    let name = found.map_or(unit, |rule| rule.name.clone());
+                    rules.push(("unit", [("name", value(name)), ("consumer", value(&consumer))]));
+                }
             }
         }
-
-        if rules.is_empty() {
+        if rules.is_empty() && outdated.is_empty() {
             return Ok(None);
         }
 
-        let mut new = text.clone();
-        for (section, keys) in rules {
-            new = append_rule(
-                &new,
-                section,
-                keys.into_iter().chain([("account", value(account.to_string()))]).collect(),
-            )?;
-        }
+        let mut limits = vec![("account", value(account.to_string()))];
+        limits.extend(created.map(|created| ("created", value(created.cast_signed()))));
+        limits.extend(uploaded_only.then(|| ("uploaded_only", value(true))));
 
+        let mut new = remove_rules(&text, &outdated, &names)?;
+        for (section, keys) in rules {
+            new = append_rule(&new, section, keys.into_iter().chain(limits.clone()).collect())?;
+        }
         config::parse::<EdgeConfig>(&self.file, &new).map_err(misused)?;
         Ok(Some(keep_line_endings(&text, new)))
     }
@@ -249,6 +271,19 @@ impl<'a> LocalEdge<'a> {
         Ok(())
     }
 
+    /// Returns `None` until the edge has a replica.
+    async fn query(&self, consumer: &ConsumerPattern) -> Result<Option<LocalView>, Failure> {
+        let url = format!("http://edge{}?{consumer}", LocalView::PATH);
+        let response = query_node(runtime::http::HttpClient::for_socket(&self.socket), &url);
+        match timeout_at(Instant::now() + self.session.global.timeout, response).await.map_err(failed).flatten()? {
+            (true, body) => serde_json::from_str(&body).map_err(failed),
+            (false, _) => Err(Failure::with_kind(
+                ErrorKind::Denied,
+                "the edge rejected the request: run this as root, and restart the edge if it was upgraded",
+            )),
+        }
+    }
+
     /// Polls the edge until its response satisfies `condition` or `max_wait` has elapsed, and returns the last
     /// response. Waits up to `--timeout` for an edge that is still starting.
     async fn poll(
@@ -258,27 +293,17 @@ impl<'a> LocalEdge<'a> {
         condition: impl Fn(&LocalView) -> bool,
     ) -> Result<LocalView, Failure> {
         let start = Instant::now();
-        let url = format!("http://edge{}?{consumer}", LocalView::PATH);
         let socket = self.socket.display();
         let timeout = self.session.global.timeout;
         let mut reported_waiting = false;
 
         loop {
-            let response = timeout_at(
-                Instant::now() + timeout,
-                query_node(runtime::http::HttpClient::for_socket(&self.socket), &url),
-            )
-            .await;
-            let problem = match response.map_err(failed).flatten() {
-                Ok((true, body)) => match serde_json::from_str::<Option<LocalView>>(&body).map_err(failed)? {
-                    Some(view) if condition(&view) || start.elapsed() >= max_wait => return Ok(view),
-                    Some(_) => None,
-                    None => Some("it has no replica yet".to_owned()),
-                },
-                Ok(_) => {
-                    return Err(Failure::failed(
-                        "the edge rejected the request: run this as root, and restart the edge if it was upgraded",
-                    ));
+            let problem = match self.query(consumer).await {
+                Ok(Some(view)) if condition(&view) || start.elapsed() >= max_wait => return Ok(view),
+                Ok(Some(_)) => None,
+                Ok(None) => Some("it has no replica yet".to_owned()),
+                Err(failure) if failure.kind() == Some(ErrorKind::Denied) => {
+                    return Err(Failure::failed(failure.to_string()));
                 }
                 Err(failure) => Some(failure.to_string()),
             };

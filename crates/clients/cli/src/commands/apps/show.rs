@@ -18,6 +18,7 @@ use crate::commands::{access, usage::holders::OutdatedValueRow};
 struct AppRow {
     name: String,
     consumer: String,
+    former_names: Vec<String>,
     project: Option<String>,
     environment: Option<String>,
     store: Option<String>,
@@ -34,6 +35,7 @@ impl From<v1::App> for AppRow {
         Self {
             name: name_app(&consumer),
             consumer: format_consumer(consumer.kind, &consumer.name),
+            former_names: app.former_names,
             project: non_empty(app.project),
             environment: non_empty(app.environment),
             store: non_empty(app.store_name),
@@ -97,17 +99,16 @@ struct OutdatedRow {
     instance: Option<String>,
 }
 
-pub(super) async fn list(session: &Session, deleted: bool) -> Result<(), Failure> {
+pub(super) async fn list(session: &Session, request: v1::ListAppsRequest) -> Result<(), Failure> {
     let client = session.control()?;
-    let account = session.account()?;
     let apps = fetch_all_pages(|page| {
-        let request = v1::ListAppsRequest { account: account.clone(), page: Some(page), deleted };
+        let request = v1::ListAppsRequest { page: Some(page), ..request.clone() };
         async { client.list_apps(request).await.map(|reply| (reply.apps, reply.next_page)) }
     });
 
     let mut rows: Vec<AppRow> = apps.await?.into_iter().map(AppRow::from).collect();
     rows.sort_by_key(|row| (row.project.is_none(), row.project.clone()));
-    if deleted {
+    if request.deleted {
         return session.out.rows(&["app", "project", "environment", "deleted", "undelete until"], &rows, |row| {
             let details = [&row.project, &row.environment, &row.deleted, &row.undelete_until];
             [row.name.clone()].into_iter().chain(details.map(|detail| some_or_dash(detail.as_ref()))).collect()
@@ -151,13 +152,14 @@ pub(super) async fn show(session: &Session, app: &str) -> Result<(), Failure> {
         });
     }
 
-    let fields = [
+    let mut fields = vec![
         ("app", app.consumer.clone()),
         ("project", some_or_dash(app.project.as_ref())),
         ("environment", some_or_dash(app.environment.as_ref())),
         ("store", app.store.clone().unwrap_or_else(|| "(deleted)".to_owned())),
         ("allowed names", or_dash(&app.allowed.join(", "))),
     ];
+    fields.extend((!app.former_names.is_empty()).then(|| ("former names", app.former_names.join(", "))));
     out.record(&app, &fields)?;
     print_variables(out, &app.name, &reply)?;
 

@@ -402,7 +402,8 @@ fn reject_problems(kind: ErrorKind, problems: &[String]) -> Result<(), Failure> 
 impl Import<'_> {
     async fn write_store(&self, mut plan: StorePlan, row: &mut StoreRow) -> Result<Option<v1::Receipt>, Failure> {
         let Self { session, client, arguments, .. } = *self;
-        let (store, inherits) = prepare_store(client, self.account, &row.store, &plan, &arguments.scopes).await?;
+        let create = crate::commands::stores::plan_store(session, row.store.clone(), &arguments.place)?;
+        let (store, inherits) = prepare_store(client, self.account, create, &plan, &arguments.scopes).await?;
         let scopes = if inherits { Vec::new() } else { arguments.scopes.clone() };
 
         // Skip what is up to date. The server compares values only for their writer, so another token's write would
@@ -533,11 +534,10 @@ fn warn_of_leftovers(session: &Session, secret: &v1::Secret, plan: &StorePlan) {
 async fn prepare_store(
     client: &Client,
     account: &str,
-    name: &str,
+    create: v1::CreateStoreRequest,
     plan: &StorePlan,
     scopes: &[String],
 ) -> Result<(v1::StoreRef, bool), ClientError> {
-    let create = v1::CreateStoreRequest { account: account.to_owned(), name: name.to_owned(), ..Default::default() };
     let found = match plan.existing.clone() {
         Some(store) => store,
         None => client.create_store(create).await?.store.unwrap_or_default(),

@@ -164,9 +164,9 @@ async fn finish_reseal(session: &Session) -> Result<RotationReport, Failure> {
     Ok(report)
 }
 
-/// After a store has moved to another key domain, waits until its values are re-encrypted with that domain's keys.
-pub(crate) async fn wait_for_store(session: &Session, store_id: &str) -> Result<(), Failure> {
-    follow_reseal(session, Some(store_id)).await.map(drop)
+/// Waits until the values of a store, or all values, are re-encrypted.
+pub(crate) async fn wait_for_reseal(session: &Session, store_id: Option<&str>) -> Result<(), Failure> {
+    follow_reseal(session, store_id).await.map(drop)
 }
 
 async fn follow_reseal(session: &Session, store_id: Option<&str>) -> Result<RotationReport, Failure> {

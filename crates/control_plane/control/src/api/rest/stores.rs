@@ -22,6 +22,9 @@ pub(super) struct NewStore {
     #[serde(default)]
     #[schema(required = true, max_length = 255, pattern = "^[A-Za-z0-9_-]+$")]
     pub(super) name: String,
+    /// The store's environment, or `*` for all. Required once the account has environments.
+    #[serde(default)]
+    pub(super) environment: String,
 }
 
 /// A single object or a list. The response has the same shape as the request.
@@ -61,7 +64,7 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Store>
     responses((status = 200, body = Envelope<InKind<Store>>)),
 )]
 pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKind<Store>>, Failure> {
-    let (is_list, NewStore { name }) = read_new_store(&request.body)?;
+    let (is_list, NewStore { name, environment }) = read_new_store(&request.body)?;
     let account = request.param("account_id");
     request
         .recognise_retry(
@@ -72,7 +75,7 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
         )
         .await?;
 
-    let message = v1::CreateStoreRequest { account, name, ..Default::default() };
+    let message = v1::CreateStoreRequest { account, name, environment, ..Default::default() };
     let reply = request.run(&operations::stores::CREATE, message).await?;
 
     let created = Store::from(reply.store.unwrap_or_default());

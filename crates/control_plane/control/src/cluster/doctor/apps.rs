@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use state::{RecordError, State, VariableSurvey, limits::PAGE_MAX, read_all_pages};
-use types::{join_first, variables::Status};
+use types::{AccountId, AccountName, join_first, variables::Status};
 use wire::v1::{FindingKind, ReaderProblem, SecretHolder};
 
 use crate::{cluster::holders::HolderSurvey, core::Core, request::names::show_outdated};
@@ -16,6 +16,7 @@ pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
     let mut survey = VariableSurvey::new(state);
     for account in read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
         let (account, owner) = account?;
+        cases.extend(list_open_labels(state, account, &owner.name)?);
         for app in read_all_pages(|after| state.apps(account, after, PAGE_MAX, |_| true)) {
             let (consumer, app) = app?;
             let name = format!("{consumer} in account {}", owner.name);
@@ -45,6 +46,20 @@ pub(super) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
 
     cases.extend(list_failing_readers(core, state)?);
     Ok(cases)
+}
+
+/// A label that is the account's only one separates nothing.
+fn list_open_labels(
+    state: &State,
+    account: AccountId,
+    owner: &AccountName,
+) -> Result<Vec<(FindingKind, String)>, RecordError> {
+    let labels = state.list_labels(account)?;
+    if labels.len() + state.environments(account)?.len() < 2 {
+        return Ok(Vec::new());
+    }
+    let describe = |label| (FindingKind::EnvironmentIsLabel, format!("{label} in account {owner} is only a label"));
+    Ok(labels.iter().map(describe).collect())
 }
 
 fn list_failing_readers(core: &Core, state: &State) -> Result<BTreeSet<(FindingKind, String)>, RecordError> {

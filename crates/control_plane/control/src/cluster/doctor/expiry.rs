@@ -43,7 +43,7 @@ pub(super) fn find_expiring_tokens(state: &State, now: UnixMillis) -> Result<Exp
         if let Some(left) = check_long_lived(token.created, token.expires, now) {
             due.push((left, name.clone()));
         }
-        if rights.allows(Right::ManageTokens, GrantScope::Cluster) {
+        if rights.allows(Right::ManageTokens, &GrantScope::Cluster, state) {
             administrators.push((token.expires.unwrap_or(UnixMillis::new(u64::MAX)), token.created, name));
         }
     }

@@ -23,6 +23,14 @@ pub(super) fn list_outdated(state: &State, runners: &Runners) -> Result<Vec<(Fin
 
             for deployed in record.deployed() {
                 let Some(found) = state.worker_version(account, &worker, deployed)? else { continue };
+                if let Ok(chosen) = state.choose_own_store(account, &worker, &found.content)?
+                    && found.content.own_values().any(|(_, (store, ..))| Some(store) != chosen.id)
+                    && let Some(environment) = chosen.place.environment
+                {
+                    let seen = format!("{name} is in the environment {environment}, but its own secrets are not");
+                    cases.push((FindingKind::WorkerSecretMisplaced, seen));
+                }
+
                 for binding in found.content.bindings {
                     if let WorkerTarget::OwnSecret { store, secret, version } = binding.target
                         && state.secret(store, secret)?.is_some_and(|record| record.current != version)

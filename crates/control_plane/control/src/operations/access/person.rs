@@ -20,7 +20,7 @@ pub(super) fn parse_name(name: &str) -> Result<PrincipalName, ApiError> {
 }
 
 pub(super) fn review(state: &State, caller: &Caller, now: UnixMillis, name: &str) -> Result<Review, ApiError> {
-    if !caller.grants().iter().any(|grant| caller.may(Right::ReadTokens, grant.scope)) {
+    if !caller.grants().iter().any(|grant| caller.may(Right::ReadTokens, grant.scope.clone())) {
         caller.require_right(Right::ReadTokens, GrantScope::Cluster)?;
     }
 
@@ -86,14 +86,14 @@ pub(super) fn descends_from_caller(
 /// Whether a path leads into an account or store that the caller administers.
 pub(super) fn concerns_caller(caller: &Caller, path: &AccessPath) -> bool {
     let scope = match path {
-        AccessPath::Role(grant) | AccessPath::ReadOnlyRole(grant) => grant.scope,
+        AccessPath::Role(grant) | AccessPath::ReadOnlyRole(grant) => grant.scope.clone(),
         AccessPath::Consumer(consumer) => GrantScope::Account(consumer.account),
         AccessPath::Keys(_) => GrantScope::Cluster,
     };
     caller
         .grants()
         .iter()
-        .filter_map(|grant| grant.scope.intersect(scope))
+        .filter_map(|grant| grant.scope.intersect(&scope, caller.places()))
         .any(|shared| caller.may(Right::ReadTokens, shared))
 }
 
@@ -116,7 +116,7 @@ fn summarize_access(entry: &AccessEntry, now: UnixMillis) -> ValueAccess {
     for path in &entry.paths {
         match path {
             AccessPath::Role(grant) => {
-                let allows = |right| grant.allows(right, grant.scope);
+                let allows = |right| grant.has_right(right);
                 access.reads |= allows(Right::Bind);
                 access.changes |= allows(Right::ManageSecrets) || allows(Right::RunRotator);
             }
@@ -141,7 +141,7 @@ fn list_readable_stores(state: &State, caller: &Caller, paths: &BTreeSet<AccessP
             AccessPath::Consumer(consumer) => {
                 named.extend(reviewer.stores_read_by(consumer)?.iter().map(|store| (consumer.account, *store)))
             }
-            AccessPath::Role(grant) if !grant.allows(Right::Bind, grant.scope) => {}
+            AccessPath::Role(grant) if !grant.has_right(Right::Bind) => {}
             AccessPath::ReadOnlyRole(_) => {}
             AccessPath::Role(Grant { scope: GrantScope::Store(account, store), .. }) => {
                 named.extend(state.store(*store)?.map(|_| (*account, *store)))

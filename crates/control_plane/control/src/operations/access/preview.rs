@@ -158,6 +158,7 @@ impl Run {
         match request {
             Request::CreateStore(message) => self.plan(token, &stores::CREATE, stores::plan_create, message),
             Request::EditStore(message) => self.plan(token, &stores::EDIT, stores::plan_edit, message),
+            Request::MoveStore(message) => self.plan(token, &stores::CHANGE_DOMAIN, stores::plan_move, message),
             Request::DeleteStore(message) => self.plan(token, &stores::DELETE, stores::plan_delete, message),
             Request::SetDefaultPlan(message) => {
                 self.plan(token, &rollouts::SET_DEFAULT, rollouts::plan_set_default, message)

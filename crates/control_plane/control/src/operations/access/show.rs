@@ -54,8 +54,8 @@ pub(super) fn found_token(item: &AccessItem) -> v1::FindTokenReply {
 
 fn describe_path(state: &State, item: &AccessItem, path: &AccessPath) -> Result<String, ApiError> {
     Ok(match path {
-        AccessPath::Role(grant) => state.name_grant(*grant)?,
-        AccessPath::ReadOnlyRole(grant) => format!("{} (read-only)", state.name_grant(*grant)?),
+        AccessPath::Role(grant) => state.name_grant(grant)?,
+        AccessPath::ReadOnlyRole(grant) => format!("{} (read-only)", state.name_grant(grant)?),
         AccessPath::Consumer(_) if matches!(item, AccessItem::Consumer(_)) => "binding".to_owned(),
         AccessPath::Consumer(consumer) => consumer.to_string(),
         AccessPath::Keys(domains) if domains.is_empty() => "no keys".to_owned(),

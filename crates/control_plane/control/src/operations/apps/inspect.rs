@@ -63,7 +63,8 @@ impl AppView<'_> {
         let all_variables = self.state.variables(consumer)?;
         let passed = all_variables.iter().filter(|variable| variable.status == Status::Passed).count() as u32;
         let not_passed = all_variables.len() as u32 - passed;
-        let app = v1::App { passed, not_passed, ..show_uncounted(self.state, consumer, record)? };
+        let former_names = self.state.list_former_names(consumer)?.into_iter().map(String::from).collect();
+        let app = v1::App { passed, not_passed, former_names, ..show_uncounted(self.state, consumer, record)? };
 
         // A name is visible if one of the secrets that have it is.
         let is_visible = |variable: &&Variable<BoundSecret>| {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use state::{
     GrantScope, RecordError, Right, State, VariableSurvey,
-    record::{AppRecord, DeletedAppRecord},
+    record::{AppRecord, DeletedAppRecord, Place},
 };
 use types::{AccountId, ConsumerRef};
 use wire::{
@@ -47,9 +47,13 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAppsRequest) -> Resu
     let (after, size) = parse_page(message.page)?;
     let (caller, state, account) = open_account(&core, &call, message.account).await?;
     let now = core.now();
+    let wanted = Place {
+        project: parse::optional_name("project", message.project)?,
+        environment: parse::optional_name("environment", message.environment)?,
+    };
 
     let list = move || {
-        let is_visible = |app: &AppRecord| caller.sees_store(account, app.store);
+        let is_visible = |app: &AppRecord| wanted.includes(&app.place()) && caller.sees_store(account, app.store);
         if message.deleted {
             let found = state.deleted_apps(account, now, after.as_ref(), size, is_visible)?;
             let apps = found.items.iter().map(|(consumer, deleted)| show_deleted(&state, consumer, deleted));

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use seal::ConsumerToken;
 use state::{
-    AccessItem, CommandBody, CommandKind, MemberRef, Modifier, Operator, Principal, Reason, ReplyBody, Right, State,
+    AccessItem, CommandBody, CommandKind, MemberRef, Modifier, Operator, Principal, Reason, ReplyBody, Right, Role,
+    State, limits::PAGE_MAX, read_all_pages,
 };
 use types::{AccountId, ConsumerRef, PrincipalName, UnixMillis};
 use wire::{
@@ -22,7 +23,7 @@ use crate::{
         compute_expiry,
         members::show_named_ref,
         operation::{Need, Operation},
-        ownership::{show_ownership, warn_if_outlives_caller},
+        ownership::{show_ownership, warn_about_expiry},
         planning::{Planned, Planning},
         write,
     },
@@ -62,7 +63,7 @@ async fn create_grant(
 
     let mut shown = show_change(&core, &reply)?;
     if let Some(CommandBody::CreateReadGrant { expires, .. }) = body {
-        shown.warning = warn_if_outlives_caller(&core, &call, expires);
+        shown.warning = warn_about_expiry(&core, &call, expires);
     }
     Ok(shown)
 }
@@ -177,11 +178,7 @@ fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
 
     let may_cross_tenants = target.account.is_none() && state.accounts(None, 2, |_| true)?.items.len() > 1;
     let mut found = None;
-    for (consumer, grantee) in state.list_read_grants(None) {
-        if !operator.members().any(|own| own == &grantee) {
-            continue;
-        }
-
+    for consumer in list_candidates(state, &operator, target)? {
         // An older grant may come from another tenant. Never choose such an account unless the caller has named it.
         if may_cross_tenants && !has_role_in(state, &operator, consumer.account)? {
             continue;
@@ -196,6 +193,29 @@ fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
 
     let consumer = format!("{}/{}", target.kind, target.name);
     found.ok_or_else(|| from_rejection(Reason::ReadNotGranted { consumer, member: member.name }.into()))
+}
+
+/// Lists the consumers of the operator's read grants, and the apps of the wanted name that it reads by a role.
+fn list_candidates(state: &State, operator: &Operator, target: &ConsumerTarget) -> Result<Vec<ConsumerRef>, ApiError> {
+    let grants = state.list_read_grants(None).into_iter();
+    let granted = grants.filter(|(_, grantee)| operator.members().any(|own| own == grantee));
+    let mut candidates = Vec::from_iter(granted.map(|(consumer, _)| consumer));
+
+    let mut roles = Vec::new();
+    for member in operator.members() {
+        roles.extend(state.member(member)?.into_iter().flat_map(|record| record.grants));
+    }
+    if roles.iter().any(|grant| grant.role == Role::Reader) {
+        let accounts =
+            read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)).collect::<Result<Vec<_>, _>>()?;
+        let named = accounts.into_iter().map(|(account, _)| ConsumerRef {
+            account,
+            kind: target.kind,
+            name: target.name.clone(),
+        });
+        candidates.extend(state.list_apps_read_by_role(&roles, &state.find_own_stores(named)?));
+    }
+    Ok(candidates)
 }
 
 fn has_role_in(state: &State, operator: &Operator, account: AccountId) -> Result<bool, ApiError> {

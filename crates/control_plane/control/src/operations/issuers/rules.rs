@@ -5,9 +5,9 @@ use std::sync::Arc;
 use oidc::Purpose;
 use state::{
     CommandBody, CommandKind, GrantScope, Modifier, Reason, Right, RuleRef, State,
-    record::{Claims, DomainSet, LoginTerms, RuleRecord, RuleResult, claim_display_name},
+    record::{Claims, LoginTerms, RuleRecord, RuleResult, claim_display_name},
 };
-use types::{IssuerName, KeyDomain};
+use types::IssuerName;
 use wire::{
     defaults, parse,
     parse::{ConsumerTarget, FieldError},
@@ -20,6 +20,7 @@ use crate::{
     core::Core,
     error::{ApiError, from_rejection},
     operations::{
+        environments::resolve_edge_domains,
         members::{self, MemberTarget},
         operation::{Need, Operation},
         page_token, parse_page,
@@ -84,14 +85,9 @@ fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gi
             let target = ConsumerTarget::try_from(consumer).map_err(|error| error.under("consumer"))?;
             RuleResult::Consumer(resolve::consumer(state, caller, &target)?)
         }
-        Gives::Admission(admission) if admission.domains.is_empty() => RuleResult::Edge([KeyDomain::global()].into()),
-        Gives::Admission(admission) => RuleResult::Edge(
-            admission
-                .domains
-                .into_iter()
-                .map(|domain| parse::name("domains", domain))
-                .collect::<Result<DomainSet, _>>()?,
-        ),
+        Gives::Admission(admission) => {
+            RuleResult::Edge(resolve_edge_domains(state, caller, &admission.domains, &admission.environments)?)
+        }
     })
 }
 
@@ -125,7 +121,10 @@ fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Ru
             let account = show_reach(state, GrantScope::Account(consumer.account))?.account_name;
             Gives::Consumer(v1::ConsumerRef { account, ..v1::ConsumerRef::from(consumer) })
         }
-        RuleResult::Edge(domains) => Gives::Admission(v1::AdmissionRule { domains: show::domains(domains) }),
+        RuleResult::Edge(domains) => {
+            let show::ShownDomains { domains, environments } = show::domains(state, domains)?;
+            Gives::Admission(v1::AdmissionRule { domains, environments })
+        }
     };
 
     Ok(v1::Rule {

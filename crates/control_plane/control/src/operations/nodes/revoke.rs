@@ -3,7 +3,7 @@
 use seal::Kek;
 use state::{
     CommandBody, NewEpoch, NewSignerSet, State,
-    limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
+    limits::PAGE_MAX,
     record::{JoinTokenRecord, KekState, NodeRecord, NodeRole, OutcomeRecord},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId, NodeName};
@@ -203,7 +203,7 @@ async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<Ne
     let open = keys::all_epochs(state)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
     // The leader destroys old epochs within seconds. A rejection from `apply` would be final, so return `Busy`, which
     // clients retry.
-    if open + domains.len() > OPEN_EPOCHS_MAX {
+    if open + domains.len() > state.open_epochs_max()? {
         let message = "too many key epochs are in use, and the leader is removing old ones: try again";
         return Err(ApiError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
     }

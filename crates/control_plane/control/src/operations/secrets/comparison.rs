@@ -11,13 +11,13 @@
 //!
 //! A failure to read the state counts as "no", because at worst an equal value gets a new version.
 
-use std::cell::OnceCell;
+use std::{cell::OnceCell, time::Duration};
 
 use state::{
-    CommandKind, GrantScope, NewIngredient, Principal, Right, State,
+    CommandBody, CommandKind, GrantScope, NewIngredient, Principal, Right, State,
     record::{BindingTarget, SecretRecord, VersionRef},
 };
-use types::{ConsumerKind, ConsumerRef, ScopeSet, SecretId, StoreId, Version};
+use types::{ConsumerKind, ConsumerRef, ScopeSet, SecretId, StoreId, TokenId, Version};
 use wire::v1::Unlistable;
 
 use super::value_ids;
@@ -50,9 +50,20 @@ impl<'a> Comparer<'a> {
         let store = GrantScope::Store(record.account, record.store);
         let has_scope = ConsumerKind::all().any(|kind| kind != ConsumerKind::Gateway && scopes.admits(kind));
 
-        caller.may(CommandKind::Bind.right(), store)
-            && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(record.account))
+        caller.may(CommandKind::Bind.right(), store.clone())
+            && (caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(record.account))
+                || self.may_read_through_own_app(record.store))
             && (has_scope || caller.may(Right::ManageSecrets, store))
+    }
+
+    /// Whether the store belongs to an app whose tokens the caller may create.
+    fn may_read_through_own_app(&self, store: StoreId) -> bool {
+        let Ok(Some(consumer)) = self.state.find_app_of_store(store) else { return false };
+        let now = keys::now(self.core, self.state);
+        let expires = Some(now.plus(Duration::from_secs(1)));
+        let body =
+            CommandBody::CreateConsumerToken { consumer, token: TokenId::from_bytes([0; 16]), hash: [0; 32], expires };
+        matches!(self.state.authorize_body(self.caller.principal(), &body, now), Ok(Ok(())))
     }
 
     fn has_read_grant(&self, id: SecretId, record: &SecretRecord, scopes: ScopeSet) -> bool {

@@ -13,8 +13,7 @@ use state::{
 };
 use storage::scripts::hash_of_script;
 use types::{
-    AccountId, BindingName, DeploymentId, SecretId, SecretName, StoreId, StoreName, Version, WorkerName,
-    WorkerVersionId, to_hex,
+    AccountId, BindingName, DeploymentId, SecretId, SecretName, StoreId, Version, WorkerName, WorkerVersionId, to_hex,
 };
 use wire::{
     ErrorKind, PublicError, parse,
@@ -27,7 +26,7 @@ use zeroize::Zeroizing;
 use super::{NamedWorker, not_found, parse_worker, show::show_version};
 use crate::{
     core::Core,
-    error::{ApiError, broken, wrong_reply},
+    error::{ApiError, from_rejection, wrong_reply},
     keys::{self, SealingKey, SecretLocation},
     operations::{
         operation::{KeyUse, Need, Operation},
@@ -217,44 +216,44 @@ impl Upload {
             return Err(not_found(worker));
         }
 
-        // Find the store for own secrets. If it is missing, the command creates it.
-        let value_count =
-            self.bindings.iter().filter(|(_, requested)| matches!(requested, RequestedBinding::Value(_))).count();
-        let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
-        let (store, domain) = match state.store_id(account, &store_name)? {
-            Some(store) => (store, state.domain_of_store(store)?),
-            None => (StoreId::from_bytes(core.entropy.id()), state.default_domain(account)?),
-        };
-
-        if value_count > 0 {
-            caller.require_right(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
-        }
+        let values = self.bindings.iter().filter_map(|(name, requested)| match requested {
+            RequestedBinding::Value(value) => Some((name.clone(), value.clone())),
+            RequestedBinding::Other(_) => None,
+        });
+        let values = Vec::from_iter(values);
         if self.deploys()
             && self.template.code.is_none()
-            && (value_count > 0 || !self.template.removed_secrets.is_empty())
+            && (!values.is_empty() || !self.template.removed_secrets.is_empty())
         {
             check_code_starts(core, state, account, worker)?;
         }
 
-        let key =
-            if value_count > 0 { Some(SealingKey::choose(core, state, account, &domain, value_count)?) } else { None };
-        let planner = Planner { core, state, caller, worker, store, newest };
+        let store = match newest.iter().flat_map(WorkerContent::own_values).next() {
+            Some((_, (store, ..))) => Some(store),
+            None => state.store_id(account, &parse::name("store", OWN_SECRETS_STORE.to_owned())?)?,
+        };
+        let planner = Planner { core, state, caller, account, worker, store, newest };
         let mut planned = self.template.clone();
         for (name, requested) in &self.bindings {
-            let source = match (requested, &key) {
-                (RequestedBinding::Value(value), Some(key)) => planner.seal_value(key, name, value),
-                (RequestedBinding::Value(_), None) => Err(broken("no key was chosen for a value")),
-                (RequestedBinding::Other(target), _) => planner.resolve_target(name, target.clone()),
+            let source = match requested {
+                // The other bindings decide where it is stored.
+                RequestedBinding::Value(_) => BindingSource::Target(WorkerTarget::Text(String::new())),
+                RequestedBinding::Other(target) => {
+                    planner.resolve_target(name, target.clone()).map_err(name_binding(name))?
+                }
             };
-            let add_context = |error: ApiError| PublicError {
-                message: format!("the binding {}: {}", name.escape_debug(), error.message),
-                ..error.into_public()
-            };
-            planned.bindings.push(NewBinding { name: name.clone(), source: source.map_err(add_context)? });
+            planned.bindings.push(NewBinding { name: name.clone(), source });
         }
 
-        planned.new_dek = key.and_then(|key| key.new_dek);
+        planner.seal_own_secrets(&mut planned, values)?;
         Ok((account, planned))
+    }
+}
+
+fn name_binding(name: &str) -> impl Fn(ApiError) -> PublicError {
+    move |error| PublicError {
+        message: format!("the binding {}: {}", name.escape_debug(), error.message),
+        ..error.into_public()
     }
 }
 
@@ -276,9 +275,10 @@ struct Planner<'a> {
     core: &'a Core,
     state: &'a State,
     caller: &'a Caller,
+    account: AccountId,
     worker: &'a WorkerName,
-    /// The store of own secrets. If it is missing, the command creates it with this id.
-    store: StoreId,
+    /// The store that has the Worker's own secrets so far.
+    store: Option<StoreId>,
     newest: Option<WorkerContent>,
 }
 
@@ -287,26 +287,76 @@ fn invalid(reason: impl ToString) -> ApiError {
 }
 
 impl Planner<'_> {
-    fn seal_value(&self, key: &SealingKey, binding: &str, value: &[u8]) -> Result<BindingSource, ApiError> {
+    /// Puts the new values into the store of the Worker's environment, with the kept ones that are elsewhere.
+    fn seal_own_secrets(
+        &self,
+        planned: &mut WorkerUpload,
+        mut values: Vec<(String, Zeroizing<Vec<u8>>)>,
+    ) -> Result<(), ApiError> {
+        let Self { core, state, account, .. } = *self;
+        let content = planned.build_on(self.newest.as_ref()).map_err(from_rejection)?;
+        if values.is_empty() && (content.own_values().next().is_none() || !state.has_environments(account)) {
+            return Ok(());
+        }
+
+        let chosen =
+            state.choose_own_store(account, self.worker, &content)?.map_err(|reason| from_rejection(reason.into()))?;
+        for (name, (store, secret, version)) in
+            content.own_values().filter(|(_, (store, ..))| Some(*store) != chosen.id)
+        {
+            // A value that was deleted by force stays a broken binding.
+            let Some(record) = state.secret(store, secret)? else { continue };
+            let Some(entry) = record.version(version) else { continue };
+            let value = keys::open_value(core, state, secret, &record, entry.value_id)?;
+            values.push((name.to_owned(), Zeroizing::new(value.expose().to_vec())));
+        }
+        if values.is_empty() {
+            return Ok(());
+        }
+
+        let (store, domain) = match chosen.id {
+            Some(store) => (store, state.domain_of_store(store)?),
+            None => (StoreId::from_bytes(core.entropy.id()), state.domain_for(account, &chosen.place)?),
+        };
+        self.caller.require_right(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
+        let key = SealingKey::choose(core, state, account, &domain, values.len())?;
+        for (name, value) in values {
+            let source = self.seal_value(&key, store, &name, &value).map_err(name_binding(&name))?;
+            match planned.bindings.iter_mut().find(|binding| binding.name == name) {
+                Some(named) => named.source = source,
+                None => planned.bindings.push(NewBinding { name, source }),
+            }
+        }
+        planned.new_dek = key.new_dek;
+        Ok(())
+    }
+
+    fn seal_value(
+        &self,
+        key: &SealingKey,
+        store: StoreId,
+        binding: &str,
+        value: &[u8],
+    ) -> Result<BindingSource, ApiError> {
         parse::value("value", value)?;
-        if let Some(same) = self.find_equal_value(binding, value) {
+        if let Some(same) = self.find_equal_value(binding, value).filter(|_| self.store == Some(store)) {
             return Ok(BindingSource::Target(same));
         }
 
         // Wrangler uploads the empty variables of a `.env` file too, so only a replacement must have a value.
         let replaces_value = self.newest.iter().flat_map(WorkerContent::own_values).any(|(name, _)| name == binding);
-        if replaces_value && value.is_empty() {
+        if replaces_value && value.is_empty() && self.find_equal_value(binding, value).is_none() {
             return Err(invalid(format!("the new value of {binding} is empty: to clear it, delete the secret first")));
         }
 
         let name = name_own_secret(self.worker, binding)?;
-        let known = self.state.secret_id(self.store, &name)?;
+        let known = self.state.secret_id(store, &name)?;
         let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
 
         let value_id = value_ids::generate(self.core, self.state, secret, self.caller.principal());
-        let location = SecretLocation { store: self.store, secret, name: &name };
+        let location = SecretLocation { store, secret, name: &name };
         let value = key.seal(self.core, location, value_id, value)?;
-        Ok(BindingSource::Value { store: self.store, secret, name, value })
+        Ok(BindingSource::Value { store, secret, name, value })
     }
 
     /// Returns the newest Worker version's secret for `binding`, if that secret already equals `value`. Reusing it
@@ -335,7 +385,7 @@ impl Planner<'_> {
             Some(Target::OwnSecret(version)) => {
                 let (secret, record) = self.find_own_secret(binding)?;
                 WorkerTarget::OwnSecret {
-                    store: self.store,
+                    store: record.store,
                     secret,
                     version: if version == 0 { record.current } else { Version::new(version) },
                 }
@@ -363,7 +413,8 @@ impl Planner<'_> {
         // Also try the secret's legacy name. Below feature level 8, each `$` in the binding name was stored as `-`.
         let legacy_name = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
         for name in [name_own_secret(self.worker, binding)?].into_iter().chain(legacy_name) {
-            if let Some((secret, record)) = self.state.secret_by_name(self.store, &name)?
+            if let Some(store) = self.store
+                && let Some((secret, record)) = self.state.secret_by_name(store, &name)?
                 && self.state.secret_owner(secret)?.is_none_or(|owner| owner == *self.worker)
             {
                 return Ok((secret, record));

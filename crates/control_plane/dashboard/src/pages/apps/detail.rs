@@ -17,7 +17,7 @@ use crate::{
     request::{PageRequest, PageResult, ROWS, add_query, encode, finish},
     ui::{
         self, Tone,
-        form::{Form, submit},
+        form::{Form, input, submit},
     },
 };
 
@@ -30,6 +30,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let actions = html! {
         a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
         @if request.may_within::<v1::ChangeAppRequest>() { (render_edit_dialog(request, &app)) }
+        @if request.may_within::<v1::RenameAppRequest>() { (render_rename_dialog(request, &app)) }
         @if request.may::<v1::DeleteAppRequest>() { (render_delete_dialog(request, &name, reply.store_is_shared)) }
     };
 
@@ -106,6 +107,19 @@ fn render_edit_dialog(request: &PageRequest, app: &v1::App) -> Markup {
         "Project and environment",
         render_label_fields(&app.project, &app.environment),
         submit("Save"),
+    )
+}
+
+fn render_rename_dialog(request: &PageRequest, app: &v1::App) -> Markup {
+    let form =
+        Form::in_account(request, make_url(request, "/rename"), &format!("app rename {} {{name}}", name_of(app)));
+    let hint = "Programs and the machines' rules can go on using the old name.";
+    form.dialog(
+        "Rename",
+        "",
+        "Rename app",
+        html! { (input("New name", "name").hint(hint).required()) },
+        submit("Rename"),
     )
 }
 
@@ -193,6 +207,15 @@ async fn render_readers(request: &PageRequest, app: &v1::App) -> Result<Markup, 
             }
         }
     })
+}
+
+pub(crate) async fn rename(request: &PageRequest) -> PageResult {
+    let consumer = consumers::consumer_ref(request)?;
+    let name = request.form.text("name");
+    let renamed = display::format_consumer(consumer.as_ref().map_or(0, |consumer| consumer.kind), &name);
+
+    let reply = request.call(v1::RenameAppRequest { consumer, name, request_id: request.form.request_id() }).await?;
+    finish(&request.account_url(&format!("/apps/{renamed}")), "saved", reply.receipt)
 }
 
 pub(crate) async fn edit(request: &PageRequest) -> PageResult {

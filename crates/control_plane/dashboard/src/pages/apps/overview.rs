@@ -47,7 +47,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let listed = request.call(page).await?;
     let rows = html! { @for project in &listed.projects { (render_row(request, project)) } };
 
-    let may_create = request.may::<v1::CreateAppWithValuesRequest>() && request.may::<v1::WriteSecretsRequest>();
+    let may_create =
+        request.may_in_place::<v1::CreateAppWithValuesRequest>() && request.may_in_place::<v1::WriteSecretsRequest>();
     let advice = if may_create { "Create one from its .env file." } else { "Ask an Admin to create one." };
     let actions = html! {
         form.search role="search" action=(request.path) autocomplete="off" {

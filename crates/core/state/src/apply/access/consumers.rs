@@ -6,7 +6,7 @@ use super::{issuers, operators::check_expiry, read_grants};
 use crate::{
     CommandKind, Feature, GrantScope, Prefix, Reason, ReplyBody, TypedKey,
     apply::{
-        Halt, Identity, Verdict, View, apps, backups, gate, reject,
+        Halt, Identity, Verdict, View, apps, backups, gate, places, reject,
         secrets::{SecretRef, find_secret},
     },
     key,
@@ -23,6 +23,8 @@ pub(crate) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
     if view.has(key.clone()) {
         return reject(Reason::ConsumerExists { consumer: consumer.clone() });
     }
+
+    apps::renaming::check_consumer_name(view, consumer)?;
 
     let mut usage = view.usage(account)?;
     if usage.consumers >= CONSUMERS_PER_ACCOUNT_MAX {
@@ -53,6 +55,7 @@ pub(crate) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
         view.delete(grant);
     }
     issuers::remove_rules(view, |_, result| matches!(result, RuleResult::Consumer(given) if given == consumer))?;
+    apps::renaming::forget_former_names(view, consumer)?;
 
     let account = consumer.account;
     view.update(key::Usage { account }, |usage| usage.consumers = usage.consumers.saturating_sub(1))?;
@@ -168,12 +171,17 @@ pub(crate) fn bind(
     let key = key::Binding { consumer: consumer.clone(), name: name.clone() };
     match view.read(key.clone())? {
         Some(bound) if bound.target == target => return Ok(ReplyBody::Bound { target }),
+        // The store has been renamed since.
+        Some(bound) if bound.target.bound_to() == target.bound_to() && view.supports(Feature::AppLives)? => {
+            return Ok(ReplyBody::Bound { target });
+        }
         Some(_) if !replace => {
             return reject(Reason::BindingExists { consumer: consumer.clone(), binding: name.clone() });
         }
         Some(bound) => {
             // Replacing a binding also requires the permission to unbind the old target, which may be in another store.
             gate::permit(
+                view,
                 identity,
                 CommandKind::Unbind.right(),
                 GrantScope::Store(consumer.account, bound.target.store()),
@@ -197,6 +205,7 @@ pub(crate) fn bind(
 
     view.put(key, &BindingRecord { target: target.clone(), created: view.time });
     view.put(key::BoundBy { target: target.bound_to(), consumer: consumer.clone(), name: name.clone() }, &());
+    places::label_implied_app(view, consumer, &target)?;
     read_grants::remove_tokens_beyond_reach(view, consumer, store)?;
     Ok(ReplyBody::Bound { target })
 }
@@ -213,7 +222,8 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
     for key in view.state.keys_of::<key::Binding>(&Prefix::bindings(consumer)) {
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
         let may_replace =
-            gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store)).is_ok();
+            gate::permit(view, identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store))
+                .is_ok();
         if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
             return reject(Reason::BindingShadows { consumer: consumer.clone(), binding: name.clone() });
         }

@@ -6,7 +6,7 @@
 //!    restore any access.
 //! 3. Every change that could affect whether an edge accepts a token writes a new [`IssuersEdition`].
 
-use types::{ClusterName, IssuerName, UnixMillis, to_millis};
+use types::{ClusterName, ConsumerRef, IssuerName, UnixMillis, to_millis};
 
 use super::{issuer_options, rule_claims};
 use crate::{
@@ -243,6 +243,20 @@ pub(crate) fn remove_rules(
     for key in view.state.keys_of::<key::Rule>(&Prefix::keyspace(Keyspace::Rule)) {
         if view.read(key.clone())?.is_some_and(|record| should_remove(&key.rule, &record.result)) {
             remove_rule(view, &key.rule);
+        }
+    }
+    Ok(())
+}
+
+/// Lets the rules of a renamed consumer give its new name.
+pub(crate) fn move_rules(view: &mut View<'_>, old: &ConsumerRef, new: &ConsumerRef) -> Result<(), Halt> {
+    for key in view.state.keys_of::<key::Rule>(&Prefix::keyspace(Keyspace::Rule)) {
+        let Some(record) = view.read(key.clone())? else { continue };
+        if matches!(&record.result, RuleResult::Consumer(given) if given == old) {
+            let record = RuleRecord { result: RuleResult::Consumer(new.clone()), ..record };
+            view.put(key::LookupRule { rule: key.rule.clone() }, &record);
+            view.put(key, &record);
+            begin_edition(view);
         }
     }
     Ok(())

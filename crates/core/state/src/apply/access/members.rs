@@ -3,25 +3,28 @@
 //! A member's roles are confined to its home (an account or the cluster), so an administrator of the home cannot grant
 //! anything outside it. Tokens look up their member's roles on each use, so a role change writes only one record.
 
-use super::{issuers, operators};
+use types::UnixMillis;
+
+use super::{issuers, lifetimes::outlives, operators};
 use crate::{
     Grant, GrantScope, MemberRef, Reason, ReplyBody,
     apply::{Verdict, View, reject},
     key,
     limits::{GRANTS_MAX, MEMBERS_MAX},
-    record::{HoldingsRecord, MemberRecord, RuleResult},
+    record::{HoldingsRecord, MemberExtras, MemberRecord, RuleResult},
 };
 
 pub(crate) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) -> Verdict<ReplyBody> {
-    operators::check_scope_exists(view, member.home())?;
+    operators::check_scope_exists(view, &member.home())?;
     let key = key::Member { member: member.clone() };
     if view.has(key.clone()) {
         return reject(Reason::MemberExists { member: member.name.clone() });
     }
 
-    let mut record = MemberRecord { grants: Vec::new(), created: view.time, modified: view.time };
+    let mut record =
+        MemberRecord { grants: Vec::new(), created: view.time, modified: view.time, extras: MemberExtras::default() };
     for grant in grants {
-        add_grant(view, member, &mut record, *grant)?;
+        add_grant(view, member, &mut record, grant)?;
     }
 
     let holdings = key::Holdings { account: member.account };
@@ -59,23 +62,37 @@ pub(crate) fn delete(view: &mut View<'_>, member: &MemberRef) -> Verdict<ReplyBo
     Ok(ReplyBody::MemberDeleted { tokens: revoked })
 }
 
-pub(crate) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
-    let mut record = find_member(view, member)?;
-    if add_grant(view, member, &mut record, grant)? {
+/// Grants a role, or extends it. Shortening a role is a revocation, which a restore must be able to repeat.
+pub(crate) fn grant(
+    view: &mut View<'_>,
+    member: &MemberRef,
+    grant: &Grant,
+    expires: Option<UnixMillis>,
+) -> Verdict<ReplyBody> {
+    operators::check_expiry(view, expires)?;
+    let before = find_member(view, member)?;
+    let mut record = before.clone();
+    if !add_grant(view, member, &mut record, grant)? && outlives(before.expiry_of(grant), expires) {
+        return reject(Reason::RoleLastsLonger { member: member.clone(), role: grant.role.name() });
+    }
+
+    record.set_expiry(grant, expires);
+    if record != before {
         record.modified = view.time;
         view.put(key::Member { member: member.clone() }, &record);
     }
     Ok(ReplyBody::RoleGranted)
 }
 
-pub(crate) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
+pub(crate) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: &Grant) -> Verdict<ReplyBody> {
     let mut record = find_member(view, member)?;
-    let Ok(index) = record.grants.binary_search(&grant) else {
+    let Ok(index) = record.grants.binary_search(grant) else {
         return reject(Reason::RoleNotHeld { member: member.clone(), role: grant.role.name() });
     };
 
     let before = operators::list_administrators(view)?;
     record.grants.remove(index);
+    record.set_expiry(grant, None);
     record.modified = view.time;
     view.put(key::Member { member: member.clone() }, &record);
     check_administrator_left(view, &before)?;
@@ -84,32 +101,33 @@ pub(crate) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> V
 
 /// Grants a role to a member. The role's scope must be within the member's home (its account, or the cluster). Returns
 /// false if the member already had the role.
-fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: Grant) -> Verdict<bool> {
-    if !member.home().covers(grant.scope) {
-        return reject_beyond_home(member, grant.scope);
+fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: &Grant) -> Verdict<bool> {
+    if !member.home().covers(&grant.scope) {
+        return reject_beyond_home(member, &grant.scope);
     }
-    operators::check_scope_exists(view, grant.scope)?;
+    operators::check_scope_exists(view, &grant.scope)?;
 
-    let Err(index) = record.grants.binary_search(&grant) else { return Ok(false) };
+    let Err(index) = record.grants.binary_search(grant) else { return Ok(false) };
     if record.grants.len() >= GRANTS_MAX {
         return reject(Reason::TooManyRoles { member: member.clone(), max: GRANTS_MAX });
     }
-    record.grants.insert(index, grant);
+    record.grants.insert(index, grant.clone());
     Ok(true)
 }
 
 /// Returns the rejection for a scope outside the account that the member belongs to.
-pub(crate) fn reject_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Verdict<T> {
+pub(crate) fn reject_beyond_home<T>(member: &MemberRef, scope: &GrantScope) -> Verdict<T> {
     let member = member.clone();
-    reject(match scope {
+    reject(match *scope {
         GrantScope::Cluster => Reason::ClusterBeyondHome { member },
-        GrantScope::Account(account) => Reason::AccountBeyondHome { member, account },
+        GrantScope::Account(account) | GrantScope::Place(account, _) => Reason::AccountBeyondHome { member, account },
         GrantScope::Store(_, store) => Reason::StoreBeyondHome { member, store },
     })
 }
 
 pub(crate) fn find_member(view: &View<'_>, member: &MemberRef) -> Verdict<MemberRecord> {
-    view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
+    let missing = || Reason::NoMember { member: member.name.clone() };
+    Ok(view.require(key::Member { member: member.clone() }, missing)?.at_time(view.time))
 }
 
 /// Rejects a change after which no token could administer the cluster.

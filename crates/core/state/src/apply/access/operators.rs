@@ -6,7 +6,7 @@ use super::{logins, members, sessions};
 use crate::{
     Feature, Grant, GrantScope, Keyspace, Modifier, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role,
     TokenHolder,
-    apply::{Halt, Identity, Verdict, View, limits, reject},
+    apply::{Halt, Identity, Verdict, View, limits, places, reject},
     key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
     record::{OperatorTokenRecord, TokenTermsRecord},
@@ -80,8 +80,8 @@ pub(crate) fn create_with_terms(
         }
         TokenHolder::Member(member) => {
             members::find_member(view, member)?;
-            if let Some(beyond) = reach.iter().find(|reach| !member.home().covers(**reach)) {
-                return members::reject_beyond_home(member, *beyond);
+            if let Some(beyond) = reach.iter().find(|reach| !member.home().covers(reach)) {
+                return members::reject_beyond_home(member, beyond);
             }
 
             let mut held = view.state.member_tokens(member).len();
@@ -95,7 +95,7 @@ pub(crate) fn create_with_terms(
         }
     };
 
-    reach.iter().try_for_each(|scope| check_scope_exists(view, *scope))?;
+    reach.iter().try_for_each(|scope| check_scope_exists(view, scope))?;
     let terms = TokenTermsRecord { member, permission, reach: reach.to_vec() };
     insert(view, new.hash, &record, Some(&terms))?;
     if terms.member.is_some() && view.modifiers.contains(&Modifier::UseReadGrants) {
@@ -105,15 +105,19 @@ pub(crate) fn create_with_terms(
 }
 
 fn check_scopes_exist(view: &View<'_>, grants: &[Grant]) -> Verdict<()> {
-    grants.iter().try_for_each(|grant| check_scope_exists(view, grant.scope))
+    grants.iter().try_for_each(|grant| check_scope_exists(view, &grant.scope))
 }
 
 /// Checks that the target of a grant exists.
-pub(crate) fn check_scope_exists(view: &View<'_>, scope: GrantScope) -> Verdict<()> {
-    match scope {
+pub(crate) fn check_scope_exists(view: &View<'_>, scope: &GrantScope) -> Verdict<()> {
+    match *scope {
         GrantScope::Cluster => Ok(()),
         GrantScope::Account(account) => view.account(account).map(drop),
         GrantScope::Store(account, store) => view.store(account, store).map(drop),
+        GrantScope::Place(account, ref place) => {
+            view.account(account)?;
+            places::check_environment_exists(view, account, place)
+        }
     }
 }
 
@@ -275,7 +279,7 @@ pub(crate) fn list_administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt>
     let mut found = Vec::new();
     visit_operators(view, |operator| {
         let is_unexpired = operator.token.expires.is_none_or(|expires| view.time < expires);
-        if is_unexpired && operator.rights.allows(Right::ManageTokens, GrantScope::Cluster) {
+        if is_unexpired && operator.rights.allows(Right::ManageTokens, &GrantScope::Cluster, view) {
             found.push(operator.token.token_id);
         }
     })?;
@@ -305,7 +309,8 @@ pub(crate) fn drop_expired(view: &mut View<'_>, filter: impl Fn(&Operator) -> bo
 /// Calls `visit` for each operator token that existed before this command, with this command's changes applied.
 ///
 /// Logins are skipped. They do not count against token limits, and must not count as the last administrator, because
-/// their identity provider may be down.
+/// their identity provider may be down. Roles that expire are left out, because the cluster must keep an administrator
+/// after they have.
 pub(crate) fn visit_operators(view: &View<'_>, mut visit: impl FnMut(&Operator)) -> Result<(), Halt> {
     for key in view.state.keys_of::<key::OperatorToken>(&Prefix::keyspace(Keyspace::OperatorToken)) {
         let Some(record) = view.read(key)? else { continue };
@@ -318,7 +323,8 @@ pub(crate) fn visit_operators(view: &View<'_>, mut visit: impl FnMut(&Operator))
             Some(member) => view.read(key::Member { member: member.clone() })?,
             None => None,
         };
-        visit(&Operator::new(record, terms, member));
+        let grants = member.map(|member| member.at_time(UnixMillis::new(u64::MAX)).grants).unwrap_or_default();
+        visit(&Operator::new(record, terms, grants, view));
     }
     Ok(())
 }

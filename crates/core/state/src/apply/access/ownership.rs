@@ -67,6 +67,11 @@ pub(crate) fn read_name(view: &View<'_>, item: &AccessItem) -> Result<Option<Pri
     Ok(view.read(make_key(&item.key()))?.and_then(|record| record.name))
 }
 
+/// Keeps the creators of an item that gets another key.
+pub(crate) fn hand_over(view: &mut View<'_>, from: &AccessItem, to: &AccessItem) -> Result<(), Halt> {
+    view.move_record(make_key(&from.key()), make_key(&to.key()))
+}
+
 fn start_of_day(time: UnixMillis) -> UnixMillis {
     UnixMillis::new(time.get() - time.get() % DAY_MS)
 }
@@ -79,6 +84,9 @@ pub(crate) fn record_creator(view: &mut View<'_>, caller: Option<&Operator>, bod
         body,
         CommandBody::RollOperatorToken { .. } | CommandBody::CreateReadGrant { .. } | CommandBody::PutIssuer { .. }
     );
+    if matches!(body, CommandBody::RenameApp { .. }) {
+        return Ok(());
+    }
     let mut created = view.list_changed_keys(&OWNED_KEYSPACES);
     created.retain(|item| view.stored(item).is_some() && (replaces || view.state.stored(item).is_none()));
     created.extend(find_edited_item(view, body)?);

@@ -4,12 +4,15 @@
 //! the place of a login.
 //!
 //! **Invariants**
-//! 1. Read grants are always explicit: no role implies one. A grant is deleted with its consumer or member.
+//! 1. Read grants are always explicit: only the role `reader` is one, for each app in its scope. A grant is deleted
+//!    with its consumer or member.
 //! 2. A read token expires no later than its login or grant, and the command that revokes either also deletes the
 //!    token.
 //! 3. Read tokens do not count against their consumer's limit. When their own limits are reached, the oldest token is
 //!    evicted, and its holder requests a new one.
 //! 4. A token that is limited to some stores reads only as a consumer whose bindings all lie in those stores.
+
+use std::collections::BTreeSet;
 
 use types::{AccountId, ConsumerRef, StoreId, TokenId, UnixMillis};
 
@@ -20,7 +23,7 @@ use crate::{
     apply::{Halt, Verdict, View, gate::Identity, reject},
     key,
     limits::{READ_GRANTS_PER_CONSUMER_MAX, READ_TOKEN_AGE, READ_TOKENS_MAX, READ_TOKENS_PER_LOGIN_MAX},
-    record::{ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord},
+    record::{BoundTo, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord},
 };
 
 impl State {
@@ -69,15 +72,56 @@ impl State {
             return Ok(consumers);
         }
 
+        let mut granted = BTreeSet::new();
         for (consumer, member) in self.list_read_grants(None) {
             if operator.members().any(|own| *own == member)
                 && self.read_grant(&consumer, &member)?.is_some_and(|grant| grant.expires.is_none_or(|end| now < end))
-                && self.is_within_reach(&operator, &consumer)?
             {
+                granted.insert(consumer);
+            }
+        }
+        for member in operator.members() {
+            let grants = self.member_at(member, now)?.map(|record| record.grants).unwrap_or_default();
+            granted.extend(self.list_apps_read_by_role(&grants, &self.list_all_apps_if_read(&grants)?));
+        }
+
+        for consumer in granted {
+            if self.is_within_reach(&operator, &consumer)? {
                 consumers.push(consumer);
             }
         }
         Ok(consumers)
+    }
+
+    /// Lists all apps with their stores, unless none of `grants` is the role `reader`.
+    fn list_all_apps_if_read(&self, grants: &[Grant]) -> Result<Vec<(ConsumerRef, StoreId)>, RecordError> {
+        if grants.iter().all(|grant| grant.role != Role::Reader) {
+            return Ok(Vec::new());
+        }
+        let all = Prefix::keyspace(Keyspace::Consumer);
+        self.find_own_stores(self.keys_of(&all).map(|key::Consumer { consumer }| consumer))
+    }
+
+    /// Pairs each app among `consumers` with its own store.
+    pub fn find_own_stores(
+        &self,
+        consumers: impl Iterator<Item = ConsumerRef>,
+    ) -> Result<Vec<(ConsumerRef, StoreId)>, RecordError> {
+        let find = |consumer| Ok(self.app(&consumer)?.map(|app| (consumer, app.store)));
+        consumers.map(find).filter_map(Result::transpose).collect()
+    }
+
+    /// Selects the apps for which one of `grants` is a read grant.
+    pub fn list_apps_read_by_role(&self, grants: &[Grant], apps: &[(ConsumerRef, StoreId)]) -> Vec<ConsumerRef> {
+        let readers = Vec::from_iter(grants.iter().filter(|grant| grant.role == Role::Reader));
+        if readers.is_empty() {
+            return Vec::new();
+        }
+
+        let is_read = |(consumer, store): &&(ConsumerRef, StoreId)| {
+            readers.iter().any(|grant| grant.scope.includes(&GrantScope::Store(consumer.account, *store), self))
+        };
+        apps.iter().filter(is_read).map(|(consumer, _)| consumer.clone()).collect()
     }
 
     /// Lists the read grants of `consumer`, or of all consumers for `None`. Expired grants are included.
@@ -93,6 +137,32 @@ fn make_key(consumer: &ConsumerRef, member: &MemberRef) -> key::ReadGrant {
 
 fn find_active(view: &View<'_>, consumer: &ConsumerRef, member: &MemberRef) -> Result<Option<ReadGrantRecord>, Halt> {
     Ok(view.read(make_key(consumer, member))?.filter(|grant| grant.expires.is_none_or(|expires| view.time < expires)))
+}
+
+/// Lists the expiries of the `reader` roles that let a member read as this app. `None` is never.
+fn list_reader_roles(
+    view: &View<'_>,
+    consumer: &ConsumerRef,
+    member: &MemberRef,
+) -> Result<Vec<Option<UnixMillis>>, Halt> {
+    let member = view.read(key::Member { member: member.clone() })?.map(|record| record.at_time(view.time));
+    let Some((member, app)) = member.zip(view.state.app(consumer)?) else { return Ok(Vec::new()) };
+    // This command may have deleted the app, or made it a plain consumer.
+    if !view.any(&Prefix::bound_by_consumer(BoundTo::Store(app.store), consumer)) {
+        return Ok(Vec::new());
+    }
+
+    let own_store = GrantScope::Store(consumer.account, app.store);
+    let roles =
+        member.grants.iter().filter(|grant| grant.role == Role::Reader && grant.scope.includes(&own_store, view));
+    Ok(roles.map(|grant| member.expiry_of(grant)).collect())
+}
+
+/// Returns until when a member may read as a consumer, or `None` if it may not.
+fn find_read_end(view: &View<'_>, consumer: &ConsumerRef, member: &MemberRef) -> Result<Option<UnixMillis>, Halt> {
+    let granted = find_active(view, consumer, member)?.map(|grant| grant.expires);
+    let expiries = list_reader_roles(view, consumer, member)?.into_iter().chain(granted);
+    Ok(expiries.map(|expires| expires.unwrap_or(UnixMillis::new(u64::MAX))).max())
 }
 
 pub(crate) fn create(
@@ -153,8 +223,8 @@ pub(crate) fn create_token(
     // A login that matched several rules acts as several members. Use the first member with an active read grant.
     let mut granted = operator
         .members()
-        .filter_map(|member| Some(find_active(view, consumer, member).transpose()?.map(|grant| (member, grant))));
-    let Some((member, grant)) = granted.next().transpose()? else {
+        .filter_map(|member| Some(find_read_end(view, consumer, member).transpose()?.map(|end| (member, end))));
+    let Some((member, end)) = granted.next().transpose()? else {
         return reject(Reason::ReadNotGranted { consumer: consumer.to_string(), member: member.name.clone() });
     };
 
@@ -165,7 +235,7 @@ pub(crate) fn create_token(
     ownership::record_use(view, &AccessItem::ReadGrant(consumer.clone(), member.clone()))?;
     evict_tokens(view, token_id)?;
 
-    let limits = [operator.token.expires, grant.expires];
+    let limits = [operator.token.expires, Some(end)];
     let expires = limits.into_iter().flatten().fold(view.time.plus(READ_TOKEN_AGE), Ord::min);
     let token =
         ConsumerTokenRecord { consumer: consumer.clone(), token_id, created: view.time, expires: Some(expires) };
@@ -207,7 +277,9 @@ pub(crate) fn remove_revoked_tokens(view: &mut View<'_>) -> Result<(), Halt> {
             }
             None => has_valid_member_token(view, &token)?,
         };
-        if token.expires > Some(view.time) && !(has_parent && view.has(make_key(&token.consumer, &member))) {
+        let is_granted = find_read_end(view, &token.consumer, &member)? >= token.expires
+            || (view.has(make_key(&token.consumer, &member)) && !view.supports(Feature::ReaderRole)?);
+        if token.expires > Some(view.time) && !(has_parent && is_granted) {
             view.delete(key);
         }
     }
@@ -237,6 +309,14 @@ pub(crate) fn remove_tokens_beyond_reach(
         {
             view.delete(key);
         }
+    }
+    Ok(())
+}
+
+pub(crate) fn move_tokens(view: &mut View<'_>, old: &ConsumerRef, new: &ConsumerRef) -> Result<(), Halt> {
+    for (key, mut record) in list_tokens(view)?.into_iter().filter(|(_, record)| record.token.consumer == *old) {
+        record.token.consumer.clone_from(new);
+        view.put(key, &record);
     }
     Ok(())
 }

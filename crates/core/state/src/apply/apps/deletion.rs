@@ -3,13 +3,16 @@
 
 use types::{AccountId, ConsumerRef, SecretId, StoreId, Version};
 
-use super::{Steps, find_app};
+use super::{Steps, find_app, renaming};
 use crate::{
     CommandBody, Feature, Prefix, Reason, ReplyBody,
-    apply::{Halt, Verdict, View, access::consumers, keys::domains, reject, verdict::split_rejection},
+    apply::{
+        Halt, Verdict, View, access::consumers, gate, keys::domains, places, reject, secrets::stores,
+        verdict::split_rejection,
+    },
     key,
     limits::DELETED_APPS_MAX,
-    record::{AppRecord, DeletedAppRecord, DeletedAppStore},
+    record::{AppRecord, ConsumerRecord, DeletedAppRecord, DeletedAppStore, DeletedConsumer, StoreOptions},
 };
 
 pub(crate) fn delete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
@@ -45,9 +48,16 @@ pub(crate) fn delete_consumer(view: &mut View<'_>, consumer: &ConsumerRef) -> Ve
 fn keep_for_undelete(
     view: &mut View<'_>,
     consumer: &ConsumerRef,
-    app: AppRecord,
+    mut app: AppRecord,
     store: Option<DeletedAppStore>,
 ) -> Result<(), Halt> {
+    if let Some(ConsumerRecord { created }) = view.state.consumer(consumer)?
+        && view.supports(Feature::AppLives)?
+    {
+        let former_names = view.state.list_former_names(consumer)?;
+        app.extras.deleted_consumer = Some(DeletedConsumer { created, former_names });
+    }
+
     let mut allowed_values = Vec::new();
     for name in &app.allowed {
         let secrets = view.state.find_spellings(app.store, name)?;
@@ -100,14 +110,24 @@ pub(crate) fn undelete(view: &mut View<'_>, steps: &Steps<'_>, consumer: &Consum
     require_store(view, steps, consumer, &deleted)?;
 
     for (name, target) in &deleted.bindings {
-        // Skip a binding whose target was deleted or has lost its scope.
+        // Skip a binding whose target was deleted, has lost its scope, or has moved to another environment.
         let store = target.store();
-        if split_rejection(consumers::resolve_target(view, consumer, store, target.bound_to()))?.is_ok() {
+        let checked = consumers::resolve_target(view, consumer, store, target.bound_to())
+            .and_then(|_| places::check_stores(view, consumer, [deleted.app.store, store]));
+        if split_rejection(checked)?.is_ok() {
             consumers::bind(view, steps.identity, consumer, name, store, target.bound_to(), false)?;
         }
     }
 
-    let app = drop_changed_names(view, deleted.app, &deleted.allowed_values)?;
+    let mut app = drop_changed_names(view, deleted.app, &deleted.allowed_values)?;
+    if let Some(DeletedConsumer { created, former_names }) = app.extras.deleted_consumer.take() {
+        view.put(key::Consumer { consumer: consumer.clone() }, &ConsumerRecord { created });
+        renaming::restore_former_names(view, consumer, former_names);
+    }
+    if view.supports(Feature::Places)? {
+        let place = places::read_place(view, app.store)?;
+        app = app.with_place(place);
+    }
     view.put(key::App { consumer: consumer.clone() }, &app);
     view.delete(key::DeletedApp { consumer: consumer.clone() });
     Ok(ReplyBody::AppChanged)
@@ -129,8 +149,19 @@ fn require_store(
         return reject(Reason::AppStoreGone { consumer: consumer.clone() });
     };
 
-    steps.run(view, &CommandBody::CreateStore { account, store, name })?;
-    domains::assign(view, key::StoreDomain { store }, &domain)?;
+    let place = deleted.app.place();
+    if view.supports(Feature::Places)? {
+        // The app may have been the last one with its label, so the label is not checked.
+        let step = CommandBody::CreateStoreInPlace { account, store, name: name.clone(), place: place.clone() };
+        gate::permit_body(view, steps.identity, &step)?;
+        stores::create_store(view, account, store, &name, StoreOptions::default())?;
+        places::place_new_store(view, account, store, &place)?;
+    } else {
+        steps.run(view, &CommandBody::CreateStore { account, store, name })?;
+    }
+    if !places::is_in_environment(view, account, &place) {
+        domains::assign(view, key::StoreDomain { store }, &domain)?;
+    }
     steps.run(view, &CommandBody::EditStore { account, store, scopes }).map(drop)
 }
 

@@ -24,9 +24,9 @@ pub(crate) fn check_may_bind_to(view: &View<'_>, identity: &Identity, consumer: 
     reject(Reason::ConsumerReadsOtherStores { consumer: consumer.clone() })
 }
 
-fn may_bind_to(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef) -> Verdict<bool> {
+pub(super) fn may_bind_to(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef) -> Verdict<bool> {
     let account = consumer.account;
-    if gate::permit(identity, Right::Bind, GrantScope::Account(account)).is_ok() {
+    if gate::permit(view, identity, Right::Bind, GrantScope::Account(account)).is_ok() {
         return Ok(true);
     }
 
@@ -34,7 +34,7 @@ fn may_bind_to(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef) -> 
         // A deleted store counts while it can be undeleted.
         let store = target.store();
         let may_be_read = view.has(key::Store { store }) || view.has(key::DeletedStore { account, store });
-        if may_be_read && gate::permit(identity, Right::Bind, GrantScope::Store(account, store)).is_err() {
+        if may_be_read && gate::permit(view, identity, Right::Bind, GrantScope::Store(account, store)).is_err() {
             return Ok(false);
         }
     }

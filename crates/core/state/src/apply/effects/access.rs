@@ -56,7 +56,7 @@ pub(super) fn describe_rule(view: &View<'_>, object: &Object, rule: &RuleRecord)
         RuleResult::Login(terms) => {
             for grant in read_roles(view, terms.member.clone())?.into_iter().filter(|grant| grant.role.reaches_values())
             {
-                access.push(object.text(ACCESS, view.state.name_grant(grant)?).in_scope(grant.scope));
+                access.push(object.text(ACCESS, view.state.name_grant(&grant)?).in_scope(grant.scope));
             }
             access.extend(describe_granted_stores(view, object, std::slice::from_ref(&terms.member))?);
         }

@@ -1,5 +1,7 @@
 //! Describes records by the properties that matter to an auditor. A record that does not exist has none.
 
+use std::collections::BTreeSet;
+
 use types::{
     AccountId, BindingName, Comment, ConsumerRef, KeyDomain, LogIndex, NodeId, Scope, ScopeSet, SecretId, SecretScopes,
     StoreId, UnixMillis, WorkerName,
@@ -7,17 +9,18 @@ use types::{
 
 use super::{access, find_store_name};
 use crate::{
-    AccessItem, AuditChange, AuditValue, Feature, Grant, GrantScope, Keyspace, MemberRef, Modifier, Rights, RuleRef,
-    TypedKey,
+    AccessItem, AuditChange, AuditValue, Feature, Grant, GrantScope, Keyspace, MemberRef, Modifier, Prefix, Rights,
+    RuleRef, TypedKey,
     apply::{Halt, View, access::ownership},
     audit::fields::{AuditField, EXPIRES, NODE_ROLE, ObjectKind, name_binding},
     key,
     limits::VERSIONS_MAX,
-    record::{BindingTarget, NodeRole, RuleResult, SecretSummary, StoreOptions, StoreRecord, Urgency},
+    record::{BindingTarget, DomainSet, NodeRole, RuleResult, SecretSummary, StoreOptions, StoreRecord, Urgency},
     state::own_account,
 };
 
-pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 31] = [
+pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 36] = [
+    Keyspace::FormerName,
     Keyspace::Store,
     Keyspace::Secret,
     Keyspace::Reminder,
@@ -49,6 +52,10 @@ pub(super) const DESCRIBED_KEYSPACES: [Keyspace; 31] = [
     Keyspace::StorageLimits,
     Keyspace::ClusterBytesMax,
     Keyspace::Listing,
+    Keyspace::StorePlace,
+    Keyspace::Environment,
+    Keyspace::NodeDomains,
+    Keyspace::JoinTokenDomains,
 ];
 
 #[derive(Clone, PartialEq, Eq)]
@@ -98,7 +105,7 @@ pub(super) struct Object {
 
 impl Object {
     fn property(&self, field: &'static str, value: AuditValue) -> Property {
-        Property { scope: self.scope, secret: None, object: self.name.clone(), field, value, unlogged: None }
+        Property { scope: self.scope.clone(), secret: None, object: self.name.clone(), field, value, unlogged: None }
     }
 
     pub(super) fn text(&self, field: &'static str, value: impl ToString) -> Property {
@@ -119,7 +126,7 @@ impl Object {
         grants
             .iter()
             .map(|grant| {
-                Ok(Property { scope: grant.scope, ..self.text(AuditField::ROLE.name, view.state.name_grant(*grant)?) })
+                Ok(self.text(AuditField::ROLE.name, view.state.name_grant(grant)?).in_scope(grant.scope.clone()))
             })
             .collect()
     }
@@ -158,9 +165,28 @@ pub(super) fn describe_record(view: &View<'_>, key: &TypedKey) -> Properties {
         TypedKey::ConsumerToken { hash } => describe_consumer_token(view, hash),
         TypedKey::JoinToken { hash } => describe_join_token(view, hash),
         TypedKey::ReadGrant { consumer, member } => describe_read_grant(view, consumer, member),
-        TypedKey::Member { member } => {
-            let object = Object { scope: member.home(), name: ObjectKind::Member.name_object(&member.name) };
-            object.roles(view, &read_roles(view, member)?)
+        TypedKey::Member { member } => describe_member(view, member),
+        TypedKey::FormerName { consumer } => {
+            let object =
+                Object { scope: GrantScope::Account(consumer.account), name: ObjectKind::App.name_object(&consumer) };
+            let present = view.read(key::FormerName { consumer })?;
+            Ok(Vec::from_iter(present.map(|name| object.text(AuditField::RENAMED_TO.name, name))))
+        }
+        TypedKey::StorePlace { store } => describe_place(view, store),
+        TypedKey::Environment { account, name } => {
+            let domain = view.read(key::Environment { account, name: name.clone() })?;
+            let object =
+                Object { scope: GrantScope::Account(account), name: ObjectKind::Environment.name_object(name) };
+            Ok(Vec::from_iter(domain.map(|domain| object.text("key_domain", domain))))
+        }
+        TypedKey::NodeDomains { node } => {
+            let Some(record) = view.read(key::Node { node })? else { return Ok(Vec::new()) };
+            let name = ObjectKind::Node.name_object(record.name);
+            describe_environments(view, name, view.read(key::NodeDomains { node })?.unwrap_or_default())
+        }
+        TypedKey::JoinTokenDomains { token } => {
+            let domains = view.read(key::JoinTokenDomains { token })?.unwrap_or_default();
+            describe_environments(view, format!("join-token {token}"), domains)
         }
         TypedKey::Rule { rule } => describe_rule(view, rule),
         TypedKey::Issuer { issuer } => access::describe_issuer(view, issuer),
@@ -256,6 +282,46 @@ fn describe_store(view: &View<'_>, store: StoreId, field: &'static str, value: S
     Ok(vec![name_store(store, &record).text(field, value)])
 }
 
+fn describe_place(view: &View<'_>, store: StoreId) -> Properties {
+    let Some(record) = view.read(key::Store { store })? else { return Ok(Vec::new()) };
+    let object = name_store(store, &record);
+    let place = view.read(key::StorePlace { store })?.unwrap_or_default();
+
+    let project = place.project.map(|project| object.text(AuditField::STORE_PROJECT.name, project));
+    let environment = place.environment.map(|name| object.text(AuditField::STORE_ENVIRONMENT.name, name));
+    Ok(project.into_iter().chain(environment).collect())
+}
+
+/// Describes the environments among the key domains of an edge or join token. Each is in its account's scope.
+fn describe_environments(view: &View<'_>, name: String, domains: DomainSet) -> Properties {
+    let object = Object { scope: GrantScope::Cluster, name };
+    let created = view.list_writes(Keyspace::Environment).filter_map(|(key, _)| key.decode().ok());
+    let all = Prefix::keyspace(Keyspace::Environment);
+
+    let mut properties = Vec::new();
+    for key in BTreeSet::from_iter(view.state.keys(&all).chain(created)) {
+        if let TypedKey::Environment { account, name } = key
+            && view.read(key::Environment { account, name: name.clone() })?.is_some_and(|own| domains.contains(&own))
+        {
+            properties
+                .push(object.text(AuditField::NODE_ENVIRONMENT.name, name).in_scope(GrantScope::Account(account)));
+        }
+    }
+    Ok(properties)
+}
+
+fn describe_member(view: &View<'_>, member: MemberRef) -> Properties {
+    let object = Object { scope: member.home(), name: ObjectKind::Member.name_object(&member.name) };
+    let Some(record) = view.read(key::Member { member })? else { return Ok(Vec::new()) };
+    let record = record.at_time(view.time);
+
+    let mut properties = object.roles(view, &record.grants)?;
+    for (grant, expires) in record.extras.expiries.unwrap_or_default() {
+        properties.push(object.property("role_expires", AuditValue::Time(expires)).in_scope(grant.scope));
+    }
+    Ok(properties)
+}
+
 fn describe_store_options(view: &View<'_>, store: StoreId) -> Properties {
     let Some(record) = view.read(key::Store { store })? else { return Ok(Vec::new()) };
     let object = name_store(store, &record);
@@ -333,7 +399,7 @@ fn describe_operator_token(view: &View<'_>, hash: [u8; 32]) -> Properties {
     grants.sort_unstable();
     grants.dedup();
     if let Some(terms) = terms {
-        grants = Rights::new(terms.permission, grants, &terms.reach).grants().to_vec();
+        grants = Rights::new(terms.permission, grants, &terms.reach, view).grants().to_vec();
     }
 
     let mut properties = object.roles(view, &grants)?;
@@ -420,7 +486,7 @@ fn describe_node(view: &View<'_>, node: NodeId) -> Properties {
     let Some(record) = view.read(key::Node { node })?.filter(|record| record.revoked.is_none()) else {
         return Ok(Vec::new());
     };
-    let object = Object { scope: GrantScope::Cluster, name: format!("node {}", record.name) };
+    let object = Object { scope: GrantScope::Cluster, name: ObjectKind::Node.name_object(&record.name) };
     Ok(vec![object.text(NODE_ROLE, name_node_role(record.role))])
 }
 
@@ -476,7 +542,7 @@ fn describe_settings(view: &View<'_>, key: &TypedKey) -> Properties {
 }
 
 pub(super) fn read_roles(view: &View<'_>, member: MemberRef) -> Result<Vec<Grant>, Halt> {
-    Ok(view.read(key::Member { member })?.map(|record| record.grants).unwrap_or_default())
+    Ok(view.read(key::Member { member })?.map(|record| record.at_time(view.time).grants).unwrap_or_default())
 }
 
 fn join_scopes(scopes: ScopeSet) -> String {

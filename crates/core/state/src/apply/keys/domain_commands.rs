@@ -4,14 +4,14 @@
 use types::{AccountId, KeyDomain, StoreId, StoreName};
 
 use super::{
-    domains::{assign, check_exists, read_store_domain},
+    domains::{assign, check_exists, check_not_of_environment, read_store_domain},
     keks, reseal,
 };
 use crate::{
     NewEpoch, NewJoinToken, Reason, ReplyBody,
     apply::{Identity, Verdict, View, nodes::enrolment, reject, rollouts, secrets::stores},
     key,
-    limits::DOMAINS_MAX,
+    limits::EPOCHS_PER_DOMAIN,
     record::{DomainSet, KekState, NodeRole, RolloutEnd, StoreOptions, StoreRecord},
 };
 
@@ -20,8 +20,9 @@ pub(crate) fn create(view: &mut View<'_>, first: &NewEpoch) -> Verdict<ReplyBody
     if domains.contains(&first.domain) {
         return reject(Reason::DomainExists { domain: first.domain.clone() });
     }
-    if domains.len() >= DOMAINS_MAX {
-        return reject(Reason::TooManyDomains { max: DOMAINS_MAX });
+    let max = view.state.open_epochs_max()? / EPOCHS_PER_DOMAIN;
+    if domains.len() >= max {
+        return reject(Reason::TooManyDomains { max });
     }
 
     keks::announce(view, first, KekState::Active)?;
@@ -36,6 +37,7 @@ pub(crate) fn create_store(
     domain: &KeyDomain,
     options: &StoreOptions,
 ) -> Verdict<ReplyBody> {
+    check_not_of_environment(view, domain)?;
     let reply = stores::create_store(view, account, store, name, options.clone())?;
     assign(view, key::StoreDomain { store }, domain)?;
     Ok(reply)
@@ -47,6 +49,20 @@ pub(crate) fn move_store(
     store: StoreId,
     domain: &KeyDomain,
 ) -> Verdict<ReplyBody> {
+    view.store(account, store)?;
+    check_not_of_environment(view, &read_store_domain(view, store)?)?;
+    check_not_of_environment(view, domain)?;
+    change_domain(view, account, store, domain)?;
+    Ok(ReplyBody::StoreEdited)
+}
+
+/// Seals a store's new values in `domain`, and starts the job that reseals the others.
+pub(crate) fn change_domain(
+    view: &mut View<'_>,
+    account: AccountId,
+    store: StoreId,
+    domain: &KeyDomain,
+) -> Verdict<()> {
     let record = view.store(account, store)?;
     if read_store_domain(view, store)? != *domain {
         assign(view, key::StoreDomain { store }, domain)?;
@@ -54,7 +70,7 @@ pub(crate) fn move_store(
         rollouts::preempt_all(view, account, store, &RolloutEnd::Moved)?;
         reseal::start_for_store(view, store);
     }
-    Ok(ReplyBody::StoreEdited)
+    Ok(())
 }
 
 pub(crate) fn create_join_token(

@@ -1,5 +1,5 @@
 //! Key domains, since feature level 8. Each store belongs to one domain. An edge receives the keys of the domains that
-//! were listed in its join token.
+//! were listed in its join token, and of the [environments](super::environments) that it was admitted to later.
 //!
 //! A domain exists as soon as it has an epoch. `global` is the default for stores, accounts and edges, and needs no
 //! record.
@@ -20,6 +20,14 @@ use crate::{
 
 pub(crate) fn check_exists(view: &View<'_>, domain: &KeyDomain) -> Verdict<()> {
     if view.state.has_domain(domain) { Ok(()) } else { reject(Reason::NoDomain { domain: domain.clone() }) }
+}
+
+/// Only its environment puts a store into an environment's domain, or takes it out.
+pub(crate) fn check_not_of_environment(view: &View<'_>, domain: &KeyDomain) -> Verdict<()> {
+    match view.state.environment_of_domain(domain)? {
+        Some((_, environment)) => reject(Reason::DomainOfEnvironment { domain: domain.clone(), environment }),
+        None => Ok(()),
+    }
 }
 
 /// Like [`State::domain_of_store`](crate::State::domain_of_store), but also knows a store that this command has created

@@ -7,7 +7,7 @@ use crate::{
     EnvelopeHolder, Feature, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody,
     apply::{Verdict, View, nodes::departures, reject},
     key,
-    limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, ITEMS_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
+    limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, ITEMS_MAX, WRAP_BYTES_MAX},
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRole},
 };
 
@@ -77,8 +77,9 @@ pub(crate) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     {
         return reject(Reason::EpochAnnounced { epoch: pending, domain: new.domain.clone() });
     }
-    if count_open_epochs(view)? >= OPEN_EPOCHS_MAX {
-        return reject(Reason::TooManyEpochs { max: OPEN_EPOCHS_MAX });
+    let max = view.state.open_epochs_max()?;
+    if count_open_epochs(view)? >= max {
+        return reject(Reason::TooManyEpochs { max });
     }
 
     put_envelopes(view, &new.domain, new.epoch, &new.envelopes)?;

@@ -11,7 +11,7 @@ use super::{SecretRef, find_secret, json_objects, variables};
 use crate::{
     AuditChange, AuditValue, CopiedSecret, Feature, GrantScope, Modifier, NewDek, NewSecret, Reason, ReplyBody, Right,
     SealedInput, StoreWrite,
-    apply::{Halt, Identity, Verdict, View, gate, keys::domains, reject, secrets},
+    apply::{Halt, Identity, Verdict, View, gate, keys::domains, places, reject, secrets},
     audit::fields::ObjectKind,
     key,
     record::{SecretRecord, VersionRef},
@@ -37,7 +37,7 @@ pub(crate) fn copy_across(
     items: &[CopiedSecret],
     new_dek: Option<&NewDek>,
 ) -> Verdict<ReplyBody> {
-    check_domains(view, identity, from, store)?;
+    check_domains(view, identity, account, from, store)?;
     for item in items {
         let source = SecretRef { account, store: from, secret: item.source };
         let source = inherit(view, source, item.version, store, &item.copy)?;
@@ -48,10 +48,15 @@ pub(crate) fn copy_across(
     secrets::create(view, account, store, &copies, new_dek)
 }
 
-fn check_domains(view: &View<'_>, identity: &Identity, from: StoreId, to: StoreId) -> Verdict<()> {
+/// The roles in two stores suffice to copy between environments, but not in or out of a domain that was chosen by hand.
+fn check_domains(view: &View<'_>, identity: &Identity, account: AccountId, from: StoreId, to: StoreId) -> Verdict<()> {
+    if places::follows_its_place(view, account, from)? && places::follows_its_place(view, account, to)? {
+        return Ok(());
+    }
+
     let from = domains::read_store_domain(view, from)?;
     let to = domains::read_store_domain(view, to)?;
-    if from != to && gate::permit(identity, Right::ManageDomains, GrantScope::Cluster).is_err() {
+    if from != to && gate::permit(view, identity, Right::ManageDomains, GrantScope::Cluster).is_err() {
         return reject(Reason::CopyChangesDomain { from, to });
     }
     Ok(())
@@ -66,7 +71,7 @@ fn check_source_scopes(view: &View<'_>, identity: &Identity, source: SecretRecor
     // If a secret has only the gateway scope, the permission to bind it does not reveal its value. But an Admin of the
     // target store could reveal a copy by adding another scope. So also require the permission to manage the source.
     if scopes.iter().eq([Scope::of_kind(ConsumerKind::Gateway)])
-        && gate::permit(identity, Right::ManageSecrets, GrantScope::Store(source.account, source.store)).is_err()
+        && gate::permit(view, identity, Right::ManageSecrets, GrantScope::Store(source.account, source.store)).is_err()
     {
         return reject(Reason::CopyExposesKey { secret: source.name });
     }
@@ -107,8 +112,8 @@ fn check_promoted_value(
 ) -> Verdict<()> {
     let Some(&VersionRef { store, secret, version }) = sources.get(&copy.id) else { return Ok(()) };
     let account = write.account;
-    gate::permit(identity, Right::Bind, GrantScope::Store(account, store))?;
-    check_domains(view, identity, store, write.store)?;
+    gate::permit(view, identity, Right::Bind, GrantScope::Store(account, store))?;
+    check_domains(view, identity, account, store, write.store)?;
 
     let source = find_secret(view, SecretRef { account, store, secret })?;
     if view.has(key::Rotated { secret }) {

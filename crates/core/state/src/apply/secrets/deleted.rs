@@ -81,6 +81,7 @@ pub(crate) fn forget_store(view: &mut View<'_>, account: AccountId, store: Store
         view.delete(key);
         view.delete(key::DeletedStoreScopes { store });
         view.delete(key::StoreDomain { store });
+        view.delete(key::StorePlace { store });
         view.delete(key::DefaultPlan { store });
         view.delete(key::VersionLimit { store });
         view.delete(key::StoreDeletion { store });

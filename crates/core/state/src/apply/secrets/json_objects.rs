@@ -17,7 +17,7 @@ use crate::{
     Modifier, Reason, SealedInput, State,
     apply::{Halt, Verdict, View, reject},
     key::{self, RecordKey},
-    record::{JsonObjectRecord, OWN_SECRETS_STORE, RolloutPlan, SecretRecord},
+    record::{JsonObjectRecord, RolloutPlan, SecretRecord},
 };
 
 const fn mark_key(at: SecretRef) -> key::JsonObject {
@@ -59,7 +59,7 @@ pub(crate) fn unmark(view: &mut View<'_>, at: SecretRef) {
 fn check_markable(view: &View<'_>, at: SecretRef, name: &SecretName) -> Verdict<()> {
     let cause = if view.has(key::Plain { secret: at.secret }) {
         "it is a plain variable"
-    } else if view.store(at.account, at.store)?.name.as_str() == OWN_SECRETS_STORE {
+    } else if view.state.holds_own_secrets(at.store)? {
         "its store holds the Workers' own secrets"
     } else {
         return Ok(());

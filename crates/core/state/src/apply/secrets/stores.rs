@@ -4,7 +4,7 @@ use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MA
 
 use crate::{
     AuditChange, AuditValue, Feature, GrantScope, LimitsEdit, Prefix, Reason, ReplyBody, StoreEdit,
-    apply::{Verdict, View, backups, keys::domains, reject},
+    apply::{Identity, Verdict, View, backups, keys::domains, places, reject},
     key,
     limits::{ACCOUNTS_MAX, Quota},
     record::{AccountRecord, StoreOptions, StoreRecord},
@@ -84,18 +84,28 @@ pub(crate) fn create_store(
     Ok(ReplyBody::StoreCreated { store })
 }
 
-pub(crate) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, edits: &[StoreEdit]) -> Verdict<ReplyBody> {
+pub(crate) fn edit(
+    view: &mut View<'_>,
+    identity: &Identity,
+    account: AccountId,
+    store: StoreId,
+    edits: &[StoreEdit],
+) -> Verdict<ReplyBody> {
     let before = view.store(account, store)?;
     let mut record = before.clone();
+    let mut place = places::read_place(view, store)?;
     for edit in edits {
         match edit {
             StoreEdit::SetScopes(scopes) => set_scopes(view, store, &mut record, *scopes)?,
+            StoreEdit::SetProject(project) => place.project.clone_from(project),
+            StoreEdit::SetEnvironment(environment) => place.environment.clone_from(environment),
         }
     }
 
     if record != before {
         view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
     }
+    places::move_store(view, identity, account, store, &place)?;
     Ok(ReplyBody::StoreEdited)
 }
 
@@ -120,6 +130,7 @@ fn set_scopes(view: &mut View<'_>, store: StoreId, record: &mut StoreRecord, sco
 /// Writes a store's record and name index, if the quota allows another store.
 pub(crate) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Verdict<()> {
     let account = record.account;
+    crate::apply::apps::renaming::check_store_name(view, account, &record.name)?;
     let mut usage = view.usage(account)?;
     let quota = view.state.quota(account)?;
     if usage.stores >= quota.stores {

@@ -1,6 +1,6 @@
 //! Per-Worker secrets ("own secrets"), since feature level 8.
 //!
-//! An own secret is stored in `worker-secrets`, and is sealed, replicated and read like any other. It differs only by
+//! An own secret is stored in `worker-secrets` or `worker-secrets-ENVIRONMENT`, and is sealed, replicated and read like any other. It differs only by
 //! an owner record: it does not count against the account's quota, and it exists as long as a kept version of its
 //! worker refers to it.
 //!
@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{Comment, ConsumerRef, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId};
+use types::{Comment, ConsumerRef, ScopeSet, SecretId, StoreId, Version, WorkerName, WorkerVersionId};
 
 use super::{Versions, WorkerRef};
 use crate::{
@@ -18,12 +18,12 @@ use crate::{
     apply::{
         Halt, Verdict, View,
         keys::deks,
-        reject,
+        places, reject,
         secrets::{self, SecretRef, cascade, stores},
     },
     key,
     limits::{OWN_SECRETS_KEPT_MAX, OWN_SECRETS_MAX, OWN_VALUES_DROPPED_MAX},
-    record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
+    record::{BoundTo, SecretRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
 };
 
 /// The own secrets that some worker versions refer to, each with the referenced versions of its value.
@@ -50,7 +50,7 @@ pub(crate) fn store_values(
         let BindingSource::Value { store, secret, name, value } = &new.source else { continue };
         let store = *store;
         let secret = *secret;
-        prepare_store(view, at, store)?;
+        prepare_store(view, at, store, content)?;
 
         let version = match view.read(key::SecretName { store, name: name.clone() })? {
             Some(known) if known == secret => {
@@ -91,13 +91,17 @@ pub(crate) fn store_values(
 
 /// Creates the store for per-Worker secrets if it is missing. If that store already exists with an id other than
 /// `store`, the proposer must seal the value again.
-fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verdict<()> {
-    let name = StoreName::new(OWN_SECRETS_STORE)
-        .map_err(|_| Halt::Broken { what: "the store for Worker secrets has an invalid name" })?;
-    match view.read(key::StoreName { account: at.account, name: name.clone() })? {
+fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId, content: &WorkerContent) -> Verdict<()> {
+    let chosen = view.state.choose_own_store(at.account, at.worker, content)?.or_else(reject)?;
+    match view.read(key::StoreName { account: at.account, name: chosen.name.clone() })? {
         Some(known) if known == store => Ok(()),
         None if !view.has(TypedKey::Store { store }) => {
-            stores::create_store(view, at.account, store, &name, Default::default()).map(drop)
+            stores::create_store(view, at.account, store, &chosen.name, Default::default())?;
+            if chosen.place.is_empty() {
+                Ok(())
+            } else {
+                places::place_new_store(view, at.account, store, &chosen.place)
+            }
         }
         _ => reject(Reason::OwnStoreChanged),
     }

@@ -45,7 +45,8 @@ fn make_command(fixture: &mut Fixture, [kind, a, b, c]: Step) -> CommandBody {
     let member = MemberRef { account: None, name: ["ana", "bob"][usize::from(c % 2)].parse().unwrap() };
 
     let role = [Role::Deployer, Role::Admin, Role::Reporter][usize::from(b % 3)];
-    let scope = [GrantScope::Store(acme, store), GrantScope::Account(acme), GrantScope::Cluster][usize::from(a % 3)];
+    let scope =
+        [GrantScope::Store(acme, store), GrantScope::Account(acme), GrantScope::Cluster][usize::from(a % 3)].clone();
     let grant = Grant { role, scope };
 
     let name = ["one", "two"][usize::from(c % 2)];
@@ -202,7 +203,8 @@ fn search_skips_access_to_other_stores() {
         (Role::Reporter, GrantScope::Account(acme), false),
         (Role::Deployer, GrantScope::Account(acme), true),
     ] {
-        let body = CommandBody::GrantRole { member: super::support::member(), grant: Grant { role, scope } };
+        let body =
+            CommandBody::GrantRole { member: super::support::member(), grant: Grant { role, scope: scope.clone() } };
         assert_eq!(search.matches(&fixture.root(body).audit.unwrap()), is_found, "{role:?} {scope:?}");
     }
 }

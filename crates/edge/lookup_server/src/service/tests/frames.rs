@@ -115,7 +115,7 @@ async fn each_frame_can_name_a_different_consumer() {
     framed.fixture.bind("worker/other", "API_KEY", framed.fixture.to_secret(secret));
     framed.fixture.publish();
 
-    let peers = vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
+    let peers = vec![LocalUserRule::new(7, ACCOUNT, PeerPattern::Any)];
     let node = "edge-1".parse().unwrap();
     let options = ServiceOptions::default();
     framed.service =
@@ -145,7 +145,7 @@ async fn each_frame_can_name_a_different_consumer() {
 #[tokio::test]
 async fn rule_change_applies_to_open_framed_connection() {
     let mut framed = Framed::new();
-    let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
+    let rule = || vec![LocalUserRule::new(7, ACCOUNT, PeerPattern::Any)];
     framed.service.authenticator.replace_rules(rule());
     framed.connection.uid = Some(7);
     let mut caller = framed.connect();

@@ -132,7 +132,7 @@ async fn unknown_token_fails_the_whole_grpc_batch() {
 async fn local_user_can_choose_a_consumer_over_grpc() {
     let dir = tempfile::tempdir().unwrap();
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(dir.path()).unwrap());
-    let rule = LocalUserRule { uid, account: ACCOUNT, pattern: PeerPattern::Any };
+    let rule = LocalUserRule::new(uid, ACCOUNT, PeerPattern::Any);
     let mut grpc = grpc(vec![rule], ServiceOptions::default()).await;
 
     let named = v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") };

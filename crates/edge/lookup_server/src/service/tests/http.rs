@@ -163,7 +163,7 @@ async fn fast_path_responses_match_the_http_server() {
 
 #[tokio::test]
 async fn consumer_is_inferred_from_the_requested_binding() {
-    let any = LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any };
+    let any = LocalUserRule::new(7, ACCOUNT, PeerPattern::Any);
     let mut http = Http::new(vec![any]).await;
     assert_eq!(http.send_get("/v1/secrets/API_KEY", &[]).await.2, b"first");
     assert_eq!(http.send_get("/v1/consumers/worker/web/secrets/API_KEY", &[]).await.2, b"first");
@@ -209,7 +209,7 @@ async fn unauthenticated_client_cannot_tell_which_secrets_exist() {
 
 #[tokio::test]
 async fn long_poll_returns_504_before_grpc_timeout() {
-    let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
+    let http = Http::new(vec![LocalUserRule::new(7, ACCOUNT, PeerPattern::Any)]).await;
     let headers = [("if-none-match", "*"), ("grpc-timeout", "2S")];
     let mut pending = Box::pin(http.send_get("/v1/secrets/API_KEY?wait=25s", &headers));
     assert!(futures::FutureExt::now_or_never(&mut pending).is_none());
@@ -220,7 +220,7 @@ async fn long_poll_returns_504_before_grpc_timeout() {
 
 #[tokio::test]
 async fn long_poll_waits_for_a_missing_secret() {
-    let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
+    let http = Http::new(vec![LocalUserRule::new(7, ACCOUNT, PeerPattern::Any)]).await;
     let mut pending = Box::pin(http.send_get("/v1/consumers/worker/web/secrets/NOTHING?wait=10s", &[]));
     assert!(futures::FutureExt::now_or_never(&mut pending).is_none());
 
@@ -230,7 +230,7 @@ async fn long_poll_waits_for_a_missing_secret() {
 
 #[tokio::test]
 async fn long_poll_ends_on_peer_rule_removal_or_shutdown() {
-    let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
+    let rule = || vec![LocalUserRule::new(7, ACCOUNT, PeerPattern::Any)];
     let http = Http::new(rule()).await;
     let begin_wait = || {
         let headers = vec![("if-none-match".to_owned(), "*".to_owned())];
@@ -251,7 +251,7 @@ async fn long_poll_ends_on_peer_rule_removal_or_shutdown() {
 
 #[tokio::test]
 async fn account_in_path_must_match_caller() {
-    let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
+    let http = Http::new(vec![LocalUserRule::new(7, ACCOUNT, PeerPattern::Any)]).await;
     let token = http.token();
     for headers in [&[("authorization", token.as_str())][..], &[]] {
         for (account, is_own) in

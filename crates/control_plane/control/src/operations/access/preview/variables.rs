@@ -81,7 +81,10 @@ fn may_differ(before: &State, after: &State, consumer: &ConsumerRef) -> Result<b
     }
 
     for store in targets.iter().map(|(_, target)| target.store()) {
-        if before.store(store)? != after.store(store)? || before.store_scopes(store)? != after.store_scopes(store)? {
+        if before.store(store)? != after.store(store)?
+            || before.store_scopes(store)? != after.store_scopes(store)?
+            || before.domain_of_store(store)? != after.domain_of_store(store)?
+        {
             return Ok(true);
         }
     }

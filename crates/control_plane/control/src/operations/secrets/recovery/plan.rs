@@ -99,7 +99,19 @@ impl Plan {
         match step {
             Step::CreateStore => {
                 let name = self.source.record.name.clone();
+                let place = self.source.find_place()?;
                 let domain = self.source.state.domain_of_store(self.source.store)?;
+
+                // The store's label may have become an environment since the backup.
+                let present = live.domain_for(account, &place)?;
+                let is_in_environment = live.environment_of_domain(&present)?.is_some();
+                let is_known = match &place.environment {
+                    Some(label) => live.list_labels(account)?.contains(label),
+                    None => !place.is_empty() && live.feature_level()? > state::FEATURE_LEVEL_MIN,
+                };
+                if is_in_environment || (is_known && domain == present) {
+                    return Ok(CommandBody::CreateStoreInPlace { account, store, name, place }.into());
+                }
                 Ok(CommandBody::CreateStoreInDomain { account, store, name, domain, options: Default::default() }
                     .into())
             }

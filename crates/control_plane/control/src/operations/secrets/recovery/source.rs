@@ -10,7 +10,7 @@ use backup::{BackupError, BackupReader, Header, Origin};
 use seal::{KeyRing, Plaintext, Recipient};
 use state::{
     EnvelopeHolder, Key, State, TypedKey,
-    record::{SecretRecord, StoreRecord, ValueRecord, VersionEntry},
+    record::{Place, SecretRecord, StoreRecord, ValueRecord, VersionEntry},
 };
 use types::{AccountId, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, StoreName};
 use wire::{
@@ -146,6 +146,15 @@ impl Source {
         Ok(Self { state, saved_by: header.saved_by, store, record, secrets, ring: KeyRing::new(core.cluster) })
     }
 
+    /// The store's project and environment. A backup from before feature level 12 has them only in an app's record.
+    pub(super) fn find_place(&self) -> Result<Place, ApiError> {
+        let place = self.state.place_of_store(self.store)?;
+        let Some(app) = self.state.find_app_of_store(self.store)?.filter(|_| place.is_empty()) else {
+            return Ok(place);
+        };
+        Ok(self.state.stored_app(&app)?.map(|app| app.place()).unwrap_or_default())
+    }
+
     fn find_epoch(&self, secret: &SavedSecret) -> Result<(KeyDomain, KekEpoch), ApiError> {
         let ValueRecord { dek, domain, .. } = &secret.value;
         let epoch = self.state.dek(self.record.account, *dek)?.and_then(|dek| Some(dek.wrap(domain)?.epoch));
@@ -238,12 +247,16 @@ impl StoreFilter {
             | TypedKey::Plain { secret }
             | TypedKey::SecretOwner { secret }
             | TypedKey::Rotated { secret } => self.secrets.contains(&secret),
+            TypedKey::App { consumer } => {
+                self.found.as_ref().is_some_and(|(_, record)| record.name.as_str() == consumer.name.as_str())
+            }
             TypedKey::Dek { account, .. } => account == self.account,
             TypedKey::Settings
             | TypedKey::KekEpoch { .. }
             | TypedKey::Envelope { .. }
             | TypedKey::Rotator { .. }
             | TypedKey::StoreDomain { .. }
+            | TypedKey::StorePlace { .. }
             | TypedKey::StoreScopes { .. } => true,
             _ => false,
         }

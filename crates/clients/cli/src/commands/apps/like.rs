@@ -1,0 +1,126 @@
+//! Runs the part of `app create --like` that copies another app. The values never leave the cluster.
+
+use std::collections::BTreeMap;
+
+use cli_core::{AppCreate, Failure, PlaceArgs, Session, fetch_all_pages};
+use client::Client;
+use display::non_empty;
+use wire::v1::{self, bind_request::Target};
+
+use crate::commands::fetch;
+
+/// The app that the new one is like.
+pub(super) struct Model<'a> {
+    session: &'a Session,
+    client: &'a Client,
+    app: v1::App,
+    /// The variables that come from its own store.
+    variables: Vec<v1::VariableSource>,
+    /// The place of the new app.
+    pub(super) place: PlaceArgs,
+}
+
+impl<'a> Model<'a> {
+    pub(super) async fn fetch(
+        session: &'a Session,
+        client: &'a Client,
+        name: &str,
+        arguments: &AppCreate,
+    ) -> Result<Self, Failure> {
+        let shown = client.show_app(v1::ShowAppRequest { consumer: Some(session.consumer(name)?) }).await?;
+        let app = shown.app.unwrap_or_default();
+
+        let mut place = arguments.place.clone();
+        place.project = place.project.or_else(|| non_empty(app.project.clone()));
+        if place.environment().is_none() {
+            place.environment = non_empty(app.environment.clone());
+        }
+        if !app.environment.is_empty()
+            && place.environment.as_ref() != Some(&app.environment)
+            && !arguments.access.dry_run
+        {
+            let to = place.environment.as_deref().unwrap_or("all environments");
+            let question =
+                format!("the edges of {to} will be able to decrypt the values that {name} has in {}", app.environment);
+            session.prompt_to_continue(&question, arguments.yes)?;
+        }
+
+        let is_own = |variable: &v1::AppVariable| matches!(&variable.sources[..], [only] if only.origin() == v1::VariableOrigin::OwnStore);
+        let variables = shown.variables.into_iter().filter(is_own).flat_map(|variable| variable.sources).collect();
+        Ok(Self { session, client, app, variables, place })
+    }
+
+    /// Adds what the new app lacks, so that a second run completes the first. It has the `existing` secrets.
+    pub(super) async fn copy_to(
+        &self,
+        target: &v1::ConsumerRef,
+        existing: &BTreeMap<String, v1::Secret>,
+        dry_run: bool,
+    ) -> Result<Option<v1::Receipt>, Failure> {
+        let missing = self.variables.iter().filter(|source| !existing.contains_key(&source.secret_name));
+        let names = Vec::from_iter(missing.map(|source| types::variables::name_variable(&source.secret_name)));
+        let bindings = self.list_shared_bindings().await?;
+        let summary = format!("values to copy to {}: {}; bindings: {}", target.name, names.len(), bindings.len());
+        self.session.out.say(&summary);
+        if dry_run {
+            return Ok(None);
+        }
+
+        let mut receipt = None;
+        if !self.app.allowed.is_empty() {
+            let request = v1::ChangeAppRequest {
+                consumer: Some(target.clone()),
+                allow: self.app.allowed.clone(),
+                ..Default::default()
+            };
+            receipt = self.client.change_app(request).await?.receipt;
+        }
+        if !names.is_empty() {
+            let source = self.app.consumer.clone();
+            let request =
+                v1::PromoteAppRequest { source, target: Some(target.clone()), variables: names, ..Default::default() };
+            receipt = self.client.promote_app(request).await?.receipt;
+        }
+        for binding in bindings {
+            receipt = self.client.bind(copy_binding(binding, target)).await?.receipt;
+        }
+        Ok(receipt)
+    }
+
+    /// Leaves out, with a warning, the stores that an app in the new environment cannot bind.
+    async fn list_shared_bindings(&self) -> Result<Vec<v1::Binding>, Failure> {
+        let bindings = fetch_all_pages(|page| {
+            let request =
+                v1::ListBindingsRequest { consumer: self.app.consumer.clone(), page: Some(page), ..Default::default() };
+            async { self.client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }
+        });
+
+        let mut shared = Vec::new();
+        for binding in bindings.await? {
+            if binding.target_deleted || binding.store_id == self.app.store_id {
+                continue;
+            }
+            let store = fetch::store(self.client, self.session.store(&binding.store_id)?).await?;
+            if store.environment.is_empty()
+                || self.place.environment.as_ref().is_none_or(|own| *own == store.environment)
+            {
+                shared.push(binding);
+            } else {
+                let v1::Store { name, environment, .. } = store;
+                self.session
+                    .out
+                    .warn(&format!("warning: {name} is in {environment}, so bind another store in its place"));
+            }
+        }
+        Ok(shared)
+    }
+}
+
+fn copy_binding(binding: v1::Binding, consumer: &v1::ConsumerRef) -> v1::BindRequest {
+    let v1::Binding { account_id: account, name, store_id: store, secret_id: secret, .. } = binding;
+    let target = match secret.is_empty() {
+        true => Target::Store(v1::StoreRef { account, store }),
+        false => Target::Secret(v1::SecretRef { account, store, secret }),
+    };
+    v1::BindRequest { consumer: Some(consumer.clone()), name, target: Some(target), ..Default::default() }
+}

@@ -1,0 +1,177 @@
+//! Runs `environment`, and follows the moves of other commands between environments.
+
+use cli_core::{EnvironmentCommand, EnvironmentSet, Failure, Session};
+use client::{Client, ClientError};
+use display::or_dash;
+use serde::Serialize;
+use types::join_first;
+use wire::{reason, v1};
+
+use super::{apps::wait_briefly, fetch, keys::rotation};
+
+const EDGES_SHOWN: usize = 10;
+const MOVE_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+
+#[derive(Serialize)]
+struct EnvironmentRow {
+    name: String,
+    label: bool,
+    stores: u64,
+    edge_count: u64,
+    edges: Vec<String>,
+}
+
+impl From<v1::Environment> for EnvironmentRow {
+    fn from(v1::Environment { name, label, stores, edge_count, edges }: v1::Environment) -> Self {
+        Self { name, label, stores, edge_count, edges }
+    }
+}
+
+impl EnvironmentRow {
+    fn describe_edges(&self) -> String {
+        let more = self.edge_count.saturating_sub(EDGES_SHOWN as u64);
+        match &self.edges[..self.edges.len().min(EDGES_SHOWN)] {
+            [] => self.edge_count.to_string(),
+            shown if more == 0 => shown.join(","),
+            shown => format!("{} and {more} more", shown.join(",")),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct ChangeJson {
+    #[serde(flatten)]
+    environment: EnvironmentRow,
+    created: bool,
+    stores_moved: u64,
+    edges_losing: Vec<String>,
+    readers_cut_off: Vec<String>,
+}
+
+pub(super) async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), Failure> {
+    let client = session.control()?;
+    let account = session.account()?;
+
+    match command {
+        EnvironmentCommand::Set(arguments) => set(session, &client, arguments).await,
+        EnvironmentCommand::List => {
+            let listed = client.list_environments(v1::ListEnvironmentsRequest { account }).await?.environments;
+            let rows = Vec::from_iter(listed.into_iter().map(EnvironmentRow::from));
+            session.out.rows(&["environment", "stores", "edges", "note"], &rows, |row| {
+                let note = if row.label { "only a label: it keeps no edge out" } else { "" };
+                vec![row.name.clone(), row.stores.to_string(), row.describe_edges(), or_dash(note)]
+            })
+        }
+        EnvironmentCommand::Delete { name } => {
+            let request = v1::DeleteEnvironmentRequest { account, name: name.clone(), ..Default::default() };
+            client.delete_environment(request).await?;
+            session.out.say(&format!("deleted the environment {name} and its keys"));
+            Ok(())
+        }
+    }
+}
+
+async fn set(session: &Session, client: &Client, arguments: EnvironmentSet) -> Result<(), Failure> {
+    let EnvironmentSet { name, add_edges, remove_edges, dry_run, yes } = arguments;
+    let removes_edges = !remove_edges.is_empty();
+    let account = session.account()?;
+    let request =
+        v1::SetEnvironmentRequest { account, name: name.clone(), add_edges, remove_edges, ..Default::default() };
+
+    let rehearsal = v1::SetEnvironmentRequest { dry_run: true, ..request.clone() };
+    let plan = session.control_without_warnings()?.set_environment(rehearsal).await?;
+    let has_losses = print_losses(session, &plan);
+    if dry_run {
+        session.out.say(&format!("nothing was changed. Stores that would move into {name}: {}", plan.stores_moved));
+        return print_change(session, plan);
+    }
+    if has_losses {
+        session.prompt_to_continue(&format!("this changes which edges can decrypt {name}"), yes)?;
+    }
+
+    // A reader that has appeared since the plan was not confirmed.
+    let force = yes || !plan.readers_cut_off.is_empty();
+    let reply = client.set_environment(v1::SetEnvironmentRequest { force, ..request }).await?;
+    if removes_edges || reply.stores_moved > 0 {
+        rotation::wait_for_reseal(session, None).await?;
+    }
+    wait_briefly(session, client, &name, reply.receipt).await;
+
+    if let Some(edge) = reply.edges_losing.first() {
+        session.out.say(&format!(
+            "those edges could decrypt the present values, so replace them: `cinnabar node exposure {edge}` lists them"
+        ));
+    }
+    if reply.environment.as_ref().is_some_and(|environment| environment.edge_count == 0) {
+        session.out.say(&format!(
+            "no edge serves {name} yet. Add one with --add-edge, or `cinnabar node token create edge --environment {name}`"
+        ));
+    }
+    print_change(session, reply)
+}
+
+/// Returns false if the change takes nothing from anyone.
+fn print_losses(session: &Session, plan: &v1::SetEnvironmentReply) -> bool {
+    let out = session.out;
+    if !plan.stores_leaving_domains.is_empty() {
+        let stores = plan.stores_leaving_domains.join(", ");
+        out.warn(&format!("these stores leave their key domains, and reach all edges of the environment: {stores}"));
+    }
+    if !plan.edges_losing.is_empty() {
+        out.warn(&format!("these edges stop serving its values: {}", join_first(&plan.edges_losing, EDGES_SHOWN)));
+        out.warn(match plan.readers_cut_off.len() {
+            0 => "no reader is known there",
+            _ => "these readers are cut off:",
+        });
+        plan.readers_cut_off.iter().for_each(|reader| out.warn(&format!("  {reader}")));
+    }
+    !plan.stores_leaving_domains.is_empty() || !plan.edges_losing.is_empty()
+}
+
+fn print_change(session: &Session, reply: v1::SetEnvironmentReply) -> Result<(), Failure> {
+    let v1::SetEnvironmentReply { environment, created, stores_moved, edges_losing, readers_cut_off, .. } = reply;
+    let environment = EnvironmentRow::from(environment.unwrap_or_default());
+    let fields = [
+        ("environment", environment.name.clone()),
+        ("stores", environment.stores.to_string()),
+        ("edges", environment.describe_edges()),
+    ];
+    session.out.record(&ChangeJson { environment, created, stores_moved, edges_losing, readers_cut_off }, &fields)
+}
+
+/// Sends a move, with the argument `force`. If it would cut off readers, asks the user and then forces it.
+pub(super) async fn confirm_move<T>(
+    session: &Session,
+    yes: bool,
+    send: impl AsyncFn(bool) -> Result<T, ClientError>,
+) -> Result<T, Failure> {
+    match send(false).await {
+        Err(error) if error.error.reason == reason::READERS_CUT_OFF => {
+            session.prompt_to_continue(&error.error.message, yes)?;
+            if yes {
+                session.out.warn(&format!("warning: {}", error.error.message));
+            }
+            Ok(send(true).await?)
+        }
+        reply => Ok(reply?),
+    }
+}
+
+/// Waits until the values of a moved store are re-encrypted. A team may not see the progress of that job.
+pub(super) async fn wait_for_move(
+    session: &Session,
+    client: &Client,
+    store: v1::StoreRef,
+) -> Result<v1::Store, Failure> {
+    let waiting = async {
+        loop {
+            let shown = fetch::store(client, store.clone()).await?;
+            if !shown.moving {
+                return Ok(shown);
+            }
+            tokio::time::sleep(MOVE_POLL_INTERVAL).await;
+        }
+    };
+    let message = "the store has moved, but its values are still being re-encrypted: run this again to wait longer";
+    tokio::time::timeout(session.global.timeout, waiting).await.map_err(|_| Failure::deadline(message))?
+}

@@ -1,0 +1,138 @@
+//! Access ends: nothing that a caller hands out outlives the token or the role that permitted it. Since feature level 12.
+//!
+//! | handed out | may last until |
+//! |---|---|
+//! | a token or read grant | the caller's token or the needed role expires |
+//! | a role | the needed role expires. A token with roles of its own takes them along when it expires. |
+//! | an issuer, a rule or a control node, which cannot expire | only for a caller whose token and role last |
+//!
+//! A token that the recovery key has created is exempt, because it must lead to a lasting one.
+
+use types::UnixMillis;
+
+use super::operators::recovery_name;
+use crate::{
+    AccessItem, CommandBody, Feature, Operator, Principal, Reason, State,
+    apply::{Halt, Identity, Verdict, View, gate, reject, verdict::split_rejection},
+    key,
+    properties::Issues,
+    record::NodeRole,
+};
+
+/// Whether the first expiry is after the second. `None` is never.
+pub(crate) fn outlives(one: Option<UnixMillis>, other: Option<UnixMillis>) -> bool {
+    other.is_some_and(|other| one.is_none_or(|one| one > other))
+}
+
+enum Issued {
+    Credential(Option<UnixMillis>),
+    Role(Option<UnixMillis>),
+    /// Something that cannot expire, and leads to further credentials.
+    Source,
+}
+
+/// Rejects a permitted command if it hands out access that lasts longer than the caller's own.
+pub(crate) fn check(view: &View<'_>, caller: &Operator, body: &CommandBody) -> Verdict<()> {
+    let Some(issued) = find_issued(view, body)? else { return Ok(()) };
+    let Some(end) = find_end(view, caller, body, &issued)? else { return Ok(()) };
+
+    let seconds = end.since(view.time).as_secs();
+    match issued {
+        Issued::Credential(expires) if outlives(expires, Some(end)) => reject(Reason::OutlivesCaller { seconds }),
+        Issued::Role(expires) if outlives(expires, Some(end)) => reject(Reason::RoleOutlivesCaller { seconds }),
+        Issued::Source => reject(Reason::NeedsLastingAccess { seconds }),
+        Issued::Credential(_) | Issued::Role(_) => Ok(()),
+    }
+}
+
+impl State {
+    /// Lets a new credential without an expiry expire with the caller's access. A replacement is left as it is, and so
+    /// rejected: its holder expects it to last as long as the old one. So is whatever a login creates, which would
+    /// last only minutes. Returns true if it has set an expiry.
+    pub fn limit_lifetime(&self, principal: Principal, body: &mut CommandBody, now: UnixMillis) -> Result<bool, Halt> {
+        if !matches!(find_new_expiry(body), Some(None)) {
+            return Ok(false);
+        }
+        let view = View::new(self, self.applied, now.max(self.time));
+        let caller = match split_rejection(gate::identify_principal(self, principal, view.time))? {
+            Ok(Identity::Operator(caller)) if !self.is_login(caller.token.token_id)? => caller,
+            _ => return Ok(false),
+        };
+
+        let end = find_end(&view, &caller, body, &Issued::Credential(None))?;
+        if let Some(expires) = find_new_expiry(body) {
+            *expires = end;
+        }
+        Ok(end.is_some())
+    }
+}
+
+const fn find_new_expiry(body: &mut CommandBody) -> Option<&mut Option<UnixMillis>> {
+    match body {
+        CommandBody::CreateOperatorToken { expires, .. }
+        | CommandBody::CreateToken { expires, .. }
+        | CommandBody::CreateConsumerToken { expires, .. }
+        | CommandBody::CreateReadGrant { expires, .. } => Some(expires),
+        _ => None,
+    }
+}
+
+fn find_issued(view: &View<'_>, body: &CommandBody) -> Result<Option<Issued>, Halt> {
+    Ok(Some(match body {
+        CommandBody::CreateOperatorToken { expires, .. }
+        | CommandBody::CreateToken { expires, .. }
+        | CommandBody::CreateConsumerToken { expires, .. }
+        | CommandBody::RollConsumerToken { expires, .. }
+        | CommandBody::CreateReadGrant { expires, .. } => Issued::Credential(*expires),
+        CommandBody::RollOperatorToken { replaces, expires, .. }
+        | CommandBody::TakeOverToken { replaces, expires, .. } => {
+            Issued::Credential(expires.or(view.state.operator_by_id(*replaces)?.and_then(|old| old.expires)))
+        }
+        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. }
+            if token.role != NodeRole::Control =>
+        {
+            Issued::Credential(Some(token.expires))
+        }
+        CommandBody::CreateMember { grants, .. } if !grants.is_empty() => Issued::Role(None),
+        CommandBody::GrantRole { .. } => Issued::Role(None),
+        CommandBody::GrantRoleUntil { expires, .. } => Issued::Role(Some(*expires)),
+        _ => match body.kind().properties().issues {
+            Issues::Nothing | Issues::Derived => return Ok(None),
+            Issues::OperatorToken | Issues::LoginRule | Issues::Expiring => Issued::Source,
+        },
+    }))
+}
+
+/// Returns the time until which the caller could send this command, or `None` if there is no such limit.
+fn find_end(
+    view: &View<'_>,
+    caller: &Operator,
+    body: &CommandBody,
+    issued: &Issued,
+) -> Result<Option<UnixMillis>, Halt> {
+    if !view.supports(Feature::LimitedLifetimes)? || is_of_recovery_key(view, caller)? {
+        return Ok(None);
+    }
+
+    // A member's roles outlast each of its tokens and logins.
+    let is_members_role = matches!(issued, Issued::Role(_)) && caller.member().is_some();
+    let token_end = if is_members_role { None } else { caller.token.expires };
+    Ok(find_role_end(view, caller, body)?.into_iter().chain(token_end).min())
+}
+
+fn find_role_end(view: &View<'_>, caller: &Operator, body: &CommandBody) -> Result<Option<UnixMillis>, Halt> {
+    let Some(hash) = view.read(key::OperatorTokenId { token: caller.token.token_id })? else { return Ok(None) };
+    for &time in &caller.role_expiries {
+        let Some(later) = view.state.operator_at(hash, time)? else { return Ok(Some(time)) };
+        if split_rejection(gate::check_roles(view, &Identity::Operator(Box::new(later)), body))?.is_err() {
+            return Ok(Some(time));
+        }
+    }
+    Ok(None)
+}
+
+/// An administrator may use the name too, but is then recorded as the token's creator.
+fn is_of_recovery_key(view: &View<'_>, caller: &Operator) -> Result<bool, Halt> {
+    let item = AccessItem::OperatorToken(caller.token.token_id);
+    Ok(caller.token.name == recovery_name()? && view.state.ownership(&item)?.creators.is_empty())
+}

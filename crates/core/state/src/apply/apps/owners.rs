@@ -1,0 +1,101 @@
+//! Lets a team run its own apps without a role for the whole account. Since feature level 12.
+//!
+//! | to | the command's right is needed in |
+//! |---|---|
+//! | create an app or a store | its place |
+//! | delete an app, or revoke a token or read grant of it | its own store |
+//! | give out a token or read grant, or undelete the app | every store that it reads |
+
+use types::{AccountId, ConsumerRef, is_reserved_store};
+
+use super::guard;
+use crate::{
+    CommandBody, GrantScope, Reason, Rejection, Right,
+    apply::{Identity, Verdict, View, gate, reject},
+    key,
+    record::{DeletedAppRecord, Place},
+};
+
+/// Decides on a command that the permission table has denied. `denial` stands unless the caller is an owner.
+pub(crate) fn permit_owner(view: &View<'_>, identity: &Identity, body: &CommandBody, denial: Rejection) -> Verdict<()> {
+    let owner = Owner { view, identity, right: body.kind().right() };
+    let is_permitted = match body {
+        CommandBody::CreateStoreInPlace { account, name, place, .. } => {
+            owner.may_create(*account, name.as_str(), place.clone())
+        }
+        CommandBody::CreateApp(new) => {
+            let consumer = &new.consumer;
+            let place = view.state.place_of_store(new.store)?.with_edits(&new.edits);
+            owner.may_take_name(consumer)? && owner.may_create(consumer.account, consumer.name.as_str(), place)
+        }
+        CommandBody::DeleteApp { consumer }
+        | CommandBody::RevokeConsumerToken { consumer, .. }
+        | CommandBody::RevokeReadGrant { consumer, .. } => owner.owns(consumer)?,
+        CommandBody::CreateConsumerToken { consumer, .. }
+        | CommandBody::RollConsumerToken { consumer, .. }
+        | CommandBody::CreateReadGrant { consumer, .. } => {
+            let owns = owner.owns(consumer)?;
+            if owns && !guard::may_bind_to(view, identity, consumer)? {
+                return reject(Reason::AppReadsOtherStores { consumer: consumer.clone() });
+            }
+            owns
+        }
+        CommandBody::UndeleteApp { consumer } => owner.may_undelete(consumer)?,
+        _ => false,
+    };
+    if is_permitted { Ok(()) } else { reject(denial) }
+}
+
+struct Owner<'a, 'b> {
+    view: &'a View<'b>,
+    identity: &'a Identity,
+    right: Right,
+}
+
+impl Owner<'_, '_> {
+    fn has_right(&self, scope: GrantScope) -> bool {
+        gate::permit(self.view, self.identity, self.right, scope).is_ok()
+    }
+
+    fn owns(&self, consumer: &ConsumerRef) -> Verdict<bool> {
+        let app = self.view.state.app(consumer)?;
+        Ok(app.is_some_and(|app| self.has_right(GrantScope::Store(consumer.account, app.store))))
+    }
+
+    /// Other people's values end up in the stores that Cinnabar creates by itself, so no team may take their names.
+    fn may_create(&self, account: AccountId, name: &str, place: Place) -> bool {
+        !is_reserved_store(name) && self.has_right(GrantScope::of_place(account, place))
+    }
+
+    /// A consumer may have other people's tokens, and a new app keeps a deleted one from being undeleted.
+    fn may_take_name(&self, consumer: &ConsumerRef) -> Verdict<bool> {
+        if self.view.has(key::Consumer { consumer: consumer.clone() }) {
+            return self.owns(consumer);
+        }
+        let deleted = self.view.state.deleted_app(consumer, self.view.time)?;
+        Ok(deleted.is_none_or(|deleted| self.owned(consumer, &deleted)))
+    }
+
+    /// An empty store is not kept, and only the app's record remembers its place.
+    fn owned(&self, consumer: &ConsumerRef, deleted: &DeletedAppRecord) -> bool {
+        let account = consumer.account;
+        let store = deleted.app.store;
+        let is_kept = self.view.has(key::Store { store }) || self.view.has(key::DeletedStore { account, store });
+        self.has_right(GrantScope::Store(account, store))
+            || (!is_kept && self.has_right(GrantScope::of_place(account, deleted.app.place())))
+    }
+
+    fn may_undelete(&self, consumer: &ConsumerRef) -> Verdict<bool> {
+        let Some(deleted) = self.view.state.deleted_app(consumer, self.view.time)? else { return Ok(false) };
+        if !self.owned(consumer, &deleted) {
+            return Ok(false);
+        }
+
+        let bound = deleted.bindings.iter().map(|(_, target)| target.store());
+        let mut others = bound.filter(|&store| store != deleted.app.store && self.view.has(key::Store { store }));
+        if others.any(|store| !self.has_right(GrantScope::Store(consumer.account, store))) {
+            return reject(Reason::AppReadsOtherStores { consumer: consumer.clone() });
+        }
+        Ok(true)
+    }
+}
