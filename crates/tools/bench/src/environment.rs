@@ -84,13 +84,12 @@ impl Environment {
 
     /// Starts a control node and edges in a directory of their own.
     pub(crate) async fn cluster(&self, edges: u16, watchers: Watchers) -> Result<Cluster> {
+        self.cluster_in(&format!("e{edges}"), edges, watchers).await
+    }
+
+    pub(crate) async fn cluster_in(&self, name: &str, edges: u16, watchers: Watchers) -> Result<Cluster> {
         let bar = self.bar("starting edges", u64::from(edges));
-        let prepared = prepare::prepare(
-            &self.dir.path().join(format!("e{edges}")),
-            edges,
-            Ports::EachStart,
-            Admission::Registered,
-        )?;
+        let prepared = prepare::prepare(&self.dir.path().join(name), edges, Ports::EachStart, Admission::Registered)?;
 
         let watchers = Watchers { disk: Some(Arc::new(self.disk.clone())), ..watchers };
         let cluster = Cluster::start_watched(prepared, self.metrics.clone(), watchers, |running| {

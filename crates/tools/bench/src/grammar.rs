@@ -36,6 +36,8 @@ pub(crate) enum BenchCommand {
     ///
     /// Reports load time, startup time, edge bootstrap time, and memory and disk usage.
     Scale(BenchScale),
+    /// Compare writes, lookups and permission checks in many environments with those in one
+    Environments(BenchEnvironments),
 }
 
 /// Options that every benchmark accepts.
@@ -203,6 +205,21 @@ pub(crate) struct BenchScale {
     /// The number of voters: 1, 3 or 5
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = parse_voters)]
     pub(crate) voters: u8,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BenchEnvironments {
+    #[command(flatten)]
+    pub(crate) common: BenchCommon,
+    /// The number of environments to compare with one
+    #[arg(long, default_value_t = 50, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=63))]
+    pub(crate) environments: u32,
+    /// The number of apps
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(crate) apps: u32,
+    /// The number of operations in each measurement of a round
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) operations: u32,
 }
 
 /// Rejects even numbers, which tolerate no more failures than the next lower odd number.

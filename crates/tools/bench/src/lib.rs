@@ -10,6 +10,7 @@
 //! 2. Every report states what shares the machine and disk. A debug build warns against quoting its results.
 
 mod bare;
+mod boundaries;
 mod disk;
 mod environment;
 mod fleet;
@@ -77,6 +78,7 @@ pub fn run(Arguments { command, format, quiet }: Arguments) -> LocalBoxFuture<'s
             BenchCommand::Write(arguments) => &arguments.common,
             BenchCommand::Propagate(arguments) => &arguments.common,
             BenchCommand::Scale(arguments) => &arguments.common,
+            BenchCommand::Environments(arguments) => &arguments.common,
         };
         let environment = Environment::new(common, quiet, metrics).map_err(to_failure)?;
 
@@ -92,6 +94,7 @@ pub fn run(Arguments { command, format, quiet }: Arguments) -> LocalBoxFuture<'s
                 }
                 BenchCommand::Propagate(arguments) => Box::pin(tree::run(&environment, arguments)).await,
                 BenchCommand::Scale(arguments) => scale::run(&environment, arguments).await,
+                BenchCommand::Environments(arguments) => boundaries::run(&environment, arguments).await,
             }
         };
 

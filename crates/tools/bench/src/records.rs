@@ -1,6 +1,7 @@
 //! Creates the records of a bench: an account, a store, secrets, and a consumer with a binding to each secret.
 
 mod apps;
+mod company;
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -16,6 +17,7 @@ use types::{Position, UnixMillis};
 use wire::v1;
 
 pub use self::apps::Apps;
+pub(crate) use self::company::Company;
 
 const STORE: &str = "bench";
 const READER: &str = "bench";
@@ -97,6 +99,16 @@ impl Records {
 
     fn in_store(&self, store: &str) -> Self {
         Self { store: store.into(), ..self.clone() }
+    }
+
+    /// Returns the records of an app's own store.
+    fn in_app(&self, number: u32) -> Self {
+        self.in_store(&format!("app-{number}"))
+    }
+
+    /// Returns the app that owns this store.
+    fn app(&self) -> v1::ConsumerRef {
+        v1::ConsumerRef { name: self.store.to_string(), ..self.reader(0) }
     }
 
     async fn create_store(&self) -> Result<()> {

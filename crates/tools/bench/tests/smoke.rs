@@ -51,6 +51,7 @@ fn other_benchmarks_report_more_than_the_disk() {
         "write --voters 3 --writers 1 --duration 500ms",
         "propagate --edges 1 --secrets 10 --writes 5",
         "scale --secrets 100",
+        "environments --environments 3 --apps 20 --operations 5",
     ] {
         let report = run(arguments);
         assert!(report["rows"].as_array().unwrap().len() > 1, "{arguments}: {report}");

@@ -30,14 +30,13 @@ impl Apps {
         shared.create_store().await?;
         shared.fill(Self::SECRETS, &hidden).await?;
 
-        let name_app = |number| format!("app-{number}");
         let create = |records: Records, number| async move {
-            let own = records.in_store(&name_app(number));
+            let own = records.in_app(number);
             own.create_app(number).await?;
             own.fill(Self::SECRETS, &ProgressBar::hidden()).await
         };
         records.run_for_each(apps, &hidden, create).await?;
-        Ok(Self { shared, own: (0..apps).map(|number| records.in_store(&name_app(number))).collect() })
+        Ok(Self { shared, own: (0..apps).map(|number| records.in_app(number)).collect() })
     }
 
     /// Returns the store of the app that belongs to a writer.
@@ -49,11 +48,10 @@ impl Apps {
 impl Records {
     /// Creates the app that owns this store.
     async fn create_app(&self, number: u32) -> Result<()> {
-        let consumer = || Some(v1::ConsumerRef { name: self.store.to_string(), ..self.reader(0) });
+        let consumer = || Some(self.app());
         let request = v1::CreateAppWithValuesRequest {
             consumer: consumer(),
             project: format!("project-{}", number / 2),
-            environment: if number.is_multiple_of(2) { "staging" } else { "production" }.into(),
             ..Default::default()
         };
         self.operator.create_app_with_values(request).await.context("cannot create an app")?;
