@@ -90,7 +90,10 @@ control:
   dnsConfig: {}
 
 edge:
-  # Every machine with an edge gets all values and their keys. Exclude machines that run untrusted work.
+  # The environments that the setup creates in the account `default`, and admits these edges to. It does so once. Afterwards, use
+  # `cinnabar environment set`, and replace the issuer rule kubernetes/NAMESPACE-edges.
+  environments: []
+  # Every machine with an edge gets the keys of those environments, and of the stores for all. Exclude machines that run untrusted work.
   nodeSelector: {}
   tolerations:
     - operator: Exists

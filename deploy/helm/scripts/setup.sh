@@ -65,7 +65,12 @@ form_voters() {
 }
 
 admit_edges() {
-    local url
+    local url name environments
+    read -ra environments <<<"${EDGE_ENVIRONMENTS:-}"
+    for name in "${environments[@]}"; do
+        cinnabar -q -a default environment set "$name" >/dev/null
+    done
+
     if ! url=$(api GET /.well-known/openid-configuration | jq -er '.issuer | select(startswith("https://"))'); then
         echo "the API server's --service-account-issuer must be an https:// URL, so that it publishes its keys" >&2
         return 1
@@ -74,7 +79,8 @@ admit_edges() {
     [[ $(query '.[] | select(.name == "kubernetes") | .url' issuer list) == ?("$url") ]] || cinnabar -q issuer edit kubernetes --url "$url"
     cinnabar -q issuer create kubernetes --url "$url" --replace
     [[ $(query "any(.claims == [\"sub=system:serviceaccount:$namespace:cinnabar-edge\"])" issuer rule list kubernetes) == true ]] ||
-        cinnabar -q issuer rule create "kubernetes/$namespace-edges" --service-account "$namespace/cinnabar-edge" --edge
+        cinnabar -q issuer rule create "kubernetes/$namespace-edges" --service-account "$namespace/cinnabar-edge" --edge \
+            "${environments[@]/#/--environment=default/}"
     query '{data: {pin}}' issuer audiences | create configmaps cinnabar-edge-pin
 }
 

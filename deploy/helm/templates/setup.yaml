@@ -8,6 +8,7 @@
 
 {{- $settings := dict "CONTROL_ADDRESSES" (include "cinnabar.endpoints" . | fromJsonArray | join " ") -}}
 {{- $_ := set $settings "READER_SELECTOR" .Values.readerNamespaceSelector -}}
+{{- $_ := set $settings "EDGE_ENVIRONMENTS" (join " " (.Values.edge.environments | default list)) -}}
 {{- if not (include "cinnabar.hasControl" .) -}}
 {{- $_ := set $settings "EXTERNAL_CA" (required "external.endpoints needs external.ca" .Values.external.ca) -}}
 {{- $_ := set $settings "EXTERNAL_PIN" (required "external.endpoints needs external.pin" .Values.external.pin) -}}
