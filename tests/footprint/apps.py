@@ -38,7 +38,7 @@ COMMANDS = """
     app show app-seven
     app history app-7
     app promote app-6 app-7 --dry-run
-    app create extra; app delete extra --yes
+    app create extra --all-environments; app delete extra --yes
     app allow app-7 --variable NODE_OPTIONS; app deny app-7 --variable NODE_OPTIONS
     secret list app-7
     secret list --search SHARED_1
@@ -56,7 +56,7 @@ COMMANDS = """
     store show shared
     store compare app-6 app-7
     store edit shared --versions 10 --yes
-    store create spare; store delete spare --yes
+    store create spare --all-environments; store delete spare --yes
     consumer list
     consumer bindings worker/app-7
     consumer bind worker/app-7 ONE=app-8/KEY_1; consumer unbind worker/app-7 ONE
@@ -101,9 +101,11 @@ class Company(Fleet):
         self.dashboard = self.leader.settings["dashboard"]["listen"]
 
         self.run("account", "quota", "set", "--secrets", str(2 * apps * SECRETS), "--stores", str(2 * apps), "--bytes", "400MiB")
+        for name in ("env-0", "env-1"):
+            self.run("environment", "set", name)
         sections = "".join(map(describe_app, range(apps)))
-        (self.folder / "apps.toml").write_text(f'account = "default"\nowns = ["*"]\n[stores.shared]\n{sections}[end]\n')
-        (self.folder / "one.toml").write_text('account = "default"\nowns = ["other"]\n[apps.other]\n[end]\n')
+        (self.folder / "apps.toml").write_text(f'account = "default"\nowns = ["*"]\n[stores.shared]\nenvironment = "*"\n{sections}[end]\n')
+        (self.folder / "one.toml").write_text('account = "default"\nowns = ["other"]\n[apps.other]\nenvironment = "*"\n[end]\n')
         (self.folder / "one.env").write_text("KEY_1=other\n")
         self.run("apply", "-f", "apps.toml")
         self.run("role", "grant", "ana", "reporter@default")

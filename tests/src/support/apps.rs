@@ -33,6 +33,7 @@ pub type SharedCluster = AppCluster<Arc<Fleet>>;
 pub struct Person {
     cli: Cli,
     pub config: PathBuf,
+    pub token: String,
 }
 
 impl Person {
@@ -50,6 +51,10 @@ impl Person {
 
     pub async fn ok(&self, line: &str) -> String {
         self.expect(0, "", line).await
+    }
+
+    pub async fn run(&self, line: &str) -> Run {
+        self.cli.try_run(&Vec::from_iter(line.split_whitespace())).await
     }
 }
 
@@ -133,6 +138,13 @@ impl<F: Borrow<Fleet>> AppCluster<F> {
         run.json()
     }
 
+    /// Creates environments, which the edge holds.
+    pub async fn add_environments(&self, names: &[&str]) {
+        for name in names {
+            self.ok(&format!("environment set {name} --add-edge {EDGE}")).await;
+        }
+    }
+
     /// Creates an app from the lines of a `.env` file, and a token for it. Returns what `app create` has printed.
     pub async fn create_app(&self, name: &str, file: &str, options: &str) -> String {
         let printed = self.expect(0, file, &format!("app create {name} --from - {options}")).await;
@@ -165,11 +177,12 @@ impl<F: Borrow<Fleet>> AppCluster<F> {
         let ca = self.dir.join("ca.pem");
         fs::write(&ca, fleet.credentials().0).unwrap();
         let config = self.dir.join(format!("{name}.toml"));
-        let person = Person { cli: Cli::new(&self.dir, &config), config };
+        let token = created["token"].as_str().unwrap().to_owned();
+        let person = Person { cli: Cli::new(&self.dir, &config), config, token };
 
         let address = fleet.address("control-1");
         let add = format!("-a {} context add {name} --control {address} --ca {}", self.account, ca.display());
-        person.expect(0, created["token"].as_str().unwrap(), &add).await;
+        person.expect(0, &person.token, &add).await;
         person
     }
 
@@ -208,8 +221,12 @@ impl<F: Borrow<Fleet>> AppCluster<F> {
     }
 
     pub async fn sign_in(&self) -> Pages {
+        self.sign_in_with(&self.fleet.borrow().credentials().1).await
+    }
+
+    pub async fn sign_in_with(&self, token: &str) -> Pages {
         let address = self.fleet.borrow().dashboard("control-1");
-        Pages::sign_in(address, &format!("http://{address}"), &self.fleet.borrow().credentials().1).await
+        Pages::sign_in(address, &format!("http://{address}"), token).await
     }
 }
 

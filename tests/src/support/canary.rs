@@ -145,7 +145,7 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
     let port = v1::SecretPut { plain: true, ..new_secret("PORT", b"port-8080") };
     operator.try_write([new_secret("HIDDEN", word), port]).await.unwrap();
 
-    for role in state::Role::ALL {
+    for role in super::matrix::list_token_roles() {
         let grants = vec![v1::TokenGrant { role: role.name().into(), ..Default::default() }];
         let token = root
             .create_token(v1::CreateTokenRequest { name: role.name().into(), grants, ..Default::default() })

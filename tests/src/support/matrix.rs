@@ -188,6 +188,11 @@ fn grant(role: &str, account: &str) -> v1::TokenGrant {
     v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() }
 }
 
+/// Lists the roles that a token can have without a member.
+pub fn list_token_roles() -> impl Iterator<Item = Role> {
+    Role::ALL.into_iter().filter(|role| *role != Role::Reader)
+}
+
 /// A token with one role and one permission, valid in one account or in the whole cluster.
 pub struct Caller {
     role: Role,
@@ -201,7 +206,7 @@ impl Caller {
     async fn all(fleet: &Fleet, account: &str) -> Vec<Self> {
         let mut callers = Vec::new();
         for account in [Some(account.to_owned()), None] {
-            for role in Role::ALL.into_iter().filter(|role| *role != Role::Backup || account.is_none()) {
+            for role in list_token_roles().filter(|role| *role != Role::Backup || account.is_none()) {
                 for permission in Permission::ALL {
                     let grants = vec![grant(role.name(), account.as_deref().unwrap_or_default())];
                     let name = format!("{}-{}", role.name(), permission.name());

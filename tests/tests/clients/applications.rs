@@ -183,6 +183,7 @@ async fn edge_serves_credentials_to_systemd_units() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("socket");
     let unit = UnitRule {
+        created: None,
         name: "shop@.service".to_owned(),
         account: cluster.account().parse().unwrap(),
         consumer: format!("worker/{CONSUMER}").parse().unwrap(),

@@ -169,6 +169,7 @@ async fn heavy_dashboard_and_cli_edit_one_app_and_neither_loses_a_change() {
     let marker = random_alphanumeric(24);
     let few = format!("DB={marker}\nHOST=db1.internal\nOLD={marker}\n");
     let many: String = (0..300).map(|number| format!("Token_{number}={marker}\n")).collect();
+    cluster.add_environments(&["dev", "prod"]).await;
     cluster.create_app("shop-dev", &few, "--project shop --environment dev --plain HOST").await;
     cluster.create_app("shop-prod", &many, "--project shop --environment prod").await;
     let colleague = cluster.add_person("ben", &["admin"]).await;

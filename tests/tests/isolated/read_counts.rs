@@ -24,7 +24,7 @@ const WORK: [&str; 23] = [
     "secret show app-1/OWN",
     "app show app-1",
     "app history app-1",
-    "app create extra; app delete extra --yes",
+    "app create extra --environment prod; app delete extra --yes",
     "consumer bind worker/app-1 ONE=shared/COMMON; consumer unbind worker/app-1 ONE",
     "consumer bindings worker/app-1",
     "consumer token list worker/app-2",
@@ -39,7 +39,7 @@ const WORK: [&str; 23] = [
     "/stores/app-1/secrets/OWN",
     "/stores/app-1/access",
     "/consumers/worker/app-1",
-    "app create extra; /stores/app-1; /consumers/worker/app-1; app delete extra --yes",
+    "app create extra --environment prod; /stores/app-1; /consumers/worker/app-1; app delete extra --yes",
 ];
 
 struct Account {
@@ -125,7 +125,7 @@ async fn commands_and_pages_read_no_more_records_in_a_larger_account() {
     let client = Client::new(prepared.configure_operator(&[control.address()]).unwrap()).unwrap();
     let account = Account { client, cli, pages };
     account
-        .run("account quota set --stores 1000; store create shared; secret create shared/COMMON --generate 20")
+        .run("account quota set --stores 1000; store create shared; environment set prod; secret create shared/COMMON --generate 20")
         .await;
     account.create_apps(0..FIRST_APPS).await;
     account.run("secret create app-1/OWN --generate 20; consumer token create worker/app-1").await;

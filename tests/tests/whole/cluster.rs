@@ -6,6 +6,7 @@ mod contexts;
 mod departures;
 mod doctor;
 mod domains;
+mod environments;
 mod faults;
 mod histories;
 mod node_keys;

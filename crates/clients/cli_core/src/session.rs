@@ -276,6 +276,14 @@ impl Session {
         }
     }
 
+    /// Gives each environment as `ACCOUNT/NAME`, if it has no account and one is chosen.
+    pub fn environments(&self, names: Vec<String>) -> Result<Vec<String>, Failure> {
+        let account = self.account()?;
+        let qualify =
+            |name: String| if account.is_empty() || name.contains('/') { name } else { format!("{account}/{name}") };
+        Ok(names.into_iter().map(qualify).collect())
+    }
+
     /// Parses a consumer, such as `worker/web`.
     pub fn consumer(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
         Self::parse_consumer(self.account()?, text)

@@ -68,7 +68,7 @@ static ROUTES: &[Route] = list_routes! {
     POST "/accounts/{account}/apps/{kind}/{name}/values" needs WriteSecretsRequest takes IMPORT_BYTES_MAX
         => apps::draft::send;
     POST "/accounts/{account}/apps/{kind}/{name}/rollback" needs RollBackAppRequest => apps::history::roll_back;
-    POST "/accounts/{account}/apps/{kind}/{name}/edit" needs ChangeAppRequest => apps::detail::edit;
+    POST "/accounts/{account}/apps/{kind}/{name}/edit" needs MoveStoreRequest => apps::detail::edit;
     POST "/accounts/{account}/apps/{kind}/{name}/rename" needs RenameAppRequest => apps::detail::rename;
     POST "/accounts/{account}/apps/{kind}/{name}/allow" needs ChangeAppRequest => apps::detail::allow;
     POST "/accounts/{account}/apps/{kind}/{name}/delete" needs DeleteAppRequest => apps::detail::delete;

@@ -87,7 +87,9 @@ reasons! {
     PLAN_HAS_FAULT = "plan_has_fault" [] "Warning: a stage of a rollout tests nothing, or cannot finish by itself.";
     ACCESS_REMAINS = "access_remains" [] "Warning: a removed person or token has other access, or has created some.";
     JOIN_TOKEN_STILL_ADMITS = "join_token_still_admits" []
-        "An edge has lost an environment, but the token with which it joined still admits new edges to that.";
+        "Warning: an edge has lost an environment, but its join token or a rule still admits new edges to that.";
+    RULE_LACKS_ENVIRONMENT = "rule_lacks_environment" []
+        "Warning: stores have moved into a new environment, which the edges that a rule admits will lack.";
     RULES_OVERLAP = "rules_overlap" [] "Warning: one job can match several rules of an issuer.";
     HOLDERS_FORGOTTEN = "holders_forgotten" [] "Warning: the programs on a removed edge stop counting as holders.";
     NODES_LEFT_BEHIND = "nodes_left_behind" [] "Warning: stopped nodes lack the new feature level.";

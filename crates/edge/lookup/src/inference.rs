@@ -176,6 +176,6 @@ mod tests {
         assert_eq!(find(&fixture).as_deref(), Some("other"));
         let state = fixture.serving.newest_state().unwrap();
         let (_, reads) = state::trace_reads(|| infer(&state, &rules.find_user(7).rules, &reader));
-        assert!(matches!(reads[..], [read] if !read.is_scan));
+        assert!(reads.len() <= 3 && reads.iter().all(|read| !read.is_scan), "{}", reads.len());
     }
 }

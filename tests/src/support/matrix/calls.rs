@@ -96,7 +96,7 @@ fn accounts() -> Vec<Call> {
                 .encode_to_vec()
         }),
         call("Stores.ChangeDomain", |tenant, _| {
-            v1::MoveStoreRequest { store: tenant.store(), domain: "global".into(), ..Default::default() }
+            v1::MoveStoreRequest { store: tenant.store(), environment: "*".into(), force: true, ..Default::default() }
                 .encode_to_vec()
         }),
         call("Stores.Create", |tenant, _| {
@@ -280,8 +280,8 @@ fn apps() -> Vec<Call> {
             v1::ChangeAppRequest { consumer: tenant.app(), ..Default::default() }.encode_to_vec()
         }),
         call("Apps.Rename", |tenant, _| {
-            let name = tenant.app().unwrap_or_default().name;
-            v1::RenameAppRequest { consumer: tenant.app(), name, ..Default::default() }.encode_to_vec()
+            v1::RenameAppRequest { consumer: no_app(tenant), name: "other".into(), ..Default::default() }
+                .encode_to_vec()
         }),
         call("Environments.Set", |tenant, _| {
             let account = tenant.account.clone();

@@ -185,10 +185,9 @@ async fn member_tokens_reads_end_with_the_token_or_its_reach() {
 async fn credentials_show_their_name_creator_and_last_use() {
     let fixture = start().await;
     add_user(&fixture, "ana", "ana --grant deployer@shop --expires-in 1h").await;
-    let run = fixture
-        .run(0, &[], "cinnabar consumer token create shop --name web-1 --expires-in 2h --out ~/web --wait")
-        .await;
-    assert!(run.stderr.contains("after your own token expires") && !run.stdout.contains("cbc_"), "{run:?}");
+    fixture.run(4, &[], "cinnabar consumer token create shop --expires-in 2h").await;
+    let run = fixture.run(0, &[], "cinnabar consumer token create shop --name web-1 --out ~/web --wait").await;
+    assert!(run.stderr.contains("together with your own access") && !run.stdout.contains("cbc_"), "{run:?}");
 
     let created = fixture.operate("consumer token list shop").await[0].take();
     assert_eq!(json!([created["name"], created["created_by"], created["last_used"]]), json!(["web-1", "ana", null]));

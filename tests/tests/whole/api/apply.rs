@@ -4,6 +4,7 @@ mod breakage;
 mod callers;
 mod files;
 mod guides;
+mod places;
 mod properties;
 mod races;
 mod review;

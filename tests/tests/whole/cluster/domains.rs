@@ -20,13 +20,13 @@ use wire::{ErrorKind, v1};
 use super::revocation::state;
 
 /// The private key of an edge.
-struct Thief {
+pub(super) struct Thief {
     node: NodeId,
     pair: NodeKeyPair,
 }
 
 impl Thief {
-    async fn rob(fleet: &Fleet, edge: &str) -> Self {
+    pub(super) async fn rob(fleet: &Fleet, edge: &str) -> Self {
         let pair =
             NodeKeyPair::from_file_bytes(&fs::read(fleet.data(edge).join("identity/envelope.key")).unwrap()).unwrap();
         let nodes = fleet.operator().client.list_nodes(v1::ListNodesRequest::default()).await.unwrap().nodes;
@@ -37,7 +37,7 @@ impl Thief {
     fn collect_epochs(&self, history: &[State]) -> KeyRing {
         let ring = KeyRing::new(history[0].settings().unwrap().unwrap().cluster);
         for state in history {
-            for epoch in state.all_kek_epochs(None, 100).unwrap().items {
+            for epoch in state.all_kek_epochs(None, 1000).unwrap().items {
                 let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(self.node)).unwrap()
                 else {
                     continue;
@@ -52,7 +52,7 @@ impl Thief {
 
     /// Returns every value that the stolen keys can decrypt. The thief gets a data key by unwrapping any copy of it
     /// that ever existed, in any domain.
-    fn open_all(&self, history: &[State]) -> BTreeSet<String> {
+    pub(super) fn open_all(&self, history: &[State]) -> BTreeSet<String> {
         let ring = self.collect_epochs(history);
         let entropy = runtime::OsEntropy;
 
@@ -100,7 +100,7 @@ impl Thief {
 }
 
 /// Creates or updates a secret, and waits for the receipt. Returns the command's stderr.
-async fn write(fleet: &Fleet, verb: &str, secret: &str, value: &str) -> String {
+pub(super) async fn write(fleet: &Fleet, verb: &str, secret: &str, value: &str) -> String {
     let run = fleet.cli.pipe(value.as_bytes(), &["secret", verb, secret, "--wait"]).await;
     assert_eq!(run.code, 0, "{run:?}");
     run.stderr

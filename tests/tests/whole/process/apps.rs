@@ -9,7 +9,9 @@ mod failing;
 mod histories;
 mod ingredients;
 mod promotion;
+mod renaming;
 mod results;
+mod teams;
 
 use serde_json::json;
 use tests::{
@@ -237,8 +239,9 @@ async fn deleting_only_the_store_does_not_uncover_shared_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_app_can_be_restored_without_its_credentials() {
     let cluster = SharedCluster::join().await;
-    cluster.create_app("shop", "DB=own\nENV=prod\n", "--project web --environment prod").await;
     cluster.create_store("shared", "COMMON=shared\n").await;
+    cluster.add_environments(&["prod"]).await;
+    cluster.create_app("shop", "DB=own\nENV=prod\n", "--project web --environment prod").await;
     cluster.ok("consumer bind shop --store shared").await;
     let before = cluster.json("app list").await;
 

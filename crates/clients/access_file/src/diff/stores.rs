@@ -100,7 +100,9 @@ fn create(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store) -> Store {
 
 /// The store of an app moves with that app.
 fn compare_place(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store, current: &Store) {
-    if !diff.file.access.list_apps_of(name).is_empty() || !diff.cluster.access.list_apps_of(name).is_empty() {
+    let keeps_app =
+        diff.cluster.access.list_apps_of(name).into_iter().any(|app| !diff.prunes(&ObjectId::Consumer(app)));
+    if keeps_app || !diff.file.access.list_apps_of(name).is_empty() {
         return;
     }
     let store = Some(diff.refer_to_store(name));

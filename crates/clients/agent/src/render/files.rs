@@ -442,8 +442,10 @@ mod tests {
                 && !is_planted(0, Some(other_user))
         );
 
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1770)).unwrap();
-        assert!(is_planted(other_user, None));
+        for mode in [0o1770, 0o770, 0o707] {
+            fs::set_permissions(dir.path(), fs::Permissions::from_mode(mode)).unwrap();
+            assert!(is_planted(other_user, None), "{mode:o}");
+        }
     }
 
     #[test]

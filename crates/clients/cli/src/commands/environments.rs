@@ -94,6 +94,7 @@ async fn set(session: &Session, client: &Client, arguments: EnvironmentSet) -> R
     let reply = client.set_environment(v1::SetEnvironmentRequest { force, ..request }).await?;
     if removes_edges || reply.stores_moved > 0 {
         rotation::wait_for_reseal(session, None).await?;
+        session.out.say("all values are re-encrypted");
     }
     wait_briefly(session, client, &name, reply.receipt).await;
 
@@ -161,17 +162,30 @@ pub(super) async fn confirm_move<T>(
 pub(super) async fn wait_for_move(
     session: &Session,
     client: &Client,
-    store: v1::StoreRef,
+    before: &v1::Store,
 ) -> Result<v1::Store, Failure> {
+    let store = session.store(&before.id)?;
     let waiting = async {
         loop {
             let shown = fetch::store(client, store.clone()).await?;
             if !shown.moving {
-                return Ok(shown);
+                return Ok::<_, Failure>(shown);
             }
             tokio::time::sleep(MOVE_POLL_INTERVAL).await;
         }
     };
     let message = "the store has moved, but its values are still being re-encrypted: run this again to wait longer";
-    tokio::time::timeout(session.global.timeout, waiting).await.map_err(|_| Failure::deadline(message))?
+    let moved =
+        tokio::time::timeout(session.global.timeout, waiting).await.map_err(|_| Failure::deadline(message))??;
+
+    let v1::Store { name, environment, domain, .. } = &moved;
+    if *domain != before.domain && environment.is_empty() {
+        session.out.say(&format!("{name} is now for all environments"));
+    } else if *domain != before.domain {
+        session.out.say(&format!(
+            "{name} is now in {environment}. The edges that served it before could decrypt its present values, so \
+             replace them"
+        ));
+    }
+    Ok(moved)
 }

@@ -337,9 +337,10 @@ fn build_rule(session: &Session, arguments: RuleCreate) -> Result<v1::Rule, Fail
             logins_per_minute: arguments.logins_per_minute.unwrap_or(0),
         }),
         (None, Some(consumer)) => Gives::Consumer(session.consumer(&consumer)?),
-        (None, None) => {
-            Gives::Admission(v1::AdmissionRule { domains: arguments.domains, environments: arguments.environments })
-        }
+        (None, None) => Gives::Admission(v1::AdmissionRule {
+            domains: arguments.domains,
+            environments: session.environments(arguments.environments)?,
+        }),
     };
 
     Ok(v1::Rule { issuer, name, claims, gives: Some(gives), ..Default::default() })

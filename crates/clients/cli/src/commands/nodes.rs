@@ -173,7 +173,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 expires_in_ms: to_millis(expires_in),
                 remove_after_ms: remove_after.map_or(0, to_millis),
                 request_id: String::new(),
-                environments,
+                environments: session.environments(environments)?,
                 domains,
             };
             create_token(session, &client, request, out).await

@@ -346,16 +346,12 @@ async fn move_to_place(
         super::rollouts::warn_of_cancellations(session, client, &before.id, None).await;
     }
 
-    let store = session.store(&before.id)?;
-    let request =
-        v1::MoveStoreRequest { store: Some(store.clone()), project: place.project, environment, ..Default::default() };
+    let store = Some(session.store(&before.id)?);
+    let request = v1::MoveStoreRequest { store, project: place.project, environment, ..Default::default() };
     let send = async |force| client.move_store(v1::MoveStoreRequest { force, ..request.clone() }).await;
     environments::confirm_move(session, yes, send).await?;
 
-    let moved = environments::wait_for_move(session, client, store).await?;
-    if moved.domain != before.domain && !moved.environment.is_empty() && before.secrets != Some(0) {
-        session.out.say("the edges that served the store could decrypt its present values, so replace them");
-    }
+    let moved = environments::wait_for_move(session, client, &before).await?;
     StoreRow::from(moved).print(session)
 }
 

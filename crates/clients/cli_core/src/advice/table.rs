@@ -268,12 +268,18 @@ const ADVICE: &[(&[&str], &str)] = &[
          `cinnabar context ca NAME --ca FILE`",
     ),
 
+    (&["outlives_caller"], "Set a shorter --expires-in, or use a token and a role that last longer."),
+    (&["role_outlives_caller"], "Set a shorter time with --for, or use a token and a role that last longer."),
+    (&["needs_lasting_access"], "Use a token and a role without an expiry."),
+
     // Environments.
+    (&[reason::EDGE_LACKS_ENVIRONMENT], "`cinnabar environment list` shows the edges of each environment."),
     (
         &["no_environment"],
         "`cinnabar environment list` shows them. An administrator creates this one with `cinnabar environment set \
          {environment} --add-edge EDGE`.",
     ),
+    (&["worker_needs_environment"], "Run `cinnabar app create {worker} --environment NAME`."),
     (&["environment_missing"], "Add --environment NAME or --all-environments. In an access file, set `environment`."),
     (&["environments_mixed"], "Give each environment a store of its own, or use one that is for all environments."),
     (&["environment_has_stores"], "Move them with `cinnabar store move STORE --environment NAME`."),

@@ -180,11 +180,27 @@ fn list_entries(
         }
 
         let mut access = ValueAccess::default();
+        let mut reader_roles = Vec::new();
         for path in std::mem::take(&mut entry.paths) {
             let allowed = evaluate(&path)?;
             if allowed != ValueAccess::default() {
                 access |= allowed;
                 entry.paths.push(path);
+            } else if let AccessPath::Role(grant) = path
+                && grant.role == state::Role::Reader
+            {
+                reader_roles.push(grant);
+            }
+        }
+
+        // The role `reader` gives access only through apps, but it is what a reviewer would have to revoke.
+        for grant in reader_roles {
+            let read = entry.paths.iter().filter_map(|path| match path {
+                AccessPath::Consumer(consumer) => Some(consumer.clone()),
+                _ => None,
+            });
+            if !state.list_apps_read_by_role(std::slice::from_ref(&grant), &state.find_own_stores(read)?).is_empty() {
+                entry.paths.push(AccessPath::Role(grant));
             }
         }
 

@@ -241,9 +241,9 @@ async fn rename(core: Arc<Core>, call: Call, message: v1::RenameAppRequest) -> R
     let name: StoreName = parse::name("name", message.name)?;
 
     let plan = |state: &State, caller: &Caller| {
-        let app = resolve::app(state, caller, &target)?;
-        caller.require(app.reach())?;
-        Ok(CommandBody::RenameApp { consumer: app.consumer, name: name.clone() })
+        caller.require(resolve::reach_of_consumer(state, caller, &resolve::consumer(state, caller, &target)?)?)?;
+        let consumer = resolve::app(state, caller, &target)?.consumer;
+        Ok(CommandBody::RenameApp { consumer, name: name.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()), ..Default::default() })

@@ -4,8 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
     CommandBody, CommandKind, EnvironmentChange, GrantScope, Reason, Right, State,
-    limits::{EDGES_CHANGED_MAX, ENVELOPES_MAX},
-    record::{DomainSet, KekState, NodeRole},
+    limits::{EDGES_CHANGED_MAX, ENVELOPES_MAX, PAGE_MAX},
+    read_all_pages,
+    record::{DomainSet, KekState, NodeRole, RuleResult},
 };
 use types::{AccountId, EnvironmentName, KeyDomain, NodeId};
 use wire::{
@@ -47,8 +48,9 @@ async fn set(
 
     let mut attempts = 1;
     loop {
-        let (caller, before) = core.require_everywhere(&call).await?;
+        let (caller, before) = core.identify_on_newest(&call).await?;
         let account = resolve::account(&before, &caller, target.as_ref())?;
+        caller.require(GrantScope::Cluster)?;
         if let Some(first) = core.first_response(&call).await? {
             let environment = Some(show(&before, &caller, account, &name)?);
             return Ok(v1::SetEnvironmentReply {
@@ -79,6 +81,7 @@ async fn set(
             distribute_keys(&core).await;
         }
         warn_of_join_tokens(&core, &call, &before, &change)?;
+        warn_of_rules(&call, &before, &change, reply.stores_moved > 0)?;
         return Ok(reply);
     }
 }
@@ -231,6 +234,29 @@ fn warn_of_join_tokens(core: &Core, call: &Call, state: &State, change: &Environ
     Ok(())
 }
 
+/// The edges that a rule admits later get the rule's environments, whatever has happened to the present ones.
+fn warn_of_rules(
+    call: &Call,
+    state: &State,
+    change: &EnvironmentChange,
+    has_moved_stores: bool,
+) -> Result<(), ApiError> {
+    let name = &change.name;
+    for found in read_all_pages(|after| state.rules(None, after, PAGE_MAX)) {
+        let (rule, record) = found?;
+        let RuleResult::Edge(domains) = record.result else { continue };
+        if has_moved_stores {
+            let message = format!(
+                "the rule {rule} admits new edges without {name}. If they need it, create the rule again with it"
+            );
+            call.warn(reason::RULE_LACKS_ENVIRONMENT, message);
+        } else if domains.contains(&change.domain) && !change.remove_edges.is_empty() {
+            call.warn(reason::JOIN_TOKEN_STILL_ADMITS, format!("the rule {rule} still admits edges to {name}"));
+        }
+    }
+    Ok(())
+}
+
 fn show(
     state: &State,
     caller: &Caller,
@@ -296,8 +322,8 @@ async fn delete(
     let name: EnvironmentName = parse::name("name", message.name)?;
 
     let plan = |state: &State, caller: &Caller| {
-        caller.require(GrantScope::Cluster)?;
         let account = resolve::account(state, caller, account.as_ref())?;
+        caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::DeleteEnvironment { account, name: name.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;

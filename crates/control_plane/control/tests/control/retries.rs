@@ -250,7 +250,7 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, delete_worker, DeleteWorkerRequest { worker: web() });
 }
 
-async fn change_apps(client: &Client, sent: &mut Vec<Sent>) {
+async fn change_apps(client: &Client, sent: &mut Vec<Sent>, round: &str) {
     let app = || v1::ConsumerRef { account: ACCOUNT.into(), kind: v1::ConsumerKind::Worker.into(), name: "app".into() };
     let secret = || v1::NewSecret { name: "KEY".into(), value: "one".into(), ..Default::default() };
 
@@ -266,7 +266,9 @@ async fn change_apps(client: &Client, sent: &mut Vec<Sent>) {
         PromoteAppRequest { source: app(), target: other(), variables: ["KEY".to_owned()] }
     );
     send!(client, sent, roll_back_app, RollBackAppRequest { consumer: other() });
-    send!(client, sent, delete_app, DeleteAppRequest { consumer: other() });
+    let renamed = || v1::ConsumerRef { name: format!("renamed-{round}"), ..app() };
+    send!(client, sent, rename_app, RenameAppRequest { consumer: other(), name: renamed().name });
+    send!(client, sent, delete_app, DeleteAppRequest { consumer: renamed() });
 
     let file = v1::FileIdentity { name: "shop".into(), patterns_tag: 1 };
     let listed = v1::FileObject { object: Some(v1::file_object::Object::Consumer(app())) };
@@ -292,6 +294,8 @@ async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, revoke_node, RevokeNodeRequest { node: "edge-8" });
     send!(client, sent, remove_node, RemoveNodeRequest { node: "edge-9" });
 
+    send!(client, sent, set_environment, SetEnvironmentRequest { account: ACCOUNT, name: "prod" });
+    send!(client, sent, delete_environment, DeleteEnvironmentRequest { account: ACCOUNT, name: "prod" });
     send!(client, sent, create_domain, CreateDomainRequest { name: "eu" });
     send!(client, sent, change_key_settings, ChangeKeySettingsRequest { reseal_after_rotation: false });
     send!(client, sent, reseal, ResealRequest {});
@@ -320,7 +324,7 @@ async fn retry_of_every_write_matches_first_response() {
         change_secrets(client, sent).await;
         change_access(client, sent).await;
         change_workers(client, sent).await;
-        change_apps(client, sent).await;
+        change_apps(client, sent, restored_name).await;
 
         let delete = v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() };
         let id = client.delete_store(delete).await.unwrap().kept.unwrap().id;

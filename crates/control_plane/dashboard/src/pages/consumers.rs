@@ -33,11 +33,11 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         page: request.select_page(),
     };
     let bindings = request.call(message).await?;
-    // Skip the tokens for users who may see only the bindings, such as those with a store-level role.
-    let tokens = if request.may::<v1::ListConsumerTokensRequest>() {
-        Some(request.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens)
-    } else {
-        None
+    // A role for another app's store, or for a shared store, shows only the bindings.
+    let tokens = match request.api.call(v1::ListConsumerTokensRequest { consumer }).await {
+        Ok(reply) => Some(reply.tokens),
+        Err(error) if error.kind == wire::ErrorKind::Denied => None,
+        Err(error) => return Err(error.into()),
     };
 
     let add = super::binding::render_add_button(request, request.may_within::<v1::BindRequest>());
@@ -142,7 +142,7 @@ fn render_new_token(request: &PageRequest) -> Markup {
     };
 
     html! {
-        @if request.may::<v1::CreateConsumerTokenRequest>() {
+        @if request.may_within::<v1::CreateConsumerTokenRequest>() {
             (form.dialog("Create token", "small", "Create token", fields, submit("Create")))
         }
     }
@@ -172,7 +172,7 @@ fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup 
                 td.wide { (describe_last_use(token.ownership.as_ref())) }
                 td { (ui::when(token.expires_ms)) }
                 td.buttons {
-                    @if request.may::<v1::RevokeConsumerTokenRequest>() {
+                    @if request.may_within::<v1::RevokeConsumerTokenRequest>() {
                         @let command = request.command(format!("consumer token revoke {} {token_id}", name(request)));
                         @let form = Form::new(make_url(request, "/revoke"), command).with("token", token_id);
                         (form.confirm("Revoke", "Revoke this token?", "All edges will reject it."))

@@ -37,6 +37,8 @@ pub struct PeerRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<u64>,
     /// Limits `worker/*` to uploaded Workers. Otherwise it also includes every app. `cinnabar app allow` sets this.
+    ///
+    /// Example: `true`
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uploaded_only: bool,
 }

@@ -148,6 +148,11 @@ fn configuring_relays_removes_the_default_control_endpoint() {
 }
 
 #[test]
+fn relay_forwards_only_the_calls_of_nodes_by_default() {
+    assert!(parsed::<EdgeConfig>("[relay]\nlisten = \"127.0.0.1:7600\"").unwrap().relay.unwrap().nodes_only);
+}
+
+#[test]
 fn relative_identity_paths_resolve_against_data_dir() {
     let text = "[node]\nname = \"e\"\ndata_dir = \"/data\"\n[tls]\nkey = \"own/x.key\"\nca = \"/etc/ca.pem\"\n";
     let edge: EdgeConfig = parsed(text).unwrap();

@@ -29,7 +29,7 @@ pub struct WorkersConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersEdge {
     /// UNIX socket of the local edge, which supplies the Workers to run. The edge needs a `[[peer]]` rule for the
-    /// runner's user, with `consumers = ["worker/*"]`.
+    /// runner's user, with `consumers = ["worker/*"]` and `uploaded_only = true`.
     pub socket: PathBuf,
 }
 

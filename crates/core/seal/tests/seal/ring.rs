@@ -158,16 +158,16 @@ fn locking_key_ring_removes_all_keys() {
 fn full_ring_rejects_new_epoch() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
-    for epoch in 1..=64 {
+    for epoch in 1..=256 {
         fixture.install(&ring, epoch);
     }
 
-    let rejected = ring.install_kek(&fixture.domain, KekEpoch::new(65), &fixture.announced(65), kek(65));
-    assert!(matches!(rejected, Err(SealError::TooManyEpochs { max: 64 })));
+    let rejected = ring.install_kek(&fixture.domain, KekEpoch::new(257), &fixture.announced(257), kek(257));
+    assert!(matches!(rejected, Err(SealError::TooManyEpochs { max: 256 })));
 
-    fixture.install(&ring, 64);
+    fixture.install(&ring, 256);
     ring.remove_kek(&fixture.domain, KekEpoch::new(1));
-    fixture.install(&ring, 65);
+    fixture.install(&ring, 257);
 }
 
 #[test]

@@ -163,7 +163,7 @@ reasons! {
         "{node} is not an active edge; control nodes hold all environments, and relays hold none";
     137 TooManyEdgesChanged { max: usize }: TooLarge, "one change can add or remove at most {max} edges";
     138 WorkerNeedsEnvironment { worker: WorkerName }: Precondition,
-        "the Worker {worker} has no environment for its secrets: run `cinnabar app create {worker} --environment NAME`";
+        "the Worker {worker} has no environment for its secrets: first create an app of its name, with an environment";
     139 OwnStoreElsewhere { store: String }: Precondition,
         "the store {store} is not in the environment that its name says, so it cannot take a Worker's secrets";
 
@@ -386,13 +386,12 @@ reasons! {
         "a file's name has 1 to {max_bytes} bytes, and one call records 1 to {max} objects of its account";
     426 RoleLastsLonger { member: MemberRef, role: &'static str }: Precondition,
         "{member} already has the role {role} there for longer; to shorten it, revoke it first";
-    427 OutlivesCaller { seconds: u64 }: Denied,
-        "this would outlive your own access, which expires in {seconds} s; set a shorter lifetime";
-    428 RoleOutlivesCaller { seconds: u64 }: Denied,
-        "the role would outlive your own, which expires in {seconds} s; grant it for a shorter time";
-    429 NeedsLastingAccess { seconds: u64 }: Denied,
-        "issuers, rules and control nodes cannot expire, but your own access does in {seconds} s; use a token and \
-         a role without an expiry";
+    427 OutlivesCaller { left: String }: Denied,
+        "this would outlive your own access, which expires in {left}; set a shorter lifetime";
+    428 RoleOutlivesCaller { left: String }: Denied,
+        "the role would outlive your own, which expires in {left}";
+    429 NeedsLastingAccess { left: String }: Denied,
+        "issuers, rules and control nodes cannot expire, but your own access does in {left}";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

@@ -408,13 +408,17 @@ fn state_is_send_and_sync() {
 
 #[test]
 fn full_key_ring_prevents_new_kek_epoch() {
-    let mut fixture = Fixture::new();
+    check_full_key_ring(11, 64);
+    check_full_key_ring(12, 256);
+}
+
+fn check_full_key_ring(level: u32, epochs_max: u32) {
+    let mut fixture = Fixture::bootstrapped_at(level);
     let domain = types::KeyDomain::global;
     let mut step = |epoch: u32, step| {
         fixture.root(CommandBody::KekEpoch { domain: domain(), epoch: KekEpoch::new(epoch), step }).result
     };
     let announce = |epoch: u32| state::KekStep::Announce { commitment: [epoch as u8; 32], envelopes: Vec::new() };
-    let epochs_max = state::limits::OPEN_EPOCHS_MAX as u32;
 
     for epoch in 2..=epochs_max {
         step(epoch, announce(epoch)).unwrap();

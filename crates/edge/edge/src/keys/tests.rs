@@ -199,6 +199,6 @@ fn queue_of_waiting_envelopes_is_bounded() {
     let node = Node::new();
     let keys = node.start();
     let (envelope, _) = node.epoch(1, KekState::Active);
-    keys.received((0..200).map(|epoch| proto::Envelope { epoch, ..envelope.clone() }).collect());
+    keys.received((0..2 * WAITING_MAX as u32).map(|epoch| proto::Envelope { epoch, ..envelope.clone() }).collect());
     assert_eq!(keys.lock().waiting.len(), WAITING_MAX);
 }

@@ -94,7 +94,7 @@ async fn empty_store_in_a_domain_that_the_edge_lacks_stops_the_run() {
     fixture.operate("-a acme secret create shop/DB").await;
 
     let bound = file(&format!("{unbound}\nstores = [\"far\"]"));
-    fixture.assert_stops(&bound, "shop cannot read far, because its edge lacks that key domain").await;
+    fixture.assert_stops(&bound, "shop cannot read far, because its edge lacks that environment or key domain").await;
 }
 
 /// The first team's pattern also matches the second team's names.

@@ -63,7 +63,7 @@ async fn reviewer_gets_the_administrators_plan_but_cannot_apply_it() {
     let expected = fixture.apply(0, "--prune --dry-run", &changed).await.stdout;
     assert_eq!(apply_as(&reviewer, 0, "--prune --dry-run", &changed).await.stdout, expected);
 
-    assert_has(&apply_as(&reviewer, 4, "--prune", &changed).await.stderr, &["admin and deployer for the account"]);
+    assert_has(&apply_as(&reviewer, 4, "--prune", &changed).await.stderr, &["admin and deployer for its project"]);
     assert_eq!(fixture.export().await, before);
 }
 

@@ -13,6 +13,7 @@ use super::{Fixture, file};
 
 const MEMBERS: [&str; 3] = ["ana", "bob@example.com", "cluster:ana"];
 const CONSUMERS: [&str; 4] = ["apps.\"shop\"", "apps.\"container/shop\"", "apps.\"web\"", "consumers.\"job\""];
+const ALL_ENVIRONMENTS: &str = "environment = \"*\"\n";
 
 /// Chooses one of several ways to set a key, or leaves it out.
 fn any_line(ways: &[&str]) -> impl Strategy<Value = String> + use<> {
@@ -30,8 +31,9 @@ fn any_roles(members: Vec<&'static str>) -> impl Strategy<Value = String> {
 fn any_store(name: &'static str, members: Vec<&'static str>) -> impl Strategy<Value = String> {
     let scopes = select(vec!["[\"workers\", \"containers\"]", "[\"workers\", \"containers\", \"dex\"]"]);
     let rollout = any_line(&["rollout.stages = [\"10%\"]", "rollout = { stages = [\"5%\", \"50%\"], strict = true }"]);
-    (scopes, any_roles(members), rollout)
-        .prop_map(move |(scopes, roles, rollout)| format!("[stores.{name}]\nscopes = {scopes}\n{roles}{rollout}"))
+    (scopes, any_roles(members), rollout).prop_map(move |(scopes, roles, rollout)| {
+        format!("[stores.{name}]\n{ALL_ENVIRONMENTS}scopes = {scopes}\n{roles}{rollout}")
+    })
 }
 
 fn any_consumer(table: &'static str, members: Vec<&'static str>) -> impl Strategy<Value = String> {
@@ -40,13 +42,20 @@ fn any_consumer(table: &'static str, members: Vec<&'static str>) -> impl Strateg
         any_line(&["bindings.DB = \"db/A\"", "bindings.DB = \"db/B\"", "bindings.DB = \"db\""]),
     ];
     if table.starts_with("apps") {
-        lines.push(any_line(&["project = \"one\"", "project = \"two\"\nenvironment = \"prod\""]));
+        lines.push(any_line(&["project = \"one\"", "project = \"two\""]));
         lines.push(any_line(&["allow = [\"NODE_OPTIONS\"]", "allow = [\"TMPDIR\"]"]));
     }
 
+    // The store `shop` has a table of its own, which must agree with its app's.
+    let environment = select(match table {
+        "apps.\"shop\"" => vec![ALL_ENVIRONMENTS],
+        _ if table.starts_with("apps") => vec![ALL_ENVIRONMENTS, "environment = \"prod\"\n"],
+        _ => vec![""],
+    });
     let count = members.len();
-    (lines, subsequence(members, 0..=count))
-        .prop_map(move |(lines, readers)| format!("[{table}]\n{}readers = {readers:?}\n", lines.concat()))
+    (lines, environment, subsequence(members, 0..=count)).prop_map(move |(lines, environment, readers)| {
+        format!("[{table}]\n{environment}{}readers = {readers:?}\n", lines.concat())
+    })
 }
 
 /// A rule may lead to any listed member or consumer, and so moves between them from one file to the next.
@@ -99,6 +108,7 @@ fn generate_files(count: usize) -> Vec<String> {
 async fn start_with_secrets() -> Fixture {
     let fixture = Fixture::start().await;
     fixture.operate("-a acme store create db\n-a acme secret create db/A\n-a acme secret create db/B").await;
+    fixture.operate("-a acme environment set prod").await;
     fixture
 }
 

@@ -81,6 +81,10 @@ impl Visitor {
         let has = |right: Right| right.roles().contains(role) && permission >= right.permission();
 
         let Some(operation) = route.needs else { return true };
+        // These also change the app's store.
+        if ["/edit", "/rename"].iter().any(|end| route.path.ends_with(&format!("/apps/{{kind}}/{{name}}{end}"))) {
+            return has(Right::ManageStores) && has(Right::Bind);
+        }
         let declared = rpcs().map(|(_, declared)| declared).find(|declared| declared.name == operation);
         match declared.unwrap_or_else(|| panic!("{} needs {operation}, which is no operation", route.path)).need {
             Need::Known | Need::OwnProof => true,
@@ -282,8 +286,7 @@ async fn dashboard_enforces_role_permissions_on_every_route() {
         Visitor { role: Role::SuperAdministrator, permission: Permission::Edit, reach: Reach::Account },
         Visitor { role: Role::Deployer, permission: Permission::Edit, reach: Reach::Account },
     ];
-    let visitors = Role::ALL
-        .into_iter()
+    let visitors = tests::support::matrix::list_token_roles()
         .map(|role| Visitor { role, permission: Permission::Edit, reach: Reach::Cluster })
         .chain(others);
     violations.extend(join_all(visitors.map(|visitor| try_every_route(&fleet, visitor))).await.concat());

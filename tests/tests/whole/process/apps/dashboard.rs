@@ -16,6 +16,7 @@ fn find_field(page: &str, variable: &str) -> String {
 async fn project_page_marks_the_names_that_an_environment_lacks() {
     let cluster = SharedCluster::join().await;
     let pages = cluster.sign_in().await;
+    cluster.add_environments(&["dev", "prod"]).await;
     cluster.create_app("shop-dev", "DB=dev-value\nDEBUG=1\n", "--project shop --environment dev").await;
 
     let form = [
@@ -48,6 +49,7 @@ async fn home_page_follows_each_change_to_the_apps() {
     let pages = cluster.sign_in().await;
     let read_home = async || pages.get(&account_path(&cluster, "/apps")).await.text();
     cluster.ok("app create blog").await;
+    cluster.add_environments(&["dev"]).await;
     assert!(!read_home().await.contains("/worker/shop"));
 
     for (command, project) in [

@@ -247,6 +247,7 @@ impl Creation<'_> {
 
     async fn change_settings(&self) -> Result<Option<v1::Receipt>, Failure> {
         let Self { session, client, arguments, .. } = *self;
+        let before = fetch::store(client, session.store(&self.import.store)?).await?;
         let request = v1::ChangeAppRequest {
             consumer: Some(self.consumer.clone()),
             project: arguments.place.project.clone(),
@@ -258,7 +259,7 @@ impl Creation<'_> {
         let reply = environments::confirm_move(session, arguments.yes, send).await?;
 
         if request.environment.is_some() {
-            environments::wait_for_move(session, client, session.store(&self.import.store)?).await?;
+            environments::wait_for_move(session, client, &before).await?;
         }
         Ok(reply.receipt)
     }

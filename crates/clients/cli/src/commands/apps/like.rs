@@ -43,6 +43,9 @@ impl<'a> Model<'a> {
             let question =
                 format!("the edges of {to} will be able to decrypt the values that {name} has in {}", app.environment);
             session.prompt_to_continue(&question, arguments.yes)?;
+            if arguments.yes {
+                session.out.warn(&format!("warning: {question}"));
+            }
         }
 
         let is_own = |variable: &v1::AppVariable| matches!(&variable.sources[..], [only] if only.origin() == v1::VariableOrigin::OwnStore);

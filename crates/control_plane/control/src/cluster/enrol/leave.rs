@@ -41,7 +41,7 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
 }
 
 /// Removes the edge whose name a joining edge wants to take over. The old edge must not be running, and must have the
-/// role, labels and key domains that the join token grants. If the name stays taken, `apply` rejects the new edge.
+/// role and labels that the join token grants, and no other key domains. If the name stays taken, `apply` rejects the new edge.
 pub(super) async fn remove_predecessor(
     core: &Core,
     call: &Call,
@@ -54,14 +54,14 @@ pub(super) async fn remove_predecessor(
 
     // Ignore labels for a pod token: issuer rules assign none, so any labels were added by an operator. This is safe
     // because a pod token can claim only the name of its own machine.
-    let matches_terms =
-        (proof.is_pod_token() || record.labels == terms.labels) && state.domains_of_node(node)? == terms.domains;
+    let matches_terms = (proof.is_pod_token() || record.labels == terms.labels)
+        && state.domains_of_node(node)?.is_subset(&terms.domains);
     if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge) {
         return Ok(());
     }
     if !matches_terms {
         let message = format!(
-            "the edge {name} is already registered with different labels or key domains. If it no longer exists, \
+            "the edge {name} is already registered with other labels, environments or key domains. If it no longer exists, \
              run `cinnabar node remove {name}`"
         );
         return Err(ApiError::new(ErrorKind::AlreadyExists, message));

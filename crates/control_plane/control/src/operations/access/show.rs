@@ -52,6 +52,8 @@ pub(super) fn found_token(item: &AccessItem) -> v1::FindTokenReply {
     v1::FindTokenReply { kind: name_kind(item).to_owned(), token_id: show_token_id(item), consumer }
 }
 
+const KEYS_NAMED_MAX: usize = 8;
+
 fn describe_path(state: &State, item: &AccessItem, path: &AccessPath) -> Result<String, ApiError> {
     Ok(match path {
         AccessPath::Role(grant) => state.name_grant(grant)?,
@@ -60,7 +62,8 @@ fn describe_path(state: &State, item: &AccessItem, path: &AccessPath) -> Result<
         AccessPath::Consumer(consumer) => consumer.to_string(),
         AccessPath::Keys(domains) if domains.is_empty() => "no keys".to_owned(),
         AccessPath::Keys(domains) => {
-            format!("keys of {}", Vec::from_iter(domains.iter().map(|domain| domain.as_str())).join(" and "))
+            let shown = crate::operations::show::domains(state, domains.clone())?;
+            format!("keys of {}", types::join_first(&[shown.environments, shown.domains].concat(), KEYS_NAMED_MAX))
         }
     })
 }

@@ -74,6 +74,7 @@ impl VariableChange {
     pub(crate) fn expect(state: &State, body: &CommandBody) -> Option<Self> {
         let has_readers = |store| !state.list_store_readers(store, 1).is_empty();
         let subject = match body.target() {
+            Target::App(_) if body.kind() == state::CommandKind::RenameApp => return None,
             Target::Binding(consumer, ..) | Target::App(consumer) => Subject::Consumer(consumer.clone()),
             Target::NewApp(new) => Subject::Consumer(new.consumer.clone()),
             Target::Store(_, store, StoreEffect::Edit | StoreEffect::Delete) => {

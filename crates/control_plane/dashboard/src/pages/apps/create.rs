@@ -78,7 +78,13 @@ enum Namesake {
 }
 
 async fn find_namesake(request: &PageRequest, consumer: v1::ConsumerRef) -> Result<Namesake, Problem> {
-    let dry_run = v1::CreateAppWithValuesRequest { consumer: Some(consumer), dry_run: true, ..Default::default() };
+    let dry_run = v1::CreateAppWithValuesRequest {
+        consumer: Some(consumer),
+        project: request.form.text("project"),
+        environment: request.form.text("environment"),
+        dry_run: true,
+        ..Default::default()
+    };
     match request.api.call(dry_run.clone()).await {
         Ok(_) => Ok(Namesake::Nothing),
         Err(error) if error.reason == "app_exists" => Ok(Namesake::App),
@@ -133,7 +139,7 @@ async fn create_with_values(
     Ok(request.call(message).await?.receipt)
 }
 
-/// Sets the labels of an app that exists, and imports the secrets that it lacks.
+/// Sets the place of an app that exists, and imports the secrets that it lacks.
 async fn complete_existing(
     request: &PageRequest,
     consumer: v1::ConsumerRef,

@@ -29,9 +29,11 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
     let actions = html! {
         a.button href=(services::make_url(request, "")) { "Bindings and tokens" }
-        @if request.may_within::<v1::ChangeAppRequest>() { (render_edit_dialog(request, &app)) }
-        @if request.may_within::<v1::RenameAppRequest>() { (render_rename_dialog(request, &app)) }
-        @if request.may::<v1::DeleteAppRequest>() { (render_delete_dialog(request, &name, reply.store_is_shared)) }
+        @if request.may_within::<v1::RenameAppRequest>() && request.may_within::<v1::MoveStoreRequest>() {
+            (render_edit_dialog(request, &app))
+            (render_rename_dialog(request, &app))
+        }
+        @if request.may_within::<v1::DeleteAppRequest>() { (render_delete_dialog(request, &name, reply.store_is_shared)) }
     };
 
     let page = begin_page(request, &name).lead(render_lead(request, &app)).actions(actions);

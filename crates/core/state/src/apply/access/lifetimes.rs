@@ -36,11 +36,11 @@ pub(crate) fn check(view: &View<'_>, caller: &Operator, body: &CommandBody) -> V
     let Some(issued) = find_issued(view, body)? else { return Ok(()) };
     let Some(end) = find_end(view, caller, body, &issued)? else { return Ok(()) };
 
-    let seconds = end.since(view.time).as_secs();
+    let left = types::roughly(end.since(view.time));
     match issued {
-        Issued::Credential(expires) if outlives(expires, Some(end)) => reject(Reason::OutlivesCaller { seconds }),
-        Issued::Role(expires) if outlives(expires, Some(end)) => reject(Reason::RoleOutlivesCaller { seconds }),
-        Issued::Source => reject(Reason::NeedsLastingAccess { seconds }),
+        Issued::Credential(expires) if outlives(expires, Some(end)) => reject(Reason::OutlivesCaller { left }),
+        Issued::Role(expires) if outlives(expires, Some(end)) => reject(Reason::RoleOutlivesCaller { left }),
+        Issued::Source => reject(Reason::NeedsLastingAccess { left }),
         Issued::Credential(_) | Issued::Role(_) => Ok(()),
     }
 }

@@ -1,0 +1,111 @@
+//! Roles for a project or an environment, and access that ends.
+
+use tests::support::apps::{AppCluster, EDGE, Person, assert_contains};
+
+async fn start() -> AppCluster {
+    let cluster = AppCluster::start().await;
+    cluster.add_environments(&["staging", "prod"]).await;
+    cluster.create_app("shop-prod", "KEY=prod\n", "--project shop --environment prod").await;
+    cluster
+}
+
+async fn add_team(cluster: &AppCluster) -> Person {
+    let roles = ["admin", "deployer"].map(|role| format!("{role}/project=shop/environment=staging"));
+    cluster.add_person("team", &roles.each_ref().map(String::as_str)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn team_runs_its_apps_and_no_others() {
+    let cluster = start().await;
+    let team = add_team(&cluster).await;
+    team.expect(0, "KEY=one\n", "app create shop-staging --project shop --environment staging --from -").await;
+    team.expect(0, "two", "secret set shop-staging/KEY").await;
+
+    let created = team.run("--format json consumer token create shop-staging").await.json();
+    let page = format!("/accounts/{}/consumers/worker/shop-staging", cluster.account);
+    assert_contains(&cluster.sign_in_with(&team.token).await.get(&page).await.text(), &["Create token", "Revoke"]);
+    team.ok(&format!("consumer token revoke shop-staging {}", created["token_id"].as_str().unwrap())).await;
+    team.ok("app delete shop-staging --yes").await;
+    team.ok("app delete shop-staging --undo").await;
+    assert!(!team.ok("app list").await.contains("shop-prod"));
+
+    for denied in [
+        "app create other --project shop --environment prod",
+        "app create other --project blog --environment staging",
+        "app create other --project shop --all-environments",
+        "consumer token create shop-prod",
+        "store move shop-staging --environment prod",
+        "store move shop-staging --project blog",
+        "environment set prod --add-edge edge-1",
+    ] {
+        team.expect(4, "", denied).await;
+    }
+
+    // A token of the app would also read the shared store.
+    cluster.ok("store create shared --all-environments").await;
+    cluster.ok("consumer bind shop-staging --store shared").await;
+    assert_contains(&team.expect(4, "", "consumer token create shop-staging").await, &["each of those stores"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_names_its_environment_and_is_bound_only_there() {
+    let cluster = start().await;
+    for open in ["store create db", "app create db", "store create db --project shop"] {
+        assert_contains(&cluster.expect(2, "", open).await, &["prod, staging", "--all-environments"]);
+    }
+    cluster.expect(3, "", "store create db --environment prdo").await;
+
+    cluster.ok("store create db --environment staging").await;
+    assert_contains(&cluster.expect(5, "", "consumer bind shop-prod --store db").await, &["two environments"]);
+    cluster.ok("store move db --all-environments").await;
+    cluster.ok("consumer bind shop-prod --store db").await;
+    cluster.expect(5, "", "store move db --environment staging").await;
+
+    assert_eq!(cluster.json("app list --environment prod --project shop").await[0]["name"], "shop-prod");
+    assert_eq!(cluster.json("app list --environment staging").await, serde_json::json!([]));
+    cluster.expect(5, "", "environment delete prod").await;
+    cluster.ok("environment set staging --remove-edge edge-1 --yes").await;
+    cluster.ok("environment delete staging").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_role_covers_later_apps_until_it_is_revoked() {
+    let cluster = start().await;
+    let ana = cluster.add_person("ana", &["reader/environment=staging"]).await;
+    cluster.create_app("blog-staging", "KEY=readable\n", "--environment staging").await;
+
+    let edge = format!("https://{}", cluster.fleet.address(EDGE));
+    let ana = ana.with_environment(&[("CINNABAR_EDGE", &edge)]);
+    assert_contains(&ana.ok("get blog-staging KEY").await, &["readable"]);
+    ana.expect(4, "", "get shop-prod KEY").await;
+    assert_contains(&cluster.ok("access list --consumer blog-staging").await, &["ana", "reader@"]);
+    assert!(!cluster.ok("access list --consumer shop-prod").await.contains("ana"));
+
+    cluster.ok(&format!("role revoke ana reader@{}/environment=staging", cluster.account)).await;
+    tests::process::until("the read token to be revoked", async || match ana.run("get blog-staging KEY").await {
+        run if run.code == 0 => Err(format!("{run:?}")),
+        _ => Ok(()),
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_an_expiring_role_creates_expires_with_it() {
+    let cluster = start().await;
+    let oncall = cluster.add_person("oncall", &["reporter"]).await;
+    let role = format!("deployer@{}/environment=prod", cluster.account);
+    assert_contains(&cluster.ok(&format!("role grant oncall {role} --for 4h")).await, &["(until "]);
+
+    let created = oncall.run("--format json consumer token create shop-prod").await.json();
+    assert!(created["expires"].is_string(), "{created}");
+    assert_contains(&oncall.expect(4, "", "consumer token create shop-prod --expires-in 5h").await, &["outlive"]);
+
+    cluster.ok(&format!("role revoke oncall {role}")).await;
+    cluster.ok(&format!("role grant oncall {role} --for 1s")).await;
+    tests::process::until("the role to expire", async || {
+        let shown = oncall.ok("whoami").await;
+        if shown.contains("deployer") { Err(shown) } else { Ok(()) }
+    })
+    .await;
+    oncall.expect(4, "", "consumer token create shop-prod").await;
+}
