@@ -45,8 +45,8 @@ affinity:
             - {key: type, operator: NotIn, values: [virtual-kubelet]}
 {{- end -}}
 
-{{- if and .Values.edge.environments (not (and .Values.setup.enabled (include "cinnabar.hasControl" .))) -}}
-{{- fail "edge.environments needs control nodes and their setup: add --environment to the issuer rule that admits these edges instead" -}}
+{{- if and .Values.edge.environments (not (include "cinnabar.hasControl" .)) -}}
+{{- fail "edge.environments needs control nodes: add --environment to the issuer rule that admits these edges instead" -}}
 {{- end -}}
 {{- if and .Values.edge.nodeLabels .Values.namespaced }}{{ fail "edge.nodeLabels needs a ClusterRole, which namespaced=true omits" }}{{ end -}}
 {{- if and .Values.edge.nodeLabels (not (include "cinnabar.hasControl" .)) -}}

@@ -173,7 +173,7 @@ impl Tenant {
 }
 
 /// A worker script that does nothing.
-fn script() -> v1::WorkerScript {
+pub fn script() -> v1::WorkerScript {
     let module = v1::WorkerModule {
         name: "index.js".into(),
         kind: "esm".into(),

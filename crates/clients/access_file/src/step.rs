@@ -112,8 +112,8 @@ impl Step {
 
     pub(crate) fn name_needed_credential(&self) -> &'static str {
         match &self.request {
-            Request::CreateRule(_) => "an operator token, not a login, with super-administrator for the cluster",
-            Request::CreateReadGrant(_) => "an operator token, not a login, with deployer for the account",
+            Request::CreateRule(_) => "an operator token that never expires, with super-administrator for the cluster",
+            Request::CreateReadGrant(_) => "an operator token that never expires, with deployer for the account",
             Request::DeleteRule(_) => "the role super-administrator for the cluster",
             _ if self.needs_cluster_role() => "the role super-administrator for the cluster",
             Request::CreateMember(_) | Request::DeleteMember(_) | Request::GrantRole(_) | Request::RevokeRole(_) => {

@@ -11,6 +11,7 @@
 mod environments;
 mod later_backups;
 mod lost_history;
+mod moves;
 mod other_histories;
 mod reach;
 mod renames;
@@ -21,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail};
 use state::{
     AppEdit, AuditEntry, AuditField, AuditIdentity, AuditOutcome, AuditValue, Command, CommandBody, CommandKind,
-    FEATURE_LEVEL_MIN, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey,
-    Write,
+    FEATURE_LEVEL_MIN, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, StoreEdit,
+    TypedKey, Write,
     properties::{Replay, Report, Restore},
     record::{BoundTo, NodeRole, RolloutEvent},
 };
@@ -61,6 +62,7 @@ pub(crate) struct Withdrawals {
     /// instead.
     commands: Vec<CommandBody>,
     scopes: scopes::RemovedScopes,
+    moves: moves::Moves,
     /// The changes that the operator has to repeat or check, one sentence each.
     pub(crate) to_check: BTreeSet<String>,
     /// Like `to_check`, for individual secrets. There may be many, so they are listed last.
@@ -69,6 +71,8 @@ pub(crate) struct Withdrawals {
     with_new_tokens: BTreeSet<ConsumerRef>,
     /// The names that apps got after the backup, each with the name that the backup has.
     saved_names: BTreeMap<ConsumerRef, ConsumerRef>,
+    /// The names that apps have left, up to the current audit entry.
+    left_names: BTreeSet<ConsumerRef>,
     /// The edges that joined with a Kubernetes pod's token after the backup. The restored state has no record of their
     /// machines.
     admitted_later: BTreeSet<NodeId>,
@@ -251,7 +255,7 @@ impl Withdrawals {
     fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry, change: Replay) -> Result<()> {
         let target = &entry.target;
         let detail = entry.detail.clone().unwrap_or_default();
-        let consumer = target.consumer.as_ref().map(|named| self.find_saved_name(named));
+        let consumer = target.consumer.as_ref().and_then(|named| self.find_saved_name(named));
         let role = detail.member.clone().zip(detail.grant);
 
         let body = match change {
@@ -340,8 +344,9 @@ impl Withdrawals {
 
     /// Cancels an app's deletion, which `undo` has undone. Returns the withdrawals of what did not come back.
     fn keep_app(&mut self, state: &State, undo: &AuditEntry) -> Result<Vec<CommandBody>> {
-        let Some(consumer) = &undo.target.consumer else { return Ok(Vec::new()) };
-        let consumer = &self.find_saved_name(consumer);
+        let Some(consumer) = &undo.target.consumer.as_ref().and_then(|named| self.find_saved_name(named)) else {
+            return Ok(Vec::new());
+        };
         let name = Names(state).consumer(consumer)?;
         self.to_check.insert(format!("{name} was undeleted after the backup: check it with `cinnabar app show`"));
 
@@ -590,7 +595,9 @@ impl Withdrawals {
         // The nodes to revoke have no envelope of an active key epoch, so revoking them needs no new epoch.
         let nodes =
             self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
-        let bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
+        let mut bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
+        // These come last, because a binding that is withdrawn anyway could be in their way.
+        bodies.sort_by_key(changes_environments);
 
         let level = state.feature_level()?;
         if level < FEATURE_LEVEL_MIN {
@@ -601,6 +608,7 @@ impl Withdrawals {
         }
 
         let mut entries = Vec::new();
+        let mut lifted = Vec::new();
         for mut body in bodies {
             // Raise as late as possible, so that a withdrawal meets the rules under which it was made.
             if body.level() > state.feature_level()? {
@@ -616,7 +624,17 @@ impl Withdrawals {
                 Principal::Operator { token }
             };
 
-            match state.dry_run_body(principal, &body, now)? {
+            let mut outcome = state.dry_run_body(principal, &body, now)?;
+            while let Err(rejection) = &outcome
+                && let Some((unbind, bind)) = moves::list_obstacles(state, &body, rejection)?.pop()
+                && state.dry_run_body(principal, &unbind, now)?.is_ok()
+            {
+                entries.extend(apply_offline(state, principal, unbind, now)?);
+                lifted.push(bind);
+                outcome = state.dry_run_body(principal, &body, now)?;
+            }
+
+            match outcome {
                 Ok(()) => {}
                 // The target was created after the backup, or an earlier withdrawal already removed it.
                 Err(rejection) if rejection.kind == RejectionKind::NotFound => continue,
@@ -626,10 +644,15 @@ impl Withdrawals {
                 {
                     continue;
                 }
-                // A binding that was removed in a gap of the exports may be in the way.
-                Err(rejection) if matches!(body.kind(), CommandKind::SetEnvironment | CommandKind::ChangeStore) => {
+                Err(rejection) if changes_environments(&body) => {
+                    let what = match &body {
+                        CommandBody::ChangeStore { store, .. } => Names(state).secret_or_store(*store, None)?,
+                        CommandBody::SetEnvironment(change) => Some(change.name.to_string()),
+                        _ => None,
+                    };
+                    let what = what.unwrap_or_default();
                     self.to_check
-                        .insert(format!("cannot repeat a change of environments; do so before you write: {rejection}"));
+                        .insert(format!("repeat the later move or change of {what} before you write: {rejection}"));
                     continue;
                 }
                 Err(rejection) => bail!("cannot reapply {}: {rejection}", body.kind()),
@@ -637,10 +660,24 @@ impl Withdrawals {
 
             entries.extend(apply_offline(state, principal, body, now)?);
         }
+        for bind in lifted {
+            match state.dry_run_body(Principal::Operator { token }, &bind, now)? {
+                Ok(()) => entries.extend(apply_offline(state, Principal::Operator { token }, bind, now)?),
+                Err(rejection) => drop(self.to_check.insert(format!("a binding is not restored: {rejection}"))),
+            }
+        }
         entries.extend(raise_level(state, FEATURE_LEVEL_MIN, control_node, now)?);
 
         self.note_running_rollouts(state)?;
         Ok(entries)
+    }
+}
+
+fn changes_environments(body: &CommandBody) -> bool {
+    let moves = |edit: &StoreEdit| matches!(edit, StoreEdit::SetEnvironment(_) | StoreEdit::SetProject(_));
+    match body {
+        CommandBody::ChangeStore { edits, .. } => edits.iter().any(moves),
+        body => body.kind() == CommandKind::SetEnvironment,
     }
 }
 

@@ -301,6 +301,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
     apps::rewiring::record(view)?;
     apps::conflicts::check(view, body)?;
     places::check_new_bindings(view)?;
+    apps::owners::check_new_apps(view, identity)?;
     Ok(reply)
 }
 

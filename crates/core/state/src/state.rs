@@ -73,6 +73,15 @@ pub struct Write {
     pub value: Option<Bytes>,
 }
 
+impl Write {
+    pub fn for_node_domains(node: types::NodeId, domains: &crate::record::DomainSet) -> Self {
+        Self {
+            key: crate::TypedKey::NodeDomains { node }.encode(),
+            value: Some(crate::format::Stored::to_stored(domains)),
+        }
+    }
+}
+
 impl std::fmt::Debug for Write {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Write({:?}, {:?} bytes)", self.key, self.value.as_ref().map(Bytes::len))

@@ -217,6 +217,8 @@ mod tests {
             ("AWS_ENDPOINT_URL_S3", Some(NameRisk::Setting)),
             ("COMPOSE_FILE", Some(NameRisk::Setting)),
             ("DOCKER_CONTEXT", Some(NameRisk::Setting)),
+            ("STORAGE_OPTS", Some(NameRisk::Setting)),
+            ("BUILDAH_RUNTIME", Some(NameRisk::Setting)),
             ("CONTAINERS_CONF", Some(NameRisk::Setting)),
             ("DOCKER_HUB_TOKEN", None),
             ("CONTAINER_PORT", None),

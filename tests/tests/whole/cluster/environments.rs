@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tests::{
-    process::{Fleet, Tier},
+    process::{Fleet, Tier, until},
     support::{
         apps::{AppCluster, assert_contains},
         domains::run,
@@ -92,6 +92,83 @@ async fn staging_edge_opens_no_production_value_that_it_never_held() {
     assert_eq!(keep_production(of_both), ["prod after the move", "prod-1"]);
 }
 
+/// Goes back to a backup from before several moves and renames. The restore learns of them from the audit log, or else
+/// from a later backup.
+async fn check_restore_keeps_boundaries(uses_audit: bool) {
+    let mut fleet = Fleet::start(1, 0).await;
+    let run_all = async |fleet: &Fleet, lines: &str| {
+        for line in lines.lines() {
+            pipe(fleet, 0, "KEY=saved", line).await;
+        }
+    };
+    for edge in ["web", "box", "test"] {
+        fleet.add_edge(edge).await;
+    }
+    let before = "account quota set --stores 20
+        environment set staging --add-edge test
+        environment set other --add-edge web
+        app create promoted --environment staging --from -
+        store create shared --environment staging
+        consumer bind promoted --store shared
+        app create demoted --environment other --project shop --from -
+        app create bill --environment staging --from -";
+    run_all(&fleet, before).await;
+    let directory = fleet.dir().join("saved");
+    std::fs::create_dir(&directory).unwrap();
+    let [first, second, audit] = ["1.cbsnap", "2.cbsnap", "../audit.jsonl"].map(|name| text(&directory.join(name)));
+    run(&fleet, &format!("backup save {first}")).await;
+    let at = runtime::date_in_millis(runtime::RealClock::wall_millis());
+
+    let after = "environment set prod --add-edge web,box
+        consumer unbind promoted shared
+        store move promoted --environment prod --yes
+        store move shared --environment prod --yes
+        consumer bind promoted --store shared
+        secret set demoted/KEY --generate 20
+        secret destroy demoted/KEY --exact 1 --yes
+        store move demoted --environment staging --yes
+        app rename bill billing
+        app create bill --environment staging --yes
+        app delete bill --yes
+        node revoke box --yes";
+    run_all(&fleet, after).await;
+    fleet.kill("box");
+    fleet.lose_disk("box");
+    fleet.add_edge("box").await;
+    run_all(&fleet, &format!("backup save {second}\naudit export {audit}")).await;
+
+    let directory = text(&directory);
+    let source =
+        if uses_audit { vec![&directory, "--at", &at, "--audit", &audit] } else { vec![&directory, "--at", &at] };
+    assert_contains(&restore_node(&mut fleet, "control-1", &source).await.stdout, &["demoted/KEY in shop is deleted"]);
+
+    write(&fleet, "set", "promoted/KEY", "prod").await;
+    assert_eq!(get(&fleet, 0, "web", "promoted").await.trim(), "prod");
+    for edge in ["test", "box"] {
+        assert_contains(&get(&fleet, 4, edge, "promoted").await, &["not in the environment"]);
+    }
+    assert_contains(&pipe(&fleet, 0, "", "consumer bindings promoted").await, &["shared"]);
+    assert_contains(&get(&fleet, 4, "test", "demoted").await, &["no variable of that name"]);
+    assert_eq!(get(&fleet, 0, "test", "bill").await.trim(), "saved");
+
+    run(&fleet, "secret undelete demoted/KEY --wait").await;
+    until("the secret to be re-encrypted", async || {
+        let run = fleet.cli.try_run(&["get", "demoted", "KEY", "--edge", &text(&fleet.socket("test"))]).await;
+        if run.stdout.contains("saved") { Ok(()) } else { Err(format!("{run:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_with_the_audit_log_keeps_boundaries() {
+    check_restore_keeps_boundaries(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_with_a_later_backup_keeps_boundaries() {
+    check_restore_keeps_boundaries(false).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn label_becomes_a_boundary_only_after_its_readers_are_named() {
     let mut cluster = AppCluster::start_at_level(11, 2).await;
@@ -100,6 +177,18 @@ async fn label_becomes_a_boundary_only_after_its_readers_are_named() {
             .expect(0, "KEY=value", &format!("app create {app} --project shop --environment {label} --from -"))
             .await;
     }
+    // 0.4.0 rejects this too, so a voter that accepted it would diverge.
+    let consumer = v1::ConsumerRef {
+        account: cluster.account.clone(),
+        kind: v1::ConsumerKind::Worker.into(),
+        name: "worker-secrets".into(),
+    };
+    let object = v1::NewSecret { name: "KEY".into(), value: "{}".into(), json_object: true, ..Default::default() };
+    let request =
+        v1::CreateAppWithValuesRequest { consumer: Some(consumer), secrets: vec![object], ..Default::default() };
+    let rejected = cluster.fleet.operator().client.create_app_with_values(request).await.unwrap_err();
+    assert_eq!(rejected.error.reason, "secret_not_markable");
+
     cluster.fleet.set_environment(&[]);
     for node in ["control-1", "edge-1", "edge-2"] {
         cluster.fleet.kill(node);

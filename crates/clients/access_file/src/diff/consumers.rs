@@ -115,8 +115,9 @@ fn describe_settings(app: &App) -> Vec<String> {
 fn compare_app(diff: &mut Diff<'_>, id: &ConsumerId, line: Line, wanted: &App, current: &App) {
     let unchanged = v1::ChangeAppRequest { consumer: Some(id.to_message(diff.account)), ..Default::default() };
 
-    let moved =
-        |project, environment| Request::ChangeApp(v1::ChangeAppRequest { project, environment, ..unchanged.clone() });
+    let moved = |project, environment, leave_environment| {
+        Request::ChangeApp(v1::ChangeAppRequest { project, environment, leave_environment, ..unchanged.clone() })
+    };
     places::compare(diff, line, id, &wanted.place, &current.place, moved);
 
     for name in wanted.allowed.difference(&current.allowed) {

@@ -11,19 +11,21 @@ use crate::{
     step::{Phase, Step},
 };
 
-/// `build` makes the request from the new project and environment. `None` leaves one as it is.
+/// `build` makes the request from the new project and environment, and the consent to leave an environment. `None`
+/// leaves a part as it is.
 pub(super) fn compare(
     diff: &mut Diff<'_>,
     line: Line,
     object: impl Display,
     wanted: &Place,
     current: &Place,
-    build: impl Fn(Option<String>, Option<String>) -> Request,
+    build: impl Fn(Option<String>, Option<String>, bool) -> Request,
 ) {
     let name_project = |place: &Place| place.project.clone().map(String::from);
     let label = format!("project of {object}");
-    diff.steps
-        .extend(compare_part(line, &label, name_project(wanted), name_project(current), |new| build(Some(new), None)));
+    diff.steps.extend(compare_part(line, &label, name_project(wanted), name_project(current), |new| {
+        build(Some(new), None, false)
+    }));
 
     if wanted.environment == current.environment {
         return;
@@ -37,12 +39,13 @@ pub(super) fn compare(
     }
 
     let label = format!("environment of {object}");
-    let step =
-        compare_part(line, &label, wanted.name_environment(), current.name_environment(), |new| build(None, Some(new)));
     let is_boundary = [wanted, current]
         .iter()
         .flat_map(|place| &place.environment)
         .any(|name| diff.cluster.environments.contains(name));
+    let step = compare_part(line, &label, wanted.name_environment(), current.name_environment(), |new| {
+        build(None, Some(new), is_boundary)
+    });
     let caution = is_boundary.then(|| "this changes which edges can decrypt its values".to_owned());
     diff.steps.extend(step.map(|step| step.with_caution(caution)));
 }

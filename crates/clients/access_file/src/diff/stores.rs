@@ -106,10 +106,16 @@ fn compare_place(diff: &mut Diff<'_>, name: &StoreName, wanted: &Store, current:
         return;
     }
     let store = Some(diff.refer_to_store(name));
-    let moved = |project, environment: Option<String>| {
+    let moved = |project, environment: Option<String>, leave_environment| {
         let environment = environment.map(|new| if new.is_empty() { ALL_ENVIRONMENTS.to_owned() } else { new });
         let environment = environment.unwrap_or_default();
-        Request::MoveStore(v1::MoveStoreRequest { store: store.clone(), project, environment, ..Default::default() })
+        Request::MoveStore(v1::MoveStoreRequest {
+            store: store.clone(),
+            project,
+            environment,
+            leave_environment,
+            ..Default::default()
+        })
     };
     places::compare(diff, wanted.line, format_args!("store {name}"), &wanted.place, &current.place, moved);
 }

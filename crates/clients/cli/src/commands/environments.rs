@@ -140,21 +140,34 @@ fn print_change(session: &Session, reply: v1::SetEnvironmentReply) -> Result<(),
     session.out.record(&ChangeJson { environment, created, stores_moved, edges_losing, readers_cut_off }, &fields)
 }
 
-/// Sends a move, with the argument `force`. If it would cut off readers, asks the user and then forces it.
+/// What the user has agreed to.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Consent {
+    pub(super) leave_environment: bool,
+    pub(super) force: bool,
+}
+
+/// Sends a move. If it would take values out of their environment, or cut off readers, asks the user and sends it again.
 pub(super) async fn confirm_move<T>(
     session: &Session,
     yes: bool,
-    send: impl AsyncFn(bool) -> Result<T, ClientError>,
+    send: impl AsyncFn(Consent) -> Result<T, ClientError>,
 ) -> Result<T, Failure> {
-    match send(false).await {
-        Err(error) if error.error.reason == reason::READERS_CUT_OFF => {
-            session.prompt_to_continue(&error.error.message, yes)?;
-            if yes {
-                session.out.warn(&format!("warning: {}", error.error.message));
-            }
-            Ok(send(true).await?)
+    let mut consent = Consent::default();
+    loop {
+        let error = match send(consent).await {
+            Ok(reply) => return Ok(reply),
+            Err(error) => error,
+        };
+        match error.error.reason.as_str() {
+            "values_leave_environment" if !consent.leave_environment => consent.leave_environment = true,
+            reason::READERS_CUT_OFF if !consent.force => consent.force = true,
+            _ => return Err(error.into()),
         }
-        reply => Ok(reply?),
+        session.prompt_to_continue(&error.error.message, yes)?;
+        if yes {
+            session.out.warn(&format!("warning: {}", error.error.message));
+        }
     }
 }
 

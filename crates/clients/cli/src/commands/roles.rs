@@ -151,7 +151,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
 async fn grant_role(
     session: &Session,
     client: &Client,
-    member: v1::MemberRef,
+    mut member: v1::MemberRef,
     role: v1::TokenGrant,
     lifetime_ms: u64,
 ) -> Result<(), Failure> {
@@ -161,6 +161,16 @@ async fn grant_role(
         member.account.is_empty() || [&known.account_id, &known.account_name].contains(&&member.account)
     };
     let may_exist = members.iter().any(|known| known.name == member.name && is_in_home(known));
+
+    // Nobody has a token of a new member, so its role would run out unused.
+    let namesakes = Vec::from_iter(members.iter().filter(|known| known.name == member.name));
+    if let [only] = namesakes[..]
+        && lifetime_ms > 0
+        && member.account.is_empty()
+        && [&only.account_id, &only.account_name].contains(&&role.account)
+    {
+        member.account.clone_from(&only.account_id);
+    }
 
     let grant = v1::GrantRoleRequest {
         member: Some(member.clone()),

@@ -348,7 +348,9 @@ async fn move_to_place(
 
     let store = Some(session.store(&before.id)?);
     let request = v1::MoveStoreRequest { store, project: place.project, environment, ..Default::default() };
-    let send = async |force| client.move_store(v1::MoveStoreRequest { force, ..request.clone() }).await;
+    let send = async |environments::Consent { leave_environment, force }| {
+        client.move_store(v1::MoveStoreRequest { force, leave_environment, ..request.clone() }).await
+    };
     environments::confirm_move(session, yes, send).await?;
 
     let moved = environments::wait_for_move(session, client, &before).await?;

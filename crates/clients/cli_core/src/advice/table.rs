@@ -92,7 +92,7 @@ const ADVICE: &[(&[&str], &str)] = &[
 
     // Apps.
     (&["no_app"], "`cinnabar app list` shows the apps. `cinnabar app create` turns a plain consumer into one."),
-    (&["former_name"], "Choose another name, or take this one with `cinnabar app create {name} --yes`."),
+    (&["former_name"], "Use the present name. `cinnabar app create {name} --yes` takes this one from its programs."),
     (&["plan_outdated"], "Run the command again."),
     (&["no_change", "nothing_to_undo"], "`cinnabar app history APP` lists the changes."),
     (&["undo_overtaken"], "Revert the later changes first: `cinnabar app history APP` lists them."),
@@ -280,6 +280,8 @@ const ADVICE: &[(&[&str], &str)] = &[
          {environment} --add-edge EDGE`.",
     ),
     (&["worker_needs_environment"], "Run `cinnabar app create {worker} --environment NAME`."),
+    (&["values_leave_environment"], "If you mean that, move it with `cinnabar store move {store}`, which asks first."),
+    (&["too_many_former_names"], "Free a former name by creating an app of that name, with --yes, and deleting it."),
     (&["environment_missing"], "Add --environment NAME or --all-environments. In an access file, set `environment`."),
     (&["environments_mixed"], "Give each environment a store of its own, or use one that is for all environments."),
     (&["environment_has_stores"], "Move them with `cinnabar store move STORE --environment NAME`."),

@@ -214,8 +214,9 @@ pub(crate) static CHANGE: Operation<v1::ChangeAppRequest, v1::ChangeAppReply> =
     Operation::change("apps.change", Need::Of(CommandKind::ChangeApp.right()), &change);
 
 async fn change(core: Arc<Core>, call: Call, message: v1::ChangeAppRequest) -> Result<v1::ChangeAppReply, ApiError> {
-    if message.environment.is_some() && !message.force {
-        cut_offs::check_move(&core, &call, &message, plan_change).await?;
+    if message.environment.is_some() {
+        let consent = cut_offs::Consent { to_leave: message.leave_environment, to_cut_off: message.force };
+        cut_offs::check_move(&core, &call, &message, consent, plan_change).await?;
     }
     let (_, reply) = write::commit_request(&core, &call, &message, plan_change).await?;
     Ok(v1::ChangeAppReply { receipt: Some(reply.position.into()), ..Default::default() })

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use state::{State, limits::PAGE_MAX, read_all_pages, record::NodeRole};
+use state::{CommandBody, State, limits::PAGE_MAX, read_all_pages, record::NodeRole};
 use types::{AccountId, KeyDomain, NodeId, NodeName, StoreId, join_first};
 use wire::{ErrorKind, reason};
 
@@ -14,7 +14,13 @@ use super::{
     planning::{Planned, Planning},
     write,
 };
-use crate::{cluster::holders::HolderSurvey, core::Core, error::ApiError, keys, request::call::Call};
+use crate::{
+    cluster::holders::HolderSurvey,
+    core::Core,
+    error::{ApiError, from_rejection},
+    keys,
+    request::call::Call,
+};
 
 const READERS_NAMED: usize = 10;
 
@@ -93,11 +99,20 @@ fn list_readers(
     Ok(readers)
 }
 
-/// Rejects the move of a store or an app that would cut off a known reader. Any other error is left to the write.
+/// What the caller of a move has agreed to.
+#[derive(Clone, Copy)]
+pub(super) struct Consent {
+    pub(super) to_leave: bool,
+    pub(super) to_cut_off: bool,
+}
+
+/// Rejects the move of a store or an app that takes values out of their environment, or cuts off a known reader, without
+/// the caller's consent. Any other error is left to the write.
 pub(super) async fn check_move<M: Clone + Sync>(
     core: &Arc<Core>,
     call: &Call,
     message: &M,
+    consent: Consent,
     plan: fn(Planning<'_>, M) -> Planned,
 ) -> Result<(), ApiError> {
     // A preview has shown its caller what breaks.
@@ -112,10 +127,24 @@ pub(super) async fn check_move<M: Clone + Sync>(
         return Ok(());
     };
 
+    let store = match &planned.body {
+        CommandBody::ChangeStore { store, .. } => Some(*store),
+        CommandBody::ChangeApp { consumer, .. } => before.app(consumer)?.map(|app| app.store),
+        _ => None,
+    };
     let mut after = before.clone();
     if write::apply_to_copy(core, call, &mut after, caller.principal(), planned).is_err() {
         return Ok(());
     }
+    if let Some(store) = store.filter(|_| !consent.to_leave)
+        && let Some(reason) = before.explain_leaving(store, &after.place_of_store(store)?)?
+    {
+        return Err(from_rejection(reason.into()));
+    }
+    if consent.to_cut_off {
+        return Ok(());
+    }
+
     let core = core.clone();
     run_scan(move || CutOffs::find(&core, &before, &after, account)?.check_no_reader()).await
 }

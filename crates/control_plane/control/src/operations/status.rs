@@ -17,7 +17,10 @@ use crate::{
     error::ApiError,
     keys::{keepers, run_blocking},
     operations::operation::{Need, Operation},
-    request::{call::Call, caller::CallerIdentity},
+    request::{
+        call::{Call, Credential},
+        caller::CallerIdentity,
+    },
 };
 
 fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, ApiError> {
@@ -125,6 +128,15 @@ async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v
         CallerIdentity::Node(_) => (v1::PrincipalKind::Node, None),
     };
 
+    let operator = match call.credential {
+        Credential::Token(hash) => state.operator_at(hash, state.last_time())?,
+        _ => None,
+    };
+    let show_grant = |grant| {
+        let expires_ms = tokens::find_role_expiry(state, operator.iter().flat_map(state::Operator::members), grant)?
+            .map_or(0, UnixMillis::get);
+        Ok::<_, ApiError>(v1::TokenGrant { expires_ms, ..named_grant(state, grant)? })
+    };
     Ok(v1::WhoAmIReply {
         token_id: caller.token_id().map(|token| token.to_string()).unwrap_or_default(),
         name: caller.name(),
@@ -134,7 +146,7 @@ async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v
         roles: roles.into_iter().map(str::to_owned).collect(),
         expires_ms: expires.map_or(0, UnixMillis::get),
         permission: caller.permission().name().to_owned(),
-        grants: caller.grants().iter().map(|grant| named_grant(state, grant)).collect::<Result<_, _>>()?,
+        grants: caller.grants().iter().map(show_grant).collect::<Result<_, _>>()?,
     })
 }
 

@@ -193,8 +193,9 @@ async fn move_store(
     call: Call,
     message: v1::MoveStoreRequest,
 ) -> Result<v1::MoveStoreReply, ApiError> {
-    if !message.environment.is_empty() && !message.force {
-        cut_offs::check_move(&core, &call, &message, plan_move).await?;
+    if !message.environment.is_empty() {
+        let consent = cut_offs::Consent { to_leave: message.leave_environment, to_cut_off: message.force };
+        cut_offs::check_move(&core, &call, &message, consent, plan_move).await?;
     }
     let (body, reply) = write::commit_request(&core, &call, &message, plan_move).await?;
 

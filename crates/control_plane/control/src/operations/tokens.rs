@@ -190,6 +190,22 @@ pub(super) fn show_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant,
     })
 }
 
+/// Finds when the last of these members loses a role. Returns `None` if one of them keeps it, or none has it.
+pub(super) fn find_role_expiry<'a>(
+    state: &State,
+    members: impl IntoIterator<Item = &'a MemberRef>,
+    grant: &Grant,
+) -> Result<Option<UnixMillis>, ApiError> {
+    let mut last = None;
+    for member in members {
+        if let Some(record) = state.member(member)?.filter(|record| record.grants.contains(grant)) {
+            let Some(expires) = record.expiry_of(grant) else { return Ok(None) };
+            last = last.max(Some(expires));
+        }
+    }
+    Ok(last)
+}
+
 pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenReach, ApiError> {
     let mut shown = v1::TokenReach::default();
     if let Some(account) = scope.account() {

@@ -1,5 +1,5 @@
-//! Repeats what has narrowed the reach of values since the backup: new environments, the edges that have lost one, and
-//! the stores that have moved. Otherwise the next production value would reach edges that were cut off from it.
+//! Repeats what has narrowed the reach of values since the backup: new environments, and the edges that have lost
+//! one. Otherwise the next production value would reach edges that were cut off from it.
 //!
 //! An edge that has gained an environment of the backup does not get it again. It may never have had the restored values.
 
@@ -11,16 +11,17 @@ use seal::{Kek, KekName, NodePublicKey, Recipient};
 use seams::Entropy as _;
 use state::{
     AuditChange, AuditEntry, AuditField, AuditValue, CommandBody, CommandKind, EnvelopeHolder, EnvironmentChange,
-    GrantScope, NewEpoch, Propagated, State, StoreEdit,
+    GrantScope, NewEpoch, Propagated, State,
     limits::{EDGES_CHANGED_MAX, PAGE_MAX},
-    record::{EnvelopeRecord, NodeRole, Place},
+    record::{EnvelopeRecord, NodeRole},
 };
-use types::{AccountId, EnvironmentName, KekEpoch, KeyDomain, NodeId, StoreId};
+use types::{AccountId, EnvironmentName, KekEpoch, KeyDomain, NodeId, UnixMillis};
 
 use super::Withdrawals;
 
 impl Withdrawals {
     pub(super) fn add_environment_changes(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
+        self.moves.add_entry(state, entry)?;
         for change in entry.changes() {
             match change.scope {
                 GrantScope::Account(account)
@@ -31,7 +32,7 @@ impl Withdrawals {
                     }
                 }
                 GrantScope::Store(account, store) if entry.action != CommandKind::RaiseFeatureLevel => {
-                    self.add_move(account, store, change)?;
+                    self.add_move(state, account, store, change)?;
                 }
                 _ => {}
             }
@@ -39,7 +40,7 @@ impl Withdrawals {
 
         for change in entry.changes().iter().filter(|change| change.is_of(AuditField::NODE_ENVIRONMENT)) {
             let GrantScope::Account(account) = change.scope else { continue };
-            let Some(edge) = self.find_edge(state, change)? else { continue };
+            let Some(edge) = self.find_edge(state, change, entry.time)? else { continue };
             if let Some(AuditValue::Text(lost)) = &change.before {
                 self.set_environment(account, lost.parse()?, [], [edge]);
             }
@@ -50,23 +51,12 @@ impl Withdrawals {
         Ok(())
     }
 
-    fn find_edge(&self, state: &State, change: &AuditChange) -> Result<Option<NodeId>> {
+    /// Finds the edge that had the change's name at `time`. Another machine may have got that name later.
+    fn find_edge(&self, state: &State, change: &AuditChange, time: UnixMillis) -> Result<Option<NodeId>> {
         let Some((_, name)) = change.object.split_once(' ') else { return Ok(None) };
-        let joined = self.joined.iter().find(|edge| edge.node.name.as_str() == name).map(|edge| edge.node.id);
+        let namesakes = self.joined.iter().filter(|edge| edge.node.name.as_str() == name && edge.created <= time);
+        let joined = namesakes.max_by_key(|edge| edge.created).map(|edge| edge.node.id);
         Ok(joined.or(state.member_named(&name.parse()?)?.map(|(node, _)| node)))
-    }
-
-    fn add_move(&mut self, account: AccountId, store: StoreId, change: &AuditChange) -> Result<()> {
-        let after = if let Some(AuditValue::Text(name)) = &change.after { Some(name) } else { None };
-        let edit = match after {
-            _ if change.is_of(AuditField::STORE_PROJECT) => {
-                StoreEdit::SetProject(after.map(|name| name.parse()).transpose()?)
-            }
-            Some(name) if change.is_of(AuditField::STORE_ENVIRONMENT) => StoreEdit::SetEnvironment(Some(name.parse()?)),
-            _ => return Ok(()),
-        };
-        self.commands.push(CommandBody::ChangeStore { account, store, edits: vec![edit] });
-        Ok(())
     }
 
     fn add_admission(&mut self, state: &State, account: AccountId, name: EnvironmentName, edge: NodeId) -> Result<()> {
@@ -100,31 +90,6 @@ impl Withdrawals {
                     _ => {}
                 }
             }
-        }
-        Ok(())
-    }
-
-    /// Moves a store to the parts of its later place that differ. It never leaves an environment for none.
-    pub(super) fn follow_place(
-        &mut self,
-        state: &State,
-        account: AccountId,
-        store: StoreId,
-        later: Place,
-    ) -> Result<()> {
-        let own = state.place_of_store(store)?;
-        let mut edits = Vec::new();
-        if later.project.is_some() && later.project != own.project {
-            edits.push(StoreEdit::SetProject(later.project));
-        }
-        if later.environment.is_some() && later.environment != own.environment {
-            edits.push(StoreEdit::SetEnvironment(later.environment));
-        }
-
-        let is_empty = edits.is_empty();
-        let body = CommandBody::ChangeStore { account, store, edits };
-        if !is_empty && self.commands.last() != Some(&body) {
-            self.commands.push(body);
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ impl Withdrawals {
         for (consumer, member) in state.list_read_grants(None) {
             let own = state.read_grant(&consumer, &member)?.and_then(|grant| grant.expires);
             let expires_sooner = |later| own.is_none_or(|own| later < own);
-            let later_name = later.follow_rename(consumer.clone())?;
+            let later_name = super::renames::find_later_name(state, later, &consumer)?;
             if later.read_grant(&later_name, &member)?.is_none_or(|later| later.expires.is_some_and(expires_sooner)) {
                 self.commands.push(CommandBody::RevokeReadGrant { consumer, member });
             }
@@ -47,9 +47,12 @@ impl Withdrawals {
                 continue;
             };
 
-            let grants = state.member(&member)?.into_iter().flat_map(|own| own.grants);
-            for grant in grants.filter(|grant| !later.grants.contains(grant) || later.expiry_of(grant).is_some()) {
-                self.commands.push(CommandBody::RevokeRole { member: member.clone(), grant });
+            let Some(own) = state.member(&member)? else { continue };
+            for grant in &own.grants {
+                let expires_sooner = |later| own.expiry_of(grant).is_none_or(|own| later < own);
+                if !later.grants.contains(grant) || later.expiry_of(grant).is_some_and(expires_sooner) {
+                    self.commands.push(CommandBody::RevokeRole { member: member.clone(), grant: grant.clone() });
+                }
             }
         }
         Ok(())

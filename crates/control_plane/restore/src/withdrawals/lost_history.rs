@@ -18,6 +18,7 @@ use super::{AppEdit, Names, NodePublicKeys, RolloutAction, Withdrawals};
 
 pub(crate) struct JoinedEdge {
     pub(crate) node: NewNode,
+    pub(super) created: UnixMillis,
     pub(crate) domains: Option<Write>,
 }
 
@@ -84,7 +85,7 @@ impl Withdrawals {
             if let TypedKey::Store { store } = key.decode()?
                 && let Some(record) = later.store(store)?
             {
-                self.follow_place(state, record.account, store, later.place_of_store(store)?)?;
+                self.follow_place(state, later, (record.account, store), later.place_of_store(store)?)?;
             }
         }
 
@@ -216,8 +217,8 @@ impl<'a> Comparison<'a> {
         {
             match self.replica.environment_of_domain(&domain)? {
                 Some((account, name)) => {
-                    let place = Place { project: None, environment: Some(name) };
-                    self.found.follow_place(self.state, account, own.store, place)?;
+                    let place = Place { environment: Some(name), ..self.state.place_of_store(own.store)? };
+                    self.found.follow_place(self.state, self.replica, (account, own.store), place)?;
                 }
                 None => {
                     let note = format!("{store} is in the key domain {domain} on the edges: move it again");
@@ -242,7 +243,7 @@ impl<'a> Comparison<'a> {
 
     fn compare_consumer(&mut self, consumer: ConsumerRef) -> Result<()> {
         let Some(own) = self.state.consumer(&consumer)? else { return Ok(()) };
-        let later_name = self.replica.follow_rename(consumer.clone())?;
+        let later_name = super::renames::find_later_name(self.state, self.replica, &consumer)?;
         if self.replica.consumer(&later_name)?.is_none() {
             self.withdraw_if_known(own.created, CommandBody::DeleteConsumer { consumer });
         } else if let Some((own, later)) = self.state.stored_app(&consumer)?.zip(self.replica.stored_app(&later_name)?)
@@ -270,7 +271,7 @@ impl<'a> Comparison<'a> {
 
     fn compare_binding(&mut self, consumer: ConsumerRef, name: types::BindingName) -> Result<()> {
         let Some(own) = self.state.binding(&consumer, &name)? else { return Ok(()) };
-        let later_name = self.replica.follow_rename(consumer.clone())?;
+        let later_name = super::renames::find_later_name(self.state, self.replica, &consumer)?;
         if self
             .replica
             .binding(&later_name, &name)?
@@ -286,7 +287,7 @@ impl<'a> Comparison<'a> {
         let later_rules = self.replica.lookup_rules(&issuer)?;
         for mut entry in self.state.lookup_rules(&issuer)? {
             if let RuleResult::Consumer(consumer) = &mut entry.1.result {
-                *consumer = self.replica.follow_rename(consumer.clone())?;
+                *consumer = super::renames::find_later_name(self.state, self.replica, consumer)?;
             }
             if !later_rules.contains(&entry) {
                 let (rule, record) = entry;
@@ -345,7 +346,7 @@ impl<'a> Comparison<'a> {
             return Ok(());
         }
 
-        let NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, .. } = record;
+        let NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, created, .. } = record;
         if self.found.joined.iter().any(|edge| edge.node.id == id) {
             return Ok(());
         }
@@ -354,11 +355,18 @@ impl<'a> Comparison<'a> {
         } else if self.purpose == Purpose::Repair {
             self.found.to_check.insert(format!("{name} joined in the lost changes, and is registered again"));
         }
-        let key = TypedKey::NodeDomains { node: id }.encode();
-        let value = self.replica.read_bytes(&key)?;
+
+        // An environment that the backup lacks is created again, with another key domain.
+        let mut domains = self.replica.named_domains(id)?;
+        for (.., domain) in self.replica.list_all_environments()? {
+            if let Some(domains) = domains.as_mut().filter(|_| !self.state.has_domain(&domain)) {
+                domains.remove(&domain);
+            }
+        }
         self.found.joined.push(JoinedEdge {
             node: NewNode { id, name, role, public_key, envelope_key, labels, address, feature_level },
-            domains: value.is_some().then_some(Write { key, value }),
+            created,
+            domains: domains.map(|domains| Write::for_node_domains(id, &domains)),
         });
         Ok(())
     }

@@ -7,23 +7,45 @@ use types::ConsumerRef;
 use super::Withdrawals;
 use crate::review::{self, Names};
 
+/// Finds the name that a saved consumer has later. Another app may have taken its former name, but not its store.
+pub(super) fn find_later_name(state: &State, later: &Propagated, saved: &ConsumerRef) -> Result<ConsumerRef> {
+    if let Some(app) = state.app(saved)?
+        && let Some(store) = later.store(app.store)?
+        && let Ok(name) = store.name.as_str().parse()
+    {
+        let renamed = ConsumerRef { name, ..saved.clone() };
+        if later.stored_app(&renamed)?.is_some_and(|later| later.store == app.store) {
+            return Ok(renamed);
+        }
+    }
+    Ok(later.follow_rename(saved.clone())?)
+}
+
 impl Withdrawals {
-    pub(super) fn find_saved_name(&self, consumer: &ConsumerRef) -> ConsumerRef {
-        self.saved_names.get(consumer).unwrap_or(consumer).clone()
+    /// Returns `None` for a name that its app has left, because it now means another app.
+    pub(super) fn find_saved_name(&self, consumer: &ConsumerRef) -> Option<ConsumerRef> {
+        let saved = self.saved_names.get(consumer).unwrap_or(consumer);
+        (!self.left_names.contains(consumer)).then(|| saved.clone())
     }
 
     pub(super) fn add_rename(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
         let Some(old) = &entry.target.consumer else { return Ok(()) };
         let mut changes = entry.changes().iter().filter(|change| change.is_of(AuditField::RENAMED_TO));
         let Some(AuditValue::Text(name)) = changes.find_map(|change| change.after.as_ref()) else { return Ok(()) };
-        self.add_name(state, self.find_saved_name(old), ConsumerRef { name: name.parse()?, ..old.clone() })
+        let new = ConsumerRef { name: name.parse()?, ..old.clone() };
+        let Some(saved) = self.find_saved_name(old) else { return Ok(()) };
+        if !self.is_forked {
+            self.left_names.insert(old.clone());
+        }
+        self.left_names.remove(&new);
+        self.add_name(state, saved, new)
     }
 
     /// Finds the renames that a later state shows, in case the audit log has a gap.
     pub(super) fn add_later_names(&mut self, state: &State, later: &Propagated) -> Result<()> {
         for key in review::list_keys(state, Keyspace::Consumer) {
             if let TypedKey::Consumer { consumer } = key {
-                self.add_name(state, consumer.clone(), later.follow_rename(consumer)?)?;
+                self.add_name(state, consumer.clone(), find_later_name(state, later, &consumer)?)?;
             }
         }
         Ok(())

@@ -87,6 +87,9 @@ fn prepare_store(view: &mut View<'_>, steps: &Steps<'_>, new: &NewApp, name: &St
     let store = new.store;
     let scope = Scope::of_kind(new.consumer.kind);
     let exists = view.state.store_id(account, name)? == Some(store);
+    if let Some(reason) = view.state.explain_leaving(store, &places::read_place(view, store)?.with_edits(&new.edits))? {
+        return reject(reason);
+    }
     if !exists && view.supports(Feature::Places)? {
         let place = Place::default().with_edits(&new.edits);
         if place.environment.is_none() && !new.edits.contains(&AppEdit::AllEnvironments) {

@@ -15,7 +15,8 @@ use types::{AccountId, ConsumerRef, EnvironmentName, OWN_SECRETS_STORE, StoreId,
 
 use super::{
     Halt, Identity, Verdict, View,
-    access::read_grants,
+    access::{lifetimes, read_grants},
+    apps::owners,
     backups, gate,
     keys::{domain_commands, domains},
     reject,
@@ -109,9 +110,16 @@ pub(crate) fn move_store(
     if name.as_str() != OWN_SECRETS_STORE && view.state.holds_own_secrets(store)? {
         return reject(Reason::NameReservedForStore { name });
     }
-    for place in [&from, to] {
-        check_may_move(view, identity, GrantScope::of_place(account, place.clone()))?;
-    }
+    let apps = list_owners(view, store)?;
+    let check = |identity: &Identity| {
+        for place in [&from, to] {
+            check_may_move(view, identity, GrantScope::of_place(account, place.clone()))?;
+        }
+        // The roles of the new place may read as the app.
+        apps.iter().try_for_each(|(consumer, _)| owners::check_may_give_access(view, identity, consumer))
+    };
+    check(identity)?;
+    lifetimes::check_roles_last(view, identity, check)?;
     check_environment_exists(view, account, to)?;
 
     let crosses_boundary = is_in_environment(view, account, &from) || is_in_environment(view, account, to);
@@ -123,7 +131,7 @@ pub(crate) fn move_store(
     }
 
     put_place(view, store, to);
-    for (consumer, app) in list_owners(view, store)? {
+    for (consumer, app) in apps {
         view.put(key::App { consumer }, &app.with_place(to.clone()));
     }
     check_readers(view, store)?;

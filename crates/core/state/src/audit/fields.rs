@@ -67,7 +67,7 @@ impl AuditField {
     pub const RENAMED_TO: Self = Self { object: ObjectKind::App, name: "renamed_to" };
     pub(crate) const BINDING_TARGET: Self = Self { object: ObjectKind::Binding, name: "target" };
     pub(crate) const ROLE: Self = Self { object: ObjectKind::Member, name: "role" };
-    pub(crate) const VERSION: Self = Self { object: ObjectKind::Secret, name: "version" };
+    pub const VERSION: Self = Self { object: ObjectKind::Secret, name: "version" };
     pub(crate) const CANDIDATE: Self = Self { object: ObjectKind::Secret, name: "candidate" };
     pub const SCOPES: Self = Self { object: ObjectKind::Secret, name: "scopes" };
     pub(crate) const COMMENT: Self = Self { object: ObjectKind::Secret, name: "comment" };

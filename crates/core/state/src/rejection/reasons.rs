@@ -166,6 +166,8 @@ reasons! {
         "the Worker {worker} has no environment for its secrets: first create an app of its name, with an environment";
     139 OwnStoreElsewhere { store: String }: Precondition,
         "the store {store} is not in the environment that its name says, so it cannot take a Worker's secrets";
+    140 ValuesLeaveEnvironment { store: StoreName, environment: EnvironmentName, to: String }: Precondition,
+        "this moves the values of {store} out of {environment}, so the edges and roles of {to} could read them";
 
     // Secrets.
     200 NoSecret { secret: SecretId }: NotFound, "no secret {secret} in this store";
@@ -339,6 +341,9 @@ reasons! {
         "{name} is a former name of {app}, and programs may still use it";
     336 TooManyFormerNames { max: usize }: QuotaExceeded, "an app can have at most {max} former names";
     337 NameReservedForStore { name: StoreName }: InvalidArgument, "Cinnabar itself manages the store {name}";
+    338 NameOfOthers { consumer: ConsumerRef }: Denied,
+        "{consumer} is a consumer, an uploaded Worker or a deleted app outside your apps, so this needs a role for \
+         the whole account";
 
     // Operator tokens and members.
     400 NoToken { token: TokenId }: NotFound, "no token {token}";
@@ -391,7 +396,7 @@ reasons! {
     428 RoleOutlivesCaller { left: String }: Denied,
         "the role would outlive your own, which expires in {left}";
     429 NeedsLastingAccess { left: String }: Denied,
-        "issuers, rules and control nodes cannot expire, but your own access does in {left}";
+        "issuers, rules, control nodes and moves cannot expire, but your own access does in {left}";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";

@@ -63,7 +63,7 @@ impl State {
     }
 
     /// Ignores a label.
-    fn environment_of_store(&self, store: StoreId) -> Result<Option<EnvironmentName>, RecordError> {
+    pub fn environment_of_store(&self, store: StoreId) -> Result<Option<EnvironmentName>, RecordError> {
         let (Some(record), Some(name)) = (self.store(store)?, self.place_of_store(store)?.environment) else {
             return Ok(None);
         };

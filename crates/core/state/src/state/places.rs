@@ -6,7 +6,7 @@ use types::{AccountId, EnvironmentName, KeyDomain, StoreId};
 
 use super::State;
 use crate::{
-    Keyspace, Places, Prefix, Propagated, RecordError, TypedKey,
+    Keyspace, Places, Prefix, Propagated, Reason, RecordError, TypedKey,
     key::{self, RecordKey as _},
     map::Records,
     propagated::decode_content,
@@ -61,6 +61,18 @@ impl State {
     /// A deleted store keeps its place while it can be undeleted.
     pub fn place_of_store(&self, store: StoreId) -> Result<Place, RecordError> {
         Ok(self.read_control(key::StorePlace { store })?.unwrap_or_default())
+    }
+
+    /// Describes the danger if a move to `to` takes a store's values out of their environment.
+    pub fn explain_leaving(&self, store: StoreId, to: &Place) -> Result<Option<Reason>, RecordError> {
+        let (Some(record), Some(environment)) = (self.store(store)?, self.environment_of_store(store)?) else {
+            return Ok(None);
+        };
+        if to.environment.as_ref() == Some(&environment) || !self.has_secrets(store) {
+            return Ok(None);
+        }
+        let to = to.environment.as_ref().map_or_else(|| "all environments".to_owned(), ToString::to_string);
+        Ok(Some(Reason::ValuesLeaveEnvironment { store: record.name, environment, to }))
     }
 
     /// Lists the stores of an account that have a project or an environment, including deleted ones.

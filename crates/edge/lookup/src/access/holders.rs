@@ -10,7 +10,12 @@
 //! Exited processes are merged into one holder per credential. A gateway or Worker is removed from the list when it
 //! exits. A supervisor reports its own exit.
 
-use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use seams::Clock;
 use serde::{Deserialize, Serialize};
@@ -520,10 +525,39 @@ impl Holders {
         }
     }
 
+    /// Lists the instances of a renamed app under its present name, under which their later reads are counted.
+    fn follow_renames(&mut self, state: &Propagated) {
+        let consumers = BTreeSet::from_iter(self.instances.keys().filter_map(|key| key.consumer.as_ref()));
+        let find = |old: &ConsumerRef| Some((old.clone(), state.follow_rename(old.clone()).ok()?));
+        let renamed = BTreeMap::from_iter(consumers.into_iter().filter_map(find).filter(|(old, new)| old != new));
+        let find_new = |key: &Reader| renamed.get(key.consumer.as_ref()?).cloned();
+
+        for (old, mut holder) in Vec::from_iter(self.instances.extract_if(.., |key, _| find_new(key).is_some())) {
+            self.changes += 1;
+            let key = Reader { consumer: find_new(&old), ..old };
+            match self.instances.get(&key) {
+                None => drop(self.instances.insert(key, holder)),
+                Some(newer) => {
+                    // One instance has replaced what it has read or reported again.
+                    let is_replaced = |secret| newer.has_reported || newer.secrets.contains_key(&secret);
+                    holder.remove(|secret, held| key.origin.is_identified() && !held.is_pinned && is_replaced(secret));
+                    self.merge(key, holder);
+                }
+            }
+        }
+
+        for histories in self.rollouts.values_mut() {
+            let moved = Vec::from_iter(histories.extract_if(.., |(_, consumer), _| renamed.contains_key(consumer)));
+            histories
+                .extend(moved.into_iter().map(|((secret, old), history)| ((secret, renamed[&old].clone()), history)));
+        }
+    }
+
     /// Removes the uncertain holders of destroyed versions, and shrinks the holder list to its size limits.
     pub(super) fn prune(&mut self, state: &Propagated, mut has_lost: bool, now: Moment) {
         if now.monotonic >= self.prune_at {
             self.prune_at = now.monotonic + PRUNE_INTERVAL;
+            self.follow_renames(state);
 
             let mut uncertain = Vec::new();
             for (key, holder) in

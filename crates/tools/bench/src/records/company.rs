@@ -28,8 +28,12 @@ impl Company {
         records.make_room(apps + 1, Some(apps + 1)).await?;
         let account = || records.account.to_string();
         for number in 0..environments {
-            let (name, add_edges) = (format!("env-{number}"), vec![edge.to_owned()]);
-            let request = v1::SetEnvironmentRequest { account: account(), name, add_edges, ..Default::default() };
+            let request = v1::SetEnvironmentRequest {
+                account: account(),
+                name: format!("env-{number}"),
+                add_edges: vec![edge.to_owned()],
+                ..Default::default()
+            };
             records.operator.set_environment(request).await.context("cannot create an environment")?;
         }
 

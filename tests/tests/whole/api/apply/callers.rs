@@ -18,10 +18,10 @@ async fn login_stops_before_any_change_if_a_step_needs_a_token() {
 
     let with_app = |more: &str| file(&format!("{PIPELINE}[members.ana]\n[apps.shop]\n{more}"));
     for (changed, message) in [
-        (with_app("readers = [\"ana\"]"), "an operator token, not a login, with deployer"),
+        (with_app("readers = [\"ana\"]"), "an operator token that never expires, with deployer"),
         (
             with_app("[rules.\"github/shop\"]\nconsumer = \"shop\"\nclaims.repository_id = 7"),
-            "an operator token, not a login, with super-administrator for the cluster",
+            "an operator token that never expires, with super-administrator for the cluster",
         ),
         (with_app("roles.\"cluster:ci\" = \"admin\""), "a login cannot change the roles of its own member ci"),
         (with_app("").replace("\"reporter\"", "[]"), "a login cannot change the roles of its own member ci"),

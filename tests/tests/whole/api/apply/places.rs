@@ -57,6 +57,7 @@ async fn file_takes_nothing_out_of_an_environment_by_omission() {
 
     fixture.apply(2, "", &file(prod, "")).await;
     fixture.apply(0, "", &file(prod, prod)).await;
+    fixture.operate("-a acme secret create shop/KEY\n-a acme secret create db/OTHER").await;
     for omitted in [file("", prod), file(prod, "")] {
         assert_contains(&fixture.apply(2, "--prune", &omitted).await.stderr, &["is in the environment prod"]);
     }
@@ -68,8 +69,10 @@ async fn file_takes_nothing_out_of_an_environment_by_omission() {
 #[tokio::test(flavor = "multi_thread")]
 async fn file_leaves_roles_that_expire() {
     let fixture = start().await;
-    fixture.operate("-a acme role grant ana admin@acme/environment=prod --for 4h").await;
-    fixture.apply(0, "--prune", &format!("{HEADER}[members.ana]\nroles = \"reporter\"\n[end]")).await;
+    let file = format!("{HEADER}[members.ana]\nroles = \"reporter\"\n[end]");
+    fixture.apply(0, "", &file).await;
+    fixture.operate("role grant ana admin@acme/environment=prod --for 4h").await;
+    fixture.apply(0, "--prune", &file).await;
     assert_contains(&fixture.operate("-a acme role list ana").await, &["environment=prod (until", "reporter"]);
 }
 

@@ -25,6 +25,11 @@ async fn renamed_app_keeps_its_program_credentials_and_history() {
     ana.expect(0, "two", "secret set shop/KEY").await;
     until_logs(&program, "started with two").await;
     assert_eq!(program.log().matches("started with").count(), 2, "{}", program.log());
+    tests::process::until("the program to hold only the new value", async || {
+        let usage = cluster.ok("secret usage bazaar/KEY").await;
+        if usage.contains("(old)") { Err(usage) } else { Ok(()) }
+    })
+    .await;
     assert_eq!(cluster.json("app history bazaar").await.as_array().unwrap().len(), 2);
 
     // Nothing takes the old name, or deletes the app through it, by accident.
@@ -73,7 +78,8 @@ async fn rule_of_a_machine_opens_only_the_app_that_it_was_written_for() {
     cluster.expect(0, "KEY=first\n", &format!("app create shop --from - {options}")).await;
 
     cluster.ok("app rename shop market").await;
-    cluster.ok("app delete market --yes").await;
+    cluster.ok("app delete market --yes --wait").await;
+    assert_contains(&cluster.expect(5, "", &format!("app deny market {options}")).await, &["deny that: worker/shop"]);
     cluster.ok("app delete market --undo --wait").await;
     for name in ["shop", "market"] {
         assert_contains(&cluster.ok(&get(name)).await, &["first"]);

@@ -1,6 +1,7 @@
 //! Roles for a project or an environment, and access that ends.
 
 use tests::support::apps::{AppCluster, EDGE, Person, assert_contains};
+use wire::v1;
 
 async fn start() -> AppCluster {
     let cluster = AppCluster::start().await;
@@ -45,6 +46,38 @@ async fn team_runs_its_apps_and_no_others() {
     cluster.ok("store create shared --all-environments").await;
     cluster.ok("consumer bind shop-staging --store shared").await;
     assert_contains(&team.expect(4, "", "consumer token create shop-staging").await, &["each of those stores"]);
+    assert_contains(&team.ok("app create shop-pr --like shop-staging").await, &["binding shared, so it is left out"]);
+
+    // So would the readers of another place.
+    for role in ["admin", "deployer"] {
+        cluster.ok(&format!("role grant team {role}@{}/project=blog", cluster.account)).await;
+    }
+    assert_contains(&team.expect(4, "", "store move shop-staging --project blog").await, &["each of those stores"]);
+    team.ok("store move shop-pr --project blog").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn team_takes_over_no_consumer_worker_or_deleted_app() {
+    let cluster = start().await;
+    let team = add_team(&cluster).await;
+    let place = "--project shop --environment staging";
+
+    cluster.ok("consumer create reports").await;
+    team.ok(&format!("store create reports {place}")).await;
+    assert_contains(&team.expect(4, "", "consumer bind reports --store reports").await, &["outside your apps"]);
+
+    let worker = Some(v1::WorkerRef { account: cluster.account.clone(), name: "api".into() });
+    let upload =
+        v1::UploadWorkerRequest { worker, script: Some(tests::support::matrix::script()), ..Default::default() };
+    cluster.fleet.operator().client.upload_worker(upload).await.unwrap();
+    team.ok(&format!("app create other {place}")).await;
+    for taking in [&format!("app create api {place}"), "app rename other api"] {
+        assert_contains(&team.expect(4, "", taking).await, &["outside your apps"]);
+    }
+
+    cluster.ok("app delete shop-prod --yes").await;
+    team.expect(4, "", &format!("store create shop-prod {place}")).await;
+    cluster.ok("app delete shop-prod --undo").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,6 +102,31 @@ async fn store_names_its_environment_and_is_bound_only_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn values_leave_their_environment_only_with_consent() {
+    let cluster = start().await;
+    cluster.ok("app create shop-test --environment staging").await;
+    for line in [
+        "app create shop-prod --environment staging",
+        "store move shop-prod --all-environments",
+        "app create shop-test --like shop-prod",
+        "app create shop-new --like shop-prod --environment staging",
+    ] {
+        assert_contains(&cluster.expect(2, "", line).await, &["the edges", "--yes"]);
+    }
+    cluster.ok("store create db --environment prod").await;
+    cluster.expect(0, "prod", "secret create db/KEY").await;
+    assert_contains(&cluster.expect(5, "", "app create db --environment staging --yes").await, &["out of prod"]);
+
+    let pages = cluster.sign_in().await;
+    let edit = format!("/accounts/{}/apps/worker/shop-prod/edit", cluster.account);
+    let form = [("project", "shop"), ("environment", "staging"), ("leave_environment", "yes")];
+    assert_contains(&pages.post(&edit, &form[..2]).await.text(), &["out of prod"]);
+    assert_eq!(cluster.json("app show shop-prod").await["environment"], "prod");
+    assert_eq!(pages.post(&edit, &form).await.status, 303);
+    assert_eq!(cluster.json("app show shop-prod").await["environment"], "staging");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reader_role_covers_later_apps_until_it_is_revoked() {
     let cluster = start().await;
     let ana = cluster.add_person("ana", &["reader/environment=staging"]).await;
@@ -78,6 +136,9 @@ async fn reader_role_covers_later_apps_until_it_is_revoked() {
     let ana = ana.with_environment(&[("CINNABAR_EDGE", &edge)]);
     assert_contains(&ana.ok("get blog-staging KEY").await, &["readable"]);
     ana.expect(4, "", "get shop-prod KEY").await;
+    cluster.create_app("wiki", "KEY=renamed\n", "--environment staging").await;
+    cluster.ok("app rename wiki notes").await;
+    assert_contains(&ana.ok("get wiki KEY").await, &["renamed"]);
     assert_contains(&cluster.ok("access list --consumer blog-staging").await, &["ana", "reader@"]);
     assert!(!cluster.ok("access list --consumer shop-prod").await.contains("ana"));
 
@@ -99,6 +160,21 @@ async fn what_an_expiring_role_creates_expires_with_it() {
     let created = oncall.run("--format json consumer token create shop-prod").await.json();
     assert!(created["expires"].is_string(), "{created}");
     assert_contains(&oncall.expect(4, "", "consumer token create shop-prod --expires-in 5h").await, &["outlive"]);
+
+    assert_contains(&oncall.ok("whoami").await, &["(until "]);
+    assert_contains(&cluster.ok("access list --store shop-prod").await, &["environment=prod (until "]);
+
+    // In staging, the app would get a lasting token.
+    for role in ["admin", "deployer"] {
+        cluster.ok(&format!("role grant oncall {role}@{}/environment=staging", cluster.account)).await;
+    }
+    let admin = role.replace("deployer", "admin");
+    cluster.ok(&format!("role grant oncall {admin} --for 4h")).await;
+    assert_contains(
+        &oncall.expect(4, "", "store move shop-prod --environment staging --yes").await,
+        &["cannot expire"],
+    );
+    cluster.ok(&format!("role revoke oncall deployer@{}/environment=staging", cluster.account)).await;
 
     cluster.ok(&format!("role revoke oncall {role}")).await;
     cluster.ok(&format!("role grant oncall {role} --for 1s")).await;

@@ -68,15 +68,16 @@ pub(super) async fn run(session: &Session, arguments: &AppCreate) -> Result<(), 
     let mut secrets = BTreeMap::new();
     // The name may be a former one of another store.
     let found = unless_not_found(fetch::store(&client, store.clone()).await)?;
-    if let Some(found) = found.filter(|found| found.name == name || found.id == name) {
-        app_exists = is_own_store(&client, &consumer, &found).await?;
+    let found = found.filter(|found| found.name == name || found.id == name);
+    if let Some(found) = &found {
+        app_exists = is_own_store(&client, &consumer, found).await?;
         if app_exists {
-            check_scope(&found, Scope::of_kind(kind))?;
+            check_scope(found, Scope::of_kind(kind))?;
         }
         secrets.extend(fetch::secrets(&client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)));
     }
     let model = match &arguments.like {
-        Some(app) => Some(Model::fetch(session, &client, app, arguments).await?),
+        Some(app) => Some(Model::fetch(session, &client, app, found.as_ref(), arguments).await?),
         None => None,
     };
     let place = model.as_ref().map_or(&arguments.place, |model| &model.place).clone();
@@ -255,7 +256,9 @@ impl Creation<'_> {
             allow: arguments.access.variable.clone(),
             ..Default::default()
         };
-        let send = async |force| client.change_app(v1::ChangeAppRequest { force, ..request.clone() }).await;
+        let send = async |environments::Consent { leave_environment, force }| {
+            client.change_app(v1::ChangeAppRequest { force, leave_environment, ..request.clone() }).await
+        };
         let reply = environments::confirm_move(session, arguments.yes, send).await?;
 
         if request.environment.is_some() {

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use cli_core::{AppCreate, Failure, PlaceArgs, Session, fetch_all_pages};
-use client::Client;
+use client::{Client, ErrorKind};
 use display::non_empty;
 use wire::v1::{self, bind_request::Target};
 
-use crate::commands::fetch;
+/// The most variables that one promotion can name.
+const PROMOTED_MAX: usize = 1000;
 
 /// The app that the new one is like.
 pub(super) struct Model<'a> {
@@ -21,19 +22,22 @@ pub(super) struct Model<'a> {
 }
 
 impl<'a> Model<'a> {
+    /// The new app gets the place in `arguments`, or else keeps that of its `existing` store, or else gets the model's.
     pub(super) async fn fetch(
         session: &'a Session,
         client: &'a Client,
         name: &str,
+        existing: Option<&v1::Store>,
         arguments: &AppCreate,
     ) -> Result<Self, Failure> {
         let shown = client.show_app(v1::ShowAppRequest { consumer: Some(session.consumer(name)?) }).await?;
         let app = shown.app.unwrap_or_default();
 
         let mut place = arguments.place.clone();
-        place.project = place.project.or_else(|| non_empty(app.project.clone()));
+        let project = existing.map_or(&app.project, |store| &store.project);
+        place.project = place.project.or_else(|| non_empty(project.clone()));
         if place.environment().is_none() {
-            place.environment = non_empty(app.environment.clone());
+            place.environment = non_empty(existing.map_or(&app.environment, |store| &store.environment).clone());
         }
         if !app.environment.is_empty()
             && place.environment.as_ref() != Some(&app.environment)
@@ -78,10 +82,14 @@ impl<'a> Model<'a> {
             };
             receipt = self.client.change_app(request).await?.receipt;
         }
-        if !names.is_empty() {
+        for names in names.chunks(PROMOTED_MAX) {
             let source = self.app.consumer.clone();
-            let request =
-                v1::PromoteAppRequest { source, target: Some(target.clone()), variables: names, ..Default::default() };
+            let request = v1::PromoteAppRequest {
+                source,
+                target: Some(target.clone()),
+                variables: names.to_vec(),
+                ..Default::default()
+            };
             receipt = self.client.promote_app(request).await?.receipt;
         }
         for binding in bindings {
@@ -90,7 +98,7 @@ impl<'a> Model<'a> {
         Ok(receipt)
     }
 
-    /// Leaves out, with a warning, the stores that an app in the new environment cannot bind.
+    /// Leaves out, with a warning, the stores that the caller cannot see, or that the new environment cannot bind.
     async fn list_shared_bindings(&self) -> Result<Vec<v1::Binding>, Failure> {
         let bindings = fetch_all_pages(|page| {
             let request =
@@ -103,7 +111,18 @@ impl<'a> Model<'a> {
             if binding.target_deleted || binding.store_id == self.app.store_id {
                 continue;
             }
-            let store = fetch::store(self.client, self.session.store(&binding.store_id)?).await?;
+            let store = Some(self.session.store(&binding.store_id)?);
+            let store = match self.client.show_store(v1::ShowStoreRequest { store }).await {
+                Ok(store) => store,
+                Err(error) if matches!(error.error.kind, ErrorKind::NotFound | ErrorKind::Denied) => {
+                    let name = &binding.name;
+                    self.session.out.warn(&format!(
+                        "warning: you have no role in the store of the binding {name}, so it is left out"
+                    ));
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
             if store.environment.is_empty()
                 || self.place.environment.as_ref().is_none_or(|own| *own == store.environment)
             {

@@ -7,7 +7,11 @@ use state::{
 use types::UnixMillis;
 use wire::v1;
 
-use crate::{error::ApiError, operations::ownership::show_ownership, request::caller::Caller};
+use crate::{
+    error::ApiError,
+    operations::{ownership::show_ownership, tokens::find_role_expiry},
+    request::caller::Caller,
+};
 
 pub(super) fn entry(
     state: &State,
@@ -33,7 +37,7 @@ pub(super) fn entry(
         account: state.name_scope(GrantScope::whole(account))?,
         reads: access.reads,
         changes: access.changes,
-        paths: entry.paths.iter().map(|path| describe_path(state, &entry.item, path)).collect::<Result<_, _>>()?,
+        paths: entry.paths.iter().map(|path| describe_path(state, entry, path)).collect::<Result<_, _>>()?,
         expires_ms: entry.expires.map_or(0, UnixMillis::get),
         ownership: has_owner.then(|| show_ownership(&entry.ownership)),
         relation: String::new(),
@@ -54,11 +58,14 @@ pub(super) fn found_token(item: &AccessItem) -> v1::FindTokenReply {
 
 const KEYS_NAMED_MAX: usize = 8;
 
-fn describe_path(state: &State, item: &AccessItem, path: &AccessPath) -> Result<String, ApiError> {
+fn describe_path(state: &State, entry: &AccessEntry, path: &AccessPath) -> Result<String, ApiError> {
     Ok(match path {
-        AccessPath::Role(grant) => state.name_grant(grant)?,
+        AccessPath::Role(grant) => match find_role_expiry(state, &entry.members, grant)? {
+            Some(expires) => format!("{} (until {})", state.name_grant(grant)?, runtime::date(expires.get())),
+            None => state.name_grant(grant)?,
+        },
         AccessPath::ReadOnlyRole(grant) => format!("{} (read-only)", state.name_grant(grant)?),
-        AccessPath::Consumer(_) if matches!(item, AccessItem::Consumer(_)) => "binding".to_owned(),
+        AccessPath::Consumer(_) if matches!(entry.item, AccessItem::Consumer(_)) => "binding".to_owned(),
         AccessPath::Consumer(consumer) => consumer.to_string(),
         AccessPath::Keys(domains) if domains.is_empty() => "no keys".to_owned(),
         AccessPath::Keys(domains) => {

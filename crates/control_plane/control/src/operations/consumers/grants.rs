@@ -213,7 +213,8 @@ fn list_candidates(state: &State, operator: &Operator, target: &ConsumerTarget) 
             kind: target.kind,
             name: target.name.clone(),
         });
-        candidates.extend(state.list_apps_read_by_role(&roles, &state.find_own_stores(named)?));
+        let named = named.map(|consumer| state.follow_rename(consumer)).collect::<Result<Vec<_>, _>>()?;
+        candidates.extend(state.list_apps_read_by_role(&roles, &state.find_own_stores(named.into_iter())?));
     }
     Ok(candidates)
 }

@@ -17,7 +17,7 @@ use crate::{
     request::{PageRequest, PageResult, ROWS, add_query, encode, finish},
     ui::{
         self, Tone,
-        form::{Form, input, submit},
+        form::{Form, checkbox, input, submit},
     },
 };
 
@@ -226,9 +226,21 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
         request_id: request.form.request_id(),
         project: Some(request.form.text("project")),
         environment: Some(request.form.text("environment")),
+        leave_environment: request.form.has("leave_environment"),
+        force: request.form.has("force"),
         ..Default::default()
     };
-    request.call(message).await?;
+    request.api.call(message).await.map_err(|error| {
+        let offer = match error.reason.as_str() {
+            "values_leave_environment" => checkbox("Move the values", "leave_environment", "yes", false),
+            wire::reason::READERS_CUT_OFF => html! {
+                input type="hidden" name="leave_environment" value="yes";
+                (checkbox("Cut off these readers", "force", "yes", false))
+            },
+            _ => return Problem::from(error),
+        };
+        Problem::from(error).with_offer(offer)
+    })?;
     finish(&make_url(request, ""), "saved", None)
 }
 

@@ -5,6 +5,7 @@
 //! | a token or read grant | the caller's token or the needed role expires |
 //! | a role | the needed role expires. A token with roles of its own takes them along when it expires. |
 //! | an issuer, a rule or a control node, which cannot expire | only for a caller whose token and role last |
+//! | a store, to the roles of another place | only for a caller whose roles last |
 //!
 //! A token that the recovery key has created is exempt, because it must lead to a lasting one.
 
@@ -117,14 +118,32 @@ fn find_end(
     // A member's roles outlast each of its tokens and logins.
     let is_members_role = matches!(issued, Issued::Role(_)) && caller.member().is_some();
     let token_end = if is_members_role { None } else { caller.token.expires };
-    Ok(find_role_end(view, caller, body)?.into_iter().chain(token_end).min())
+    let role_end = find_role_end(view, caller, |later| gate::check_roles(view, later, body))?;
+    Ok(role_end.into_iter().chain(token_end).min())
 }
 
-fn find_role_end(view: &View<'_>, caller: &Operator, body: &CommandBody) -> Result<Option<UnixMillis>, Halt> {
+/// Rejects a caller who passes `check` only until a role expires.
+pub(crate) fn check_roles_last(
+    view: &View<'_>,
+    identity: &Identity,
+    check: impl Fn(&Identity) -> Verdict<()>,
+) -> Verdict<()> {
+    let Some(caller) = identity.operator() else { return Ok(()) };
+    match find_role_end(view, caller, check)? {
+        Some(end) => reject(Reason::NeedsLastingAccess { left: types::roughly(end.since(view.time)) }),
+        None => Ok(()),
+    }
+}
+
+fn find_role_end(
+    view: &View<'_>,
+    caller: &Operator,
+    check: impl Fn(&Identity) -> Verdict<()>,
+) -> Result<Option<UnixMillis>, Halt> {
     let Some(hash) = view.read(key::OperatorTokenId { token: caller.token.token_id })? else { return Ok(None) };
     for &time in &caller.role_expiries {
         let Some(later) = view.state.operator_at(hash, time)? else { return Ok(Some(time)) };
-        if split_rejection(gate::check_roles(view, &Identity::Operator(Box::new(later)), body))?.is_err() {
+        if split_rejection(check(&Identity::Operator(Box::new(later))))?.is_err() {
             return Ok(Some(time));
         }
     }

@@ -151,7 +151,12 @@ fn require_store(
 
     let place = deleted.app.place();
     if view.supports(Feature::Places)? {
-        // The app may have been the last one with its label, so the label is not checked.
+        // The app may have been the last one with its label, so only an environment must still exist.
+        if let Some(environment) = place.environment.clone().filter(|_| !view.state.has_domain(&domain))
+            && !places::is_in_environment(view, account, &place)
+        {
+            return reject(Reason::NoEnvironment { environment });
+        }
         let step = CommandBody::CreateStoreInPlace { account, store, name: name.clone(), place: place.clone() };
         gate::permit_body(view, steps.identity, &step)?;
         stores::create_store(view, account, store, &name, StoreOptions::default())?;

@@ -4,13 +4,14 @@
 //! |---|---|
 //! | create an app or a store | its place |
 //! | delete an app, or revoke a token or read grant of it | its own store |
-//! | give out a token or read grant, or undelete the app | every store that it reads |
+//! | give out a token or read grant, or move or undelete the app | every store that it reads |
+//! | make an app of a plain consumer, or choose the environment of an uploaded Worker | the account |
 
-use types::{AccountId, ConsumerRef, is_reserved_store};
+use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, StoreName, WorkerName, is_reserved_store};
 
 use super::guard;
 use crate::{
-    CommandBody, GrantScope, Reason, Rejection, Right,
+    CommandBody, Feature, GrantScope, Keyspace, Reason, Rejection, Right, TypedKey,
     apply::{Identity, Verdict, View, gate, reject},
     key,
     record::{DeletedAppRecord, Place},
@@ -21,7 +22,11 @@ pub(crate) fn permit_owner(view: &View<'_>, identity: &Identity, body: &CommandB
     let owner = Owner { view, identity, right: body.kind().right() };
     let is_permitted = match body {
         CommandBody::CreateStoreInPlace { account, name, place, .. } => {
-            owner.may_create(*account, name.as_str(), place.clone())
+            let may_create = owner.may_create(*account, name.as_str(), place.clone());
+            if may_create {
+                check_store_name(view, identity, *account, name)?;
+            }
+            may_create
         }
         CommandBody::CreateApp(new) => {
             let consumer = &new.consumer;
@@ -35,8 +40,8 @@ pub(crate) fn permit_owner(view: &View<'_>, identity: &Identity, body: &CommandB
         | CommandBody::RollConsumerToken { consumer, .. }
         | CommandBody::CreateReadGrant { consumer, .. } => {
             let owns = owner.owns(consumer)?;
-            if owns && !guard::may_bind_to(view, identity, consumer)? {
-                return reject(Reason::AppReadsOtherStores { consumer: consumer.clone() });
+            if owns {
+                check_may_give_access(view, identity, consumer)?;
             }
             owns
         }
@@ -44,6 +49,58 @@ pub(crate) fn permit_owner(view: &View<'_>, identity: &Identity, body: &CommandB
         _ => false,
     };
     if is_permitted { Ok(()) } else { reject(denial) }
+}
+
+pub(crate) fn check_may_give_access(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef) -> Verdict<()> {
+    if guard::may_bind_to(view, identity, consumer)? {
+        return Ok(());
+    }
+    reject(Reason::AppReadsOtherStores { consumer: consumer.clone() })
+}
+
+/// Checks that the command has not made somebody else's consumer or Worker a team's app, whichever command it is.
+pub(crate) fn check_new_apps(view: &View<'_>, identity: &Identity) -> Verdict<()> {
+    for (key, _) in view.list_writes(Keyspace::App) {
+        let Ok(TypedKey::App { consumer }) = key.decode() else { continue };
+        let Some(app) = view.read(key::App { consumer: consumer.clone() })? else { continue };
+        let account = consumer.account;
+        if !view.supports(Feature::AppOwners)?
+            || gate::permit(view, identity, Right::ManageConsumers, GrantScope::Account(account)).is_ok()
+        {
+            continue;
+        }
+
+        let before = view.state.app(&consumer)?;
+        if before.is_none() && view.state.consumer(&consumer)?.is_some() {
+            return reject(Reason::NameOfOthers { consumer });
+        }
+
+        // The Worker's own secrets would follow the app into its environment.
+        let environment = before.map(|before| view.state.place_of_store(before.store)).transpose()?;
+        if app.environment != environment.and_then(|place| place.environment)
+            && consumer.kind == ConsumerKind::Worker
+            && let Ok(worker) = WorkerName::new(consumer.name.as_str())
+            && view.state.worker(account, &worker)?.is_some()
+        {
+            return reject(Reason::NameOfOthers { consumer });
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a store that would keep another team's deleted app from being undeleted.
+fn check_store_name(view: &View<'_>, identity: &Identity, account: AccountId, name: &StoreName) -> Verdict<()> {
+    let owner = Owner { view, identity, right: Right::ManageStores };
+    let Ok(name) = ConsumerName::new(name.as_str()) else { return Ok(()) };
+    for kind in ConsumerKind::all() {
+        let consumer = ConsumerRef { account, kind, name: name.clone() };
+        if let Some(deleted) = view.state.deleted_app(&consumer, view.time)?
+            && !owner.owned(&consumer, &deleted)
+        {
+            return reject(Reason::NameOfOthers { consumer });
+        }
+    }
+    Ok(())
 }
 
 struct Owner<'a, 'b> {

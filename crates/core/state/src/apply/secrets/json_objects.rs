@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{SecretId, SecretName, StoreId, Version};
+use types::{OWN_SECRETS_STORE, SecretId, SecretName, StoreId, Version};
 
 use super::secret_ref::SecretRef;
 use crate::{
@@ -59,7 +59,9 @@ pub(crate) fn unmark(view: &mut View<'_>, at: SecretRef) {
 fn check_markable(view: &View<'_>, at: SecretRef, name: &SecretName) -> Verdict<()> {
     let cause = if view.has(key::Plain { secret: at.secret }) {
         "it is a plain variable"
-    } else if view.state.holds_own_secrets(at.store)? {
+    } else if view.store(at.account, at.store)?.name.as_str() == OWN_SECRETS_STORE
+        || view.state.holds_own_secrets(at.store)?
+    {
         "its store holds the Workers' own secrets"
     } else {
         return Ok(());

@@ -31,6 +31,9 @@ impl LocalEdge<'_> {
         let removed: Vec<_> = list_rules(&known).filter(|rule| is_selected(rule) && rule.names(&patterns)).collect();
         let names = removed.iter().map(Rule::describe).collect::<Vec<_>>().join(", ");
         if removed.is_empty() {
+            if view.as_ref().is_none_or(|view| view.consumers.is_empty()) {
+                self.check_no_former_name(&known).await?;
+            }
             out.say(&format!("{file} has no such rule for {app}"));
         } else if self.access.dry_run {
             out.say(&format!("would remove {app} from {names} in {file}, and reload the edge"));
@@ -53,6 +56,29 @@ impl LocalEdge<'_> {
         }
         let wider = wider.iter().map(Rule::describe).collect::<Vec<_>>().join(", ");
         let message = format!("{app} can still be read through a wildcard in {wider}: edit {file}");
+        Err(Failure::with_kind(ErrorKind::Precondition, message))
+    }
+
+    /// An edge that is down, or an app that is deleted, cannot tell its former names. Fails if a rule may have one.
+    async fn check_no_former_name(&self, known: &EdgeConfig) -> Result<(), Failure> {
+        let mut unknown = BTreeSet::new();
+        for rule in list_rules(known).filter(|rule| self.selects(rule) && rule.limits().0.is_some()) {
+            for pattern in rule.patterns() {
+                if self.query(pattern).await.ok().flatten().is_none_or(|view| view.consumers.is_empty()) {
+                    unknown.insert(pattern.to_string());
+                }
+            }
+        }
+        if unknown.is_empty() || !matches!(self.consumer, ConsumerPattern::One(..)) {
+            return Ok(());
+        }
+
+        let message = format!(
+            "no rule names {}, but this edge cannot tell its former names now. If one of these is such a name, deny \
+             that: {}",
+            self.access.app,
+            Vec::from_iter(unknown).join(", ")
+        );
         Err(Failure::with_kind(ErrorKind::Precondition, message))
     }
 
